@@ -34,7 +34,7 @@ DISK_MIB = int(os.environ.get("PRKDB_DISK_MIB", "128"))
 KEPT_MIB, SHORT_MIB, LONG_MIB = DISK_MIB * 3 // 4 - 65, DISK_MIB // 16, DISK_MIB * 3 // 16
 RECEIVED_RATIO_MAX = 1.2
 OPTIONS = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB", "--election-timeout=2s..3s")
-DELETED, INSTALLED = "the old replica is deleted to make room", "a snapshot of the leader is installed"
+DELETED, INSTALLED = "the old replica is deleted to free disk space", "a snapshot of the leader is installed"
 SET_INTERFACE_FLAGS, INTERFACE_UP = 0x8914, 1
 # What ext4 takes of its device for the journal and its tables.
 EXT4_OVERHEAD_MIB = 5
@@ -171,7 +171,7 @@ class Story:
             wait_until("status names the lack of room", lambda: "a copy needs" in self.hint("no_room"))
             self.witness.kill()
         # If node 2 has led, the next leader cannot commit its first entry, since the follower takes none.
-        reasons = ("node 2 ", "no node leads", "no leader confirms")
+        reasons = ("node 2 ", "the shard has no leader", "no leader confirms")
         wait_until("status says why the old files stay", lambda: any(it in self.hint("no_room") for it in reasons))
         require(old.exists() and not self.has_logged(DELETED), "the old files went while a voter was down")
         self.witness.start()
@@ -209,7 +209,7 @@ def size(path: Path) -> int:
 
 def log_end(node: Node) -> str:
     """Returns the end of a node's log, without the warning that such a small disk causes all the time."""
-    lines = [line for line in node.log.read_text().splitlines() if "no room for a checkpoint" not in line]
+    lines = [line for line in node.log.read_text().splitlines() if "disk space for a checkpoint" not in line]
     return "\n".join([f"== {node.log.name}, {percent_full(node)} % full", *lines[-30:]])
 
 

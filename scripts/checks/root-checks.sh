@@ -71,7 +71,7 @@ for n in $(seq 400); do
 done
 [ "$(prkdb get before)" = full ] || fail "reads do not go on"
 [ "$(probe '/readyz?exclude=disk')" = ready ] || fail "/readyz?exclude=disk on a full disk: $(probe '/readyz?exclude=disk')"
-grep -q 'default has [0-9]* MiB with keys.*collection drop default' "$work/status" || fail "the hint: $(cat "$work/status")"
+grep -q 'default has [0-9]* MiB and a key index.*collection drop default' "$work/status" || fail "the hint: $(cat "$work/status")"
 echo "full after $last values: refused by name, reads go on, status 10, ready except for the disk"
 
 for n in 1 2 3; do

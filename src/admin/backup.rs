@@ -57,7 +57,9 @@ impl Backup {
         if is_led {
             // The catalogue of another shard may change meanwhile.
             node.check_leads(0).map_err(|failure| {
-                failure.with_hint("--consistency stale backs up what the remaining nodes have")
+                failure.with_hint(
+                    "to back up the data of the remaining nodes, use --consistency stale",
+                )
             })?;
         }
         let (mut shards, mut held) = (Vec::new(), Vec::new());
@@ -172,6 +174,6 @@ async fn next_message(replies: &mut PartReplies<v1::BackupReply>) -> Result<Mess
 }
 
 fn cut_short() -> Failure {
-    Failure::new(ErrorCode::NoLeader, "another node has not sent all of its shard")
+    Failure::new(ErrorCode::NoLeader, "another node did not send its complete shard")
         .with_hint("prkdb status")
 }

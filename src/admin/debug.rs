@@ -51,7 +51,8 @@ pub fn set_program(program: Box<dyn Program>) {
 }
 
 fn program() -> Result<&'static dyn Program, Failure> {
-    let message = "the program that runs this node keeps its log by itself";
+    let message =
+        "the log is not available, because the program that embeds this node handles logging";
     PROGRAM.get().map(Box::as_ref).ok_or_else(|| Failure::new(ErrorCode::Unsupported, message))
 }
 
@@ -65,7 +66,9 @@ pub(super) fn admit(context: &Context) -> Result<(), Failure> {
         if failure.code != ErrorCode::Replaying {
             return failure;
         }
-        failure.with_hint("a starting node admits only the cluster key: set PRKDB_CLUSTER_KEY")
+        failure.with_hint(
+            "a node that is starting accepts only the cluster key: set PRKDB_CLUSTER_KEY",
+        )
     })
 }
 
@@ -97,7 +100,7 @@ pub(super) async fn diagnose(
             reply.files = files;
             reply.errors.extend(errors);
         }
-        _ => reply.errors.push(format!("list the files: no answer within {FILES_TIME_MAX:?}")),
+        _ => reply.errors.push(format!("listing the files timed out after {FILES_TIME_MAX:?}")),
     }
     Ok(reply)
 }
@@ -144,11 +147,11 @@ pub(super) fn set_log_level(
     let level = Some(request.level.as_str()).filter(|level| !level.is_empty());
     let time = Duration::from_millis(request.duration_ms);
     if level.is_some_and(|level| !LEVELS.contains(&level)) {
-        return Err(invalid(format!("a log level is one of {}", LEVELS.join(", "))));
+        return Err(invalid(format!("the log level must be one of {}", LEVELS.join(", "))));
     }
     if level.is_some() && (time.is_zero() || time > LEVEL_TIME_MAX) {
-        return Err(invalid("another log level lasts from 1 ms to 24 hours")
-            .with_hint("to keep it, set log_level in the node's file, and reload that"));
+        return Err(invalid("a temporary log level must last between 1 ms and 24 hours")
+            .with_hint("to change the level permanently, set log_level in the configuration file and reload it"));
     }
     context.changes(format_args!("log level {}", level.unwrap_or("default")));
     let program = program()?;

@@ -118,7 +118,7 @@ fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Fa
         partitions += route.collection.partitions.len();
         if partitions > PARTITIONS_DESCRIBED_MAX {
             let message =
-                format!("more than {PARTITIONS_DESCRIBED_MAX} partitions asked for at once");
+                format!("more than {PARTITIONS_DESCRIBED_MAX} partitions were requested at once");
             return Err(Failure::new(ErrorCode::MessageTooLarge, message));
         }
         collections.push(describe::collection(context, &route.collection));

@@ -26,7 +26,7 @@ pub(super) async fn stop(node: &Node, target: &str) -> Result<v1::StopReplicatio
     let displaced = node.cluster().displaced().into_iter().map(|(member, _)| member);
     let members: Vec<v1::Member> = displaced.chain(members).collect();
     let Some(standby) = members.iter().find(is_target) else {
-        let failure = Failure::new(ErrorCode::NodeNotFound, format!("{target} is no standby"));
+        let failure = Failure::new(ErrorCode::NodeNotFound, format!("{target} is not a standby"));
         return Err(failure.with_hint("prkdb replication list"));
     };
     node.cluster().remove_member(standby.node_id, Removal::OfStandby, false).await?;

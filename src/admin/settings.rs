@@ -69,7 +69,7 @@ pub(super) fn parse_declaration(
     }
     if asked.client_partitioner {
         if settings.key_index == KeyIndex::Off {
-            return Err(invalid("the partitioner client needs a key index"));
+            return Err(invalid("the partitioner 'client' needs a key index"));
         }
         properties.insert(CLIENT_PARTITIONER.0.to_owned(), CLIENT_PARTITIONER.1.to_owned());
     }

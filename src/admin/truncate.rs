@@ -30,7 +30,11 @@ pub(super) async fn serve(
     let position = match request.before {
         Some(Before::Offset(offset)) => Position::Offset(offset),
         Some(Before::TimestampMs(time_ms)) => Position::Time(time_ms),
-        None => return Err(invalid("the request names no position to truncate before")),
+        None => {
+            return Err(invalid(
+                "the request does not specify the position before which to truncate",
+            ));
+        }
     };
     let places = match request.partition {
         Some(number) => vec![route.place(number)?],

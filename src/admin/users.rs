@@ -67,7 +67,7 @@ fn grant(row: &mut UserRow, roles: &[String]) -> Result<(), Failure> {
             row.roles.push(role.clone());
         }
         if row.roles.len() > ROLES_MAX {
-            return Err(invalid(format!("a user has at most {ROLES_MAX} roles (user-roles)")));
+            return Err(invalid(format!("a user can have at most {ROLES_MAX} roles (user-roles)")));
         }
     }
     Ok(())
@@ -97,10 +97,10 @@ fn add_token(
 ) -> Result<v1::CreateTokenReply, Failure> {
     let v1::CreateTokenRequest { user, note, lifetime_ms } = request;
     if note.len() > NOTE_BYTES_MAX || note.contains(char::is_control) {
-        return Err(invalid(format!("a note is one line of at most {NOTE_BYTES_MAX} bytes")));
+        return Err(invalid(format!("a note must be one line of at most {NOTE_BYTES_MAX} bytes")));
     }
     if *lifetime_ms == Some(0) {
-        return Err(invalid("a token with a lifetime of 0 would have expired already"));
+        return Err(invalid("the lifetime of a token must be greater than 0"));
     }
     let created_ms = context.node.clock().wall_ms();
     if row.tokens.len() >= TOKENS_MAX {
@@ -210,7 +210,7 @@ pub(super) async fn alter(
                 .with_hint(format!("an admin can set it: prkdb user password {name}")));
         }
         Some(long) if long.len() > PASSWORD_BYTES_MAX => {
-            return Err(invalid(format!("a password has at most {PASSWORD_BYTES_MAX} bytes")));
+            return Err(invalid(format!("a password can have at most {PASSWORD_BYTES_MAX} bytes")));
         }
         Some(password) => Some(Some(context.node.security().passwords.hash(password).await?)),
     };
@@ -280,7 +280,7 @@ pub(super) async fn create_token(
     }
     let authority = admit(context, Some(&request.user))?;
     if request.user.is_empty() {
-        return Err(invalid("a token belongs to a user").with_hint("name one: --user NAME"));
+        return Err(invalid("a token needs a user").with_hint("specify the user with --user NAME"));
     }
     context.changes(format_args!("user '{}'", request.user));
     edit(context, &request.user, |row| add_token(context, row, authority, &request)).await

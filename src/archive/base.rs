@@ -171,7 +171,7 @@ impl Reader {
         let path = folder.path(&base.name);
         let files: Files = folder.read_json(&names::files(&base.name)).await?;
         if files.iter().any(|(name, _)| name.contains('/') || name.starts_with('.')) {
-            return Err(Error::damaged(&path, "names a file outside of its shard"));
+            return Err(Error::damaged(&path, "refers to a file outside its shard"));
         }
         let (folder, name) = (folder.clone(), base.name.clone());
         let parts = stream::iter(0..base.parts).map(move |number| {
@@ -187,7 +187,7 @@ impl Reader {
         let piece = if self.left > 0 {
             while self.part.is_empty() {
                 let next = self.parts.try_next().await?;
-                self.part = next.ok_or_else(|| Error::damaged(&self.path, "is cut short"))?;
+                self.part = next.ok_or_else(|| Error::damaged(&self.path, "is truncated"))?;
             }
             let len = usize::try_from(self.left).unwrap_or(usize::MAX).min(self.part.len());
             let data = self.part.split_to(len);

@@ -114,6 +114,8 @@ impl Folder {
     pub(crate) async fn read_log(&self, object: LogObject) -> Result<Vec<Entry>> {
         let (content, name) = (self.read(&object.name).await?, self.path(&object.name));
         let entries = crate::blocking(move || decode(&object, content)).await?;
-        entries.ok_or_else(|| Error::damaged(&name, "lacks the entries that its page names"))
+        entries.ok_or_else(|| {
+            Error::damaged(&name, "does not contain the entries that its journal page lists")
+        })
     }
 }

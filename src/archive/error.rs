@@ -43,7 +43,7 @@ impl Error {
     /// Returns the error of an object that is missing or damaged.
     pub(crate) fn damaged(name: &str, problem: impl Display) -> Self {
         Self::new(ErrorCode::Corrupt, format!("object {name} {problem}")).with_hint(
-            "--at can name a point that does not need it. If the cluster runs: prkdb archive sync --base",
+            "use --at to choose a restore point that does not need this object. If the cluster is running, take a new base backup: prkdb archive sync --base",
         )
     }
 
@@ -60,6 +60,6 @@ impl From<StorageError> for Error {
 
 impl From<tokio::task::JoinError> for Error {
     fn from(error: tokio::task::JoinError) -> Self {
-        Self::new(ErrorCode::Stopping, format!("the work on the archive has ended: {error}"))
+        Self::new(ErrorCode::Stopping, format!("the archive task has stopped: {error}"))
     }
 }

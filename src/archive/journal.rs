@@ -48,7 +48,7 @@ impl Folder {
         if page.number == number && is_ordered {
             return Ok(page);
         }
-        Err(Error::damaged(&self.path(&name), "contradicts its number"))
+        Err(Error::damaged(&self.path(&name), "contains a different page number"))
     }
 
     /// Returns the newest page before a damaged one that can be read, or else the empty journal.
@@ -108,7 +108,8 @@ impl Folder {
     /// [`ErrorCode::ArchiveNotFound`] if there is none.
     pub fn span(&self, newest: &Page) -> Result<(Point, Point)> {
         newest.oldest.zip(newest.newest).ok_or_else(|| {
-            let message = format!("cluster {} has no point in {} yet", self.cluster, self.url());
+            let message =
+                format!("cluster {} has no restore point in {} yet", self.cluster, self.url());
             Error::new(ErrorCode::ArchiveNotFound, message).with_hint("prkdb archive sync")
         })
     }

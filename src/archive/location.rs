@@ -23,7 +23,7 @@ impl FromStr for Location {
             return Err(format!("not a URL; {FORMS}"));
         };
         if rest.contains(['?', '#']) {
-            return Err("the URL of an archive has no '?' or '#'".to_owned());
+            return Err("the URL of an archive must not contain '?' or '#'".to_owned());
         }
         match scheme {
             "file" if rest.starts_with('/') => {
@@ -31,7 +31,7 @@ impl FromStr for Location {
             }
             "file" => Err("the path must be absolute, as in file:///var/lib/archive".to_owned()),
             "s3" => bucket(rest),
-            _ => Err(format!("there is no store for {scheme}://; {FORMS}")),
+            _ => Err(format!("the scheme {scheme}:// is not supported; {FORMS}")),
         }
     }
 }

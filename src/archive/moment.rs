@@ -102,7 +102,7 @@ impl Folder {
         }
         let Some((point, next)) = chosen else {
             let message =
-                format!("the time is before the oldest point of cluster {}", self.cluster);
+                format!("the time is before the oldest restore point of cluster {}", self.cluster);
             return Err(Error::new(ErrorCode::ArchiveNotFound, message).with_hint(format!(
                 "a time without a zone is UTC; for the oldest time, run: prkdb archive list {}",
                 self.url()

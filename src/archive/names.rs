@@ -15,7 +15,8 @@ pub(crate) const BASE: &str = "base";
 
 /// Returns 16 random digits.
 pub(crate) fn random() -> Result<String> {
-    let failed = |error| Error::new(ErrorCode::Io, format!("draw a random number: {error}"));
+    let failed =
+        |error| Error::new(ErrorCode::Io, format!("cannot generate a random number: {error}"));
     Ok(format!("{:016x}", getrandom::u64().map_err(failed)?))
 }
 

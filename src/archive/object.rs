@@ -57,7 +57,8 @@ pub(crate) fn encode(name: &str, content: &[u8]) -> Bytes {
 
 pub(crate) fn decode(name: &str, object: &Bytes) -> Result<Bytes> {
     let damaged = |what: &str| Error::damaged(name, format_args!("is damaged: {what}"));
-    let format = format_of(object).ok_or_else(|| damaged("it does not begin like an object"))?;
+    let format = format_of(object)
+        .ok_or_else(|| damaged("it does not start with the header of an archive object"))?;
     if format != FORMAT {
         let message = format!("object {name} has format {format}, which needs a newer prkdb");
         return Err(Error::new(ErrorCode::NewerFormat, message));
@@ -70,7 +71,7 @@ pub(crate) fn decode(name: &str, object: &Bytes) -> Result<Bytes> {
     let mut content = Vec::with_capacity(object.len());
     while index.has_remaining() {
         let (stored, plain) = (index.get_u32_le() as usize, index.get_u32_le() as usize);
-        let block = take(&mut rest, stored).ok_or_else(|| damaged("it is cut short"))?;
+        let block = take(&mut rest, stored).ok_or_else(|| damaged("it is truncated"))?;
         if crc32c(&block) != index.get_u32_le() {
             let position = object.len() - rest.len() - stored;
             return Err(damaged(&format!(
@@ -81,9 +82,14 @@ pub(crate) fn decode(name: &str, object: &Bytes) -> Result<Bytes> {
         let block = codec.decompress(block, DecompressLimit::new(BLOCK_BYTES)).ok();
         let block =
             block.filter(|it| it.len() == plain && content.len() + plain <= CONTENT_BYTES_MAX);
-        content.extend_from_slice(&block.ok_or_else(|| damaged("a block has another length"))?);
+        content
+            .extend_from_slice(&block.ok_or_else(|| damaged("a block has an unexpected length"))?);
     }
-    if rest.is_empty() { Ok(content.into()) } else { Err(damaged("bytes follow its last block")) }
+    if rest.is_empty() {
+        Ok(content.into())
+    } else {
+        Err(damaged("there are extra bytes after its last block"))
+    }
 }
 
 fn format_of(object: &[u8]) -> Option<u32> {

@@ -60,7 +60,8 @@ impl Missing {
     /// Fails if entries are still missing after the page with this number.
     fn check(&self, folder: &Folder, number: u64) -> Result<()> {
         let Some((shard, (_, last))) = self.0.first_key_value() else { return Ok(()) };
-        let problem = format!("and the pages after it lack entry {last} of shard {shard}");
+        let problem =
+            format!("and the pages after it do not contain entry {last} of shard {shard}");
         Err(Error::damaged(&folder.path(&names::page(number)), problem))
     }
 }
@@ -70,7 +71,10 @@ impl Folder {
     pub async fn plan(&self, point: Point) -> Result<Plan> {
         let page = self.page(point.page).await?;
         if !page.is_point() || page.rows().any(|(_, row)| row.base.is_none()) {
-            return Err(Error::damaged(&self.path(&names::page(point.page)), "is no point"));
+            return Err(Error::damaged(
+                &self.path(&names::page(point.page)),
+                "is not a restore point",
+            ));
         }
         let begin = |row: &Option<crate::Row>| {
             Some(ShardPlan { base: row.as_ref()?.base.clone()?, logs: Vec::new() })

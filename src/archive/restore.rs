@@ -122,7 +122,7 @@ impl Restore<'_> {
             checkpoint_bytes: CHECKPOINT_BYTES,
             tombstone_grace_ms: TOMBSTONE_GRACE_MS,
         };
-        let mut rng = OsRng::new().map_err(StorageError::io("draw random numbers for", dir))?;
+        let mut rng = OsRng::new().map_err(StorageError::io("generate random numbers for", dir))?;
         let (shard, _) = Shard::open(Arc::clone(&self.disk), dir, &options, &mut rng, now_ms)?;
         shard.set_now(now_ms);
         Ok(shard)
@@ -192,7 +192,7 @@ fn flush(shard: &Shard, dir: &Path) -> Result<()> {
                 return Err(no_room(dir));
             }
         } else {
-            let message = format!("the log in {} gets no further segment", dir.display());
+            let message = format!("cannot add a segment to the log in {}", dir.display());
             return Err(Error::new(ErrorCode::Internal, message));
         }
     }

@@ -112,7 +112,7 @@ impl Archive {
         if folders.is_empty() {
             let message = format!("there is no archive at {}", self.url());
             return Err(Error::new(ErrorCode::ArchiveNotFound, message)
-                .with_hint("the URL is that of serve --archive, without a cluster's ID; a directory must be mounted on this machine"));
+                .with_hint("use the same URL as in serve --archive, without the cluster ID; a directory must be mounted on this machine"));
         }
         Ok(folders)
     }
@@ -171,7 +171,9 @@ impl Archive {
     ) -> Result<T> {
         let result = tokio::time::timeout(REQUEST_TIME_MAX, request).await.unwrap_or_else(|_| {
             let (url, seconds) = (self.url(), REQUEST_TIME_MAX.as_secs());
-            Err(Error::unavailable(format!("{url} has not answered a {method} in {seconds} s")))
+            Err(Error::unavailable(format!(
+                "{url} did not respond to a {method} within {seconds} s"
+            )))
         });
         let code = match &result {
             Ok(answer) => code_of(answer),

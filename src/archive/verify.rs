@@ -178,7 +178,8 @@ impl Folder {
             let needed = chain.unreported.drain(..).filter(|(end, _)| *end > base);
             found.note(needed.map(|(_, error)| error));
             if found.damaged.is_empty() {
-                let problem = format!("and the pages before it lack entries of shard {shard}");
+                let problem =
+                    format!("and the pages before it are missing entries of shard {shard}");
                 found.note([Error::damaged(&self.path(&names::page(page.number)), problem)]);
             }
         }

@@ -126,8 +126,7 @@ fn declared_lost(node: &Node) -> NodeError {
             node.node_id()
         ),
         hint: format!(
-            "to use this machine again, move {} away, and run prkdb serve --join HOST:PORT with a node of the recovered \
-             cluster. Keep the old directory, which may have writes that the cluster lacks",
+            "to use this machine again, move {} away, and run prkdb serve --join HOST:PORT with a node of the recovered cluster. Keep the old directory, which may have writes that the cluster has lost",
             node.config().data_dir.display()
         ),
     }
@@ -237,7 +236,7 @@ impl Node {
 
 /// Returns the refusal of a change that has to wait for the end of a recovery.
 pub(crate) fn recovering() -> Failure {
-    Failure::new(ErrorCode::NoLeader, "a recovery has not ended yet").with_hint("prkdb status")
+    Failure::new(ErrorCode::NoLeader, "a recovery has not finished yet").with_hint("prkdb status")
 }
 
 #[cfg(test)]

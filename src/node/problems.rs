@@ -53,8 +53,8 @@ const fn degraded(code: &'static str, advice: &'static str) -> Problem {
 /// Every kind of reason.
 #[rustfmt::skip]
 pub const PROBLEMS: &[Problem] = &[
-    critical("no_quorum", "Writes need a majority: start the nodes that are down."),
-    critical("leaderless_shard", "Wait for the election. If it lasts, `prkdb status` names the collections and the remedy."),
+    critical("no_quorum", "Writes need a quorum. Start the nodes that are down."),
+    critical("leaderless_shard", "Wait for the election. If no leader is elected, `prkdb status` lists the affected collections and what to do."),
     critical("recovering", "A [recovery](../guide/recover.md) was interrupted: run its command again."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
     critical("another_cluster", "A node of another cluster has the address of a member: stop it. Only `status` reports this."),
@@ -64,35 +64,35 @@ pub const PROBLEMS: &[Problem] = &[
         severities: &["critical", "degraded"],
         advice: "Free space on the node's disk. One full follower only degrades the cluster.",
     },
-    degraded("repairing", "Wait: the node [rebuilds a replica](../guide/repair.md). `prkdb status` names the cause."),
-    degraded("no_room", "A replica has no room for [the copy that it needs](../guide/repair.md#when-two-copies-do-not-fit): free space, or mend what `prkdb status` names."),
-    degraded("under_replicated", "Start the node that is down, or restart the one that takes no entries. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
-    degraded("rack_majority", "The loss of one rack would stop a shard: [spread the votes](../guide/grow.md#racks) over three racks."),
-    degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck): `prkdb status` says why, and what helps."),
-    degraded("cut_tail", "Start the nodes that are down: [this one does not vote](../guide/repair.md#after-a-power-cut) until then."),
-    degraded("disk_low", "Less of the disk is free than `serve --disk-low-percent`, 10 % by default. Free disk space."),
-    degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
+    degraded("repairing", "Wait while the node [rebuilds a replica](../guide/repair.md). `prkdb status` reports the cause."),
+    degraded("no_room", "There is not enough disk space for [a new copy of a shard](../guide/repair.md#when-two-copies-do-not-fit). Free disk space, or fix the cause that `prkdb status` reports."),
+    degraded("under_replicated", "Start the node that is down, or restart the node that has stopped replicating. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
+    degraded("rack_majority", "The loss of one rack would stop a shard. [Spread the voters](../guide/grow.md#racks) over three racks."),
+    degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck). `prkdb status` reports why, and what to do."),
+    degraded("cut_tail", "This node truncated an incomplete log entry, and [does not vote](../guide/repair.md#after-a-power-cut) until other voters respond. Start the nodes that are down."),
+    degraded("disk_low", "Free disk space is below `serve --disk-low-percent`, which is 10 % by default. Free disk space."),
+    degraded("node_down", "Start the node. In the metrics, the leaders that cannot reach the node report this reason."),
     degraded("duplicate_address", "Two members have the same address. [Remove the member](../guide/runbooks.md#two-members-have-the-same-address) that `prkdb status` reports."),
-    degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
+    degraded("link_down", "Two running nodes cannot reach each other. Fix the network. Meanwhile, a node that reaches both is the leader."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
-    degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
-    degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
-    degraded("task_failing", "A [background task](../guide/runbooks.md#a-background-task-fails) has failed for 30 seconds: mend the cause that `prkdb status` names."),
-    degraded("archive_behind", "The [archive](../guide/archive.md#when-the-archive-is-behind) gets no new points: mend the cause that `prkdb status` names."),
+    degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) is blocked or falls behind. Fix the cause that `prkdb status` reports, or cancel the move."),
+    degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) is still open after its timeout. Fix the shard that `prkdb status` reports."),
+    degraded("task_failing", "A [background task](../guide/runbooks.md#a-background-task-fails) has been failing for 30 seconds. Fix the cause that `prkdb status` reports."),
+    degraded("archive_behind", "The [archive](../guide/archive.md#when-the-archive-is-behind) gets no new restore points. Fix the cause that `prkdb status` reports."),
     degraded("archive_conflict", "Nodes differ in `serve --archive`, or [a copy of the cluster](../guide/archive.md#conflicts) uses the archive."),
     degraded("archive_damaged", "The archive's [folder](../guide/archive.md#the-archive-is-missing) or [one of its objects](../guide/archive.md#damage) is missing or damaged: follow the hint of `prkdb status`."),
     degraded("archive_failing", "A [base backup or the deletion of old objects](../guide/archive.md#background-work-fails) keeps failing: fix the cause that `prkdb status` reports."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
-    degraded("index_memory", "Keys take 80 % of their memory: delete keys, or raise `serve --index-memory`."),
-    degraded("memory", "Keys, producers and streams take 80 % of their memory: delete keys, move shards away, or raise `serve --memory`."),
-    degraded("memory_maps", "Segments take 80 % of their maps: raise `vm.max_map_count`, and restart the node."),
-    degraded("open_files", "The node has 80 % of its files open: raise `LimitNOFILE=` or `ulimit -n`."),
-    degraded("partitions", "The cluster has 80 % of its million partitions: drop collections."),
-    degraded("partition_numbers", "The cluster has assigned 80 % of its numbers for partitions: plan a new cluster."),
+    degraded("index_memory", "The key index uses 80 % of its memory limit. Delete keys, or raise `serve --index-memory`."),
+    degraded("memory", "Keys, producers and streams use 80 % of their memory limit. Delete keys, move shards away, or raise `serve --memory`."),
+    degraded("memory_maps", "Segments use 80 % of the available memory mappings. Raise `vm.max_map_count`, and restart the node."),
+    degraded("open_files", "The node uses 80 % of its limit of open files. Raise `LimitNOFILE=` or `ulimit -n`."),
+    degraded("partitions", "The cluster has reached 80 % of its limit of one million partitions. Drop collections."),
+    degraded("partition_numbers", "The cluster has used 80 % of its internal partition IDs, which are never reused. Plan a migration to a new cluster."),
     degraded("clock_skew", "Check the machine's clock. [Values expire on time](../guide/expiry.md#what-you-can-rely-on)."),
-    degraded("certificate_expiring", "Renew the certificate that `prkdb status` names."),
-    degraded("certificate_refused", "Clients would refuse the chain of `serve --tls-cert`: `prkdb status` says why."),
-    degraded("insecure_callers", "Give clients a token and nodes the key, then remove `allow_insecure`."),
+    degraded("certificate_expiring", "Renew the certificate that `prkdb status` reports."),
+    degraded("certificate_refused", "Clients would reject the certificate chain of `serve --tls-cert`. `prkdb status` reports why."),
+    degraded("insecure_callers", "Give every client a token and every node the cluster key, and then remove `allow_insecure`."),
     degraded("audit_lines_lost", "Check the file of `serve --audit-log` and its disk."),
 ];
 
@@ -142,7 +142,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
             reasons.push(node.reason(Critical, "leaderless_shard", shard, message, &hint));
         }
         if handle.lacks_quorum() {
-            let finding = format!("shard {number}: no majority of its nodes answers");
+            let finding = format!("shard {number}: a majority of its voters does not respond");
             let (message, hint) = outage::describe(node, number, &finding, may_see);
             reasons.push(node.reason(Critical, "no_quorum", shard, message, &hint));
         }
@@ -160,10 +160,10 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         let stalled = lock(&handle.stalls).nodes();
         for other in stalled {
             let message = format!(
-                "node {other} answers, but has taken no entries of shard {number} for 30 seconds"
+                "node {other} responds, but has not accepted entries of shard {number} for 30 seconds"
             );
             let hint = format!(
-                "mend the other reasons first; then see the logs of both nodes, and restart node {other}"
+                "fix the other problems first; then read the logs of both nodes, and restart node {other}"
             );
             reasons.push(node.reason(Degraded, "under_replicated", shard, message, &hint));
         }
@@ -171,11 +171,10 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         if skew_ms.abs() >= CLOCK_SKEW_MS {
             let side = if skew_ms > 0 { "behind" } else { "ahead of" };
             let message = format!(
-                "the clock was set: the time of shard {number} is {} ms {side} it. Values expire when they should",
+                "the clock was set: the time of shard {number} is {} ms {side} it. Values still expire on time",
                 skew_ms.abs()
             );
-            let hint = "check the machine's clock. To let the shard's time jump to it, which ends values by as much, \
-                        stop the node, remove the file CLOCK in its data directory, and start it";
+            let hint = "check the machine's clock. To make the shard adopt the clock's time, which shifts every expiry by the difference, stop the node, remove the file CLOCK in its data directory, and start it";
             reasons.push(node.reason(Degraded, "clock_skew", shard, message, hint));
         }
     }
@@ -227,7 +226,7 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
             let message =
                 format!("shard {number} is being rebuilt from the other nodes: {}", finding.detail);
             let verb = if finding.cause == Cause::NoRoom { "enlarge" } else { "replace" };
-            let hint = format!("wait; if it happens again and again, {verb} the disk");
+            let hint = format!("wait; if it happens repeatedly, {verb} the disk");
             (Degraded, "repairing", message, hint)
         }
         Some(Repair { finding, obstacle: Some(obstacle), .. })
@@ -243,15 +242,14 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
             (Critical, "damaged", message, format!("it is not repaired: {obstacle}"))
         }
         None if damage.places > 0 => {
-            let hint = "the log of the node names them; an earlier backup may have what is lost, and so may other nodes";
+            let hint = "the log of the node lists the damaged places; other nodes or an earlier backup may have the lost records";
             (Critical, "damaged", places(), hint.to_owned())
         }
         None if handle.is_some_and(|it| it.group.is_in_doubt() && !it.group.is_alone()) => {
             let message = format!(
-                "the start cut the end off the log of shard {number}: this node votes again when a leader or all other \
-                 voters have answered"
+                "an incomplete entry was truncated from the log of shard {number} at startup: this node votes again when a leader or all other voters have responded"
             );
-            let hint = "start the nodes that are down; if one is gone for good, start this one once with --trust-log";
+            let hint = "start the nodes that are down; if one of them is permanently lost, start this node once with --trust-log";
             (Degraded, "cut_tail", message, hint.to_owned())
         }
         None => return None,
@@ -284,7 +282,8 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
                 row.nodes.len().max(layout.replicas as usize),
             );
             for down in row.nodes.difference(&voters).filter(|it| !cluster.is_up(**it)) {
-                let message = format!("shard {shard} is to move to node {down}, which is down");
+                let message =
+                    format!("shard {shard} is scheduled to move to node {down}, which is down");
                 let hint = format!(
                     "start it, or choose another node: prkdb shard move {shard} --from {down} --to NODE"
                 );
@@ -293,7 +292,7 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
             if up < wanted && row.founder.is_none() {
                 let message = format!("shard {shard} has {up} of its {wanted} replicas");
                 let hint = if up < row.nodes.len() {
-                    "start the nodes that are down, or wait until others have their replicas"
+                    "start the nodes that are down, or wait until their replicas have been rebuilt on other nodes"
                 } else {
                     "add nodes, or keep fewer replicas: prkdb rebalance --replicas N"
                 };
@@ -324,9 +323,9 @@ fn report_tasks(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>)
     for (task, shard, failure) in node.failing_tasks.lasting() {
         let place = shard.map(|shard| format!(" of shard {shard}")).unwrap_or_default();
         // The failure may name any collection.
-        let cause = if may_see("*") { &failure } else { "the log of the node says why" };
+        let cause = if may_see("*") { &failure } else { "see the log of the node for the cause" };
         let message = format!("node {} cannot {task}{place}: {cause}", node.node_id());
-        let hint = "the node keeps trying; mend the other reasons first";
+        let hint = "the node keeps retrying; fix the other problems first";
         reasons.push(node.reason(Degraded, "task_failing", shard, message, hint));
     }
 }
@@ -334,17 +333,17 @@ fn report_tasks(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>)
 /// Reports the problems that belong to no single shard.
 fn report_node(node: &Node, space: Option<(u64, u64)>, reasons: &mut Vec<v1::Reason>) {
     if node.shards().local().any(|handle| handle.is_drained()) {
-        let message = format!("node {} is drained: it leads nothing", node.node_id());
+        let message = format!("node {} is drained: it does not lead any shard", node.node_id());
         let hint = format!("prkdb drain {} --undo", node.node_id());
         reasons.push(node.reason(Degraded, "drained", None, message, &hint));
     }
     if let Some((better, missed)) = node.cluster().better_connected() {
         let missed = missed.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         let message = format!(
-            "node {} does not reach node {missed}, which node {better} reaches",
+            "node {} cannot reach node {missed}, although node {better} can",
             node.node_id()
         );
-        let hint = "check the network between the two";
+        let hint = "check the network between the two nodes";
         reasons.push(node.reason(Degraded, "link_down", None, message, hint));
     }
     if let Some((free, total)) =

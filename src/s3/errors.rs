@@ -30,7 +30,7 @@ const KNOWN: [(&str, ErrorCode, &str); 9] = [
     (
         "invalid peer certificate",
         ErrorCode::ArchiveUnavailable,
-        "name the store's authority in AWS_CA_BUNDLE",
+        "set AWS_CA_BUNDLE to the certificate authority of the store",
     ),
 ];
 

@@ -75,7 +75,7 @@ impl Http {
         let sending = request.body().content_length() as u64 / BYTES_PER_SECOND_MIN;
         let time_max = SILENCE_MAX + Duration::from_secs(sending);
         let answer = timeout(time_max, self.0.request(request)).await;
-        let answer = answer.map_err(|_| format!("no answer in {} s", time_max.as_secs()))?;
+        let answer = answer.map_err(|_| format!("no response within {} s", time_max.as_secs()))?;
         let (head, body) = answer.map_err(|error| deepest(&error))?.into_parts();
         let body = collect(body).await?;
         let body = if head.status.is_success() { body } else { summary(&body).into() };
@@ -98,11 +98,11 @@ async fn collect(mut body: Incoming) -> Result<Bytes, String> {
     let mut whole = BytesMut::with_capacity(announced.min(ANSWER_BYTES_MAX));
     loop {
         let frame = timeout(SILENCE_MAX, body.frame()).await;
-        let frame = frame.map_err(|_| format!("the answer stalls for {SILENCE_MAX:?}"))?;
+        let frame = frame.map_err(|_| format!("the response has stalled for {SILENCE_MAX:?}"))?;
         let Some(frame) = frame else { return Ok(whole.freeze()) };
         let data = frame.map_err(|error| deepest(&error))?.into_data().unwrap_or_default();
         if whole.len() + data.len() > ANSWER_BYTES_MAX {
-            return Err(format!("the answer exceeds {} MiB", ANSWER_BYTES_MAX >> 20));
+            return Err(format!("the response exceeds {} MiB", ANSWER_BYTES_MAX >> 20));
         }
         whole.extend_from_slice(&data);
     }

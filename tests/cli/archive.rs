@@ -256,7 +256,11 @@ fn a_copy_of_the_directory_is_a_conflict_and_adds_no_page() {
     let pages = vault.objects("journal").len();
     let other = vault.start(other.killed(), &[]);
     let said = other.run("archive sync --timeout 60s");
-    assert!(said.code == 7 && said.stderr.contains("has another entry"), "{}", said.stderr);
+    assert!(
+        said.code == 7 && said.stderr.contains("differs from the cluster at entry"),
+        "{}",
+        said.stderr
+    );
     assert!(has_reason(&other, "archive_conflict"));
     assert_eq!(vault.objects("journal").len(), pages);
     assert_eq!(ok(&vault.restored(""), "get who").trim(), "original");

@@ -94,9 +94,10 @@ fn a_changed_log_level_holds_after_a_hangup_and_a_wrong_file_changes_nothing() {
     assert!(!node.log().contains("INFO"), "{}", node.log());
     node.reload("log_level = \"info\"\n");
     assert!(node.log().contains("the log level is set"), "{}", node.log());
-    assert!(!node.log().contains("wait for a restart"), "{}", node.log());
+    assert!(!node.log().contains("only after a restart"), "{}", node.log());
     node.reload("log_level = \"info\"\nmax-value = \"2MiB\"\nmax_connections = 100\n");
     let log = node.log();
-    let waiting = log.lines().find(|line| line.contains("changed keys wait for a restart"));
+    let waiting =
+        log.lines().find(|line| line.contains("settings take effect only after a restart"));
     assert!(waiting.is_some_and(|line| line.contains("max_connections, max_value")), "{log}");
 }

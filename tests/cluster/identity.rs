@@ -31,7 +31,9 @@ fn founders_that_a_member_calls_begin_no_cluster() {
     wait_until("the empty node names the standby", waits);
     let first = format!("1={}", cluster.addresses.first().unwrap());
     cluster.spawn_alone(1, &["--peers", &first]);
-    wait_until("the other founder waits", || cluster.has_logged(1, "waiting for node 1 to begin"));
+    wait_until("the other founder waits", || {
+        cluster.has_logged(1, "waiting for node 1 to bootstrap")
+    });
     assert!(!cluster.data(0).exists());
     cluster.kill(&[2]);
     cluster.await_ready(0);

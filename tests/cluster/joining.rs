@@ -56,7 +56,7 @@ async fn one_node_grows_to_three_and_shrinks_again_without_a_stop() {
     cluster.kill(&[2]);
     // With one node down, another cannot be taken out: the rest would have no majority.
     let said = refused(&cluster, 0, &["member", "remove", "2", "--yes", "--timeout", "60s"], 7);
-    assert!(said.contains("1 of 2 nodes that vote are available"), "{said}");
+    assert!(said.contains("1 of 2 voters are available"), "{said}");
     cluster.start_alone(2, &["--join", &first]);
 
     // The one that leads goes, too, and ends by itself.
@@ -68,7 +68,7 @@ async fn one_node_grows_to_three_and_shrinks_again_without_a_stop() {
     assert_eq!(plan.lines().count(), 2, "{plan}");
     done(&cluster, other, &["member", "remove", &id, "--yes"]);
     assert_eq!(cluster.ended(leader), Some(7));
-    assert!(cluster.has_logged(leader, "was taken out of the cluster"));
+    assert!(cluster.has_logged(leader, "was removed from the cluster"));
     let (code, said) = not_started(&cluster, leader, &[]);
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("start it with an empty data directory"), "{said}");
@@ -79,7 +79,7 @@ async fn one_node_grows_to_three_and_shrinks_again_without_a_stop() {
     done(&cluster, other, &["member", "remove", &gone, "--yes"]);
     assert_eq!(cluster.ended(last), Some(7));
     let said = refused(&cluster, other, &["member", "remove", &kept, "--yes"], 7);
-    assert!(said.contains("is the only one that votes"), "{said}");
+    assert!(said.contains("is the only voter"), "{said}");
     assert_eq!(done(&cluster, other, &["get", "after"]), "2\n");
     cluster.kill(&[other]);
     // What its command line names has gone.
@@ -108,7 +108,7 @@ async fn a_standby_follows_without_a_vote_until_it_is_promoted() {
     assert!(said.contains("waiting for a cluster"), "{said}");
     let member = cluster.addresses[1].to_string();
     let said = refused(&cluster, 0, &["replication", "add", &member], 7);
-    assert!(said.contains("node 2 is a member that votes"), "{said}");
+    assert!(said.contains("node 2 is a voting member"), "{said}");
 
     done(&cluster, 0, &["put", "k", "v1"]);
     let added = done(&cluster, 1, &["replication", "add", &target, "--wait"]);
@@ -125,7 +125,7 @@ async fn a_standby_follows_without_a_vote_until_it_is_promoted() {
     assert!(listed.contains("connecting") || listed.contains("unreachable"), "{listed}");
     // Nobody would be there to give the vote that it adds to the count.
     let said = refused(&cluster, other, &["member", "promote", "4"], 4);
-    assert!(said.contains("does not answer"), "{said}");
+    assert!(said.contains("does not respond"), "{said}");
     cluster.start_alone(3, &["--standby"]);
     done(&cluster, other, &["replication", "wait", "4", "--timeout", "30s"]);
     assert_eq!(done(&cluster, 3, &["get", "k", "--consistency", "stale"]), "v2\n");
@@ -136,7 +136,7 @@ async fn a_standby_follows_without_a_vote_until_it_is_promoted() {
     done(&cluster, other, &["member", "promote", "4"]);
     assert!(!done(&cluster, other, &["member", "list"]).contains("standby"));
     let said = refused(&cluster, other, &["replication", "remove", "4"], 3);
-    assert!(said.contains("4 is no standby"), "{said}");
+    assert!(said.contains("4 is not a standby"), "{said}");
     done(&cluster, other, &["member", "remove", "4", "--yes"]);
     assert_eq!(cluster.ended(3), Some(7));
 }

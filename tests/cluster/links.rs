@@ -29,7 +29,7 @@ async fn the_node_that_reaches_both_ends_of_a_broken_link_leads() {
     }
     wait_until("status names the link", || {
         let status = cluster.line(2, "status -o json").output().unwrap();
-        text(&status).contains("node 1 does not reach node 2, which node 3 reaches")
+        text(&status).contains("node 1 cannot reach node 2, although node 3 can")
     });
 }
 

@@ -40,7 +40,7 @@ fn with_two_of_three_disks_lost_the_status_names_the_node_with_the_data() {
     }
     let hint = "lost on nodes 1, 2 and left on only node 3";
     await_line(&cluster, 0, "it holds partitions of default", hint);
-    let (code, status) = await_line(&cluster, 0, "is lost on this node", "no node leads the shard");
+    let (code, status) = await_line(&cluster, 0, "is lost on this node", "the shard has no leader");
     assert_eq!((code, status["nodes"].as_array().unwrap().len()), (Some(10), 3), "{status}");
 
     cluster.insist(0, "backup create last --consistency stale");

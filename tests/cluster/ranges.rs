@@ -167,7 +167,7 @@ fn what_cannot_be_done_is_refused_by_name_and_changes_nothing() {
         ("partition split default:0 --at m --yes", 7, "hashes its keys"),
         ("partition move default:0 --to-shard 2", 7, "not movable"),
         ("partition move users:0 --to-shard 3", 3, "no shard 3"),
-        ("collection alter topic --movable --yes", 7, "partitioner client"),
+        ("collection alter topic --movable --yes", 7, "partitioner 'client'"),
         ("collection alter users --partitions 4", 7, "key index"),
         ("collection create users --partitioner range --split-keys g", 7, "other settings"),
         ("collection create twice --partitioner range --split-keys g,g", 1, "given twice"),
@@ -192,7 +192,7 @@ fn a_target_without_room_for_the_keys_is_refused() {
     attempt(&cluster, "batch-put -c big input --format delimited");
     let refused = attempt(&cluster, "partition move big:0 --to-shard 2");
     assert!(
-        String::from_utf8_lossy(&refused.stderr).contains("shard 2 has no room"),
+        String::from_utf8_lossy(&refused.stderr).contains("shard 2 does not have enough"),
         "{refused:?}"
     );
     assert!(!cluster.must(0, "collection describe big").contains("moving"));

@@ -35,9 +35,9 @@ fn the_last_node_goes_on_alone_and_the_old_majority_cannot_come_back() {
     cluster.insist(0, "put k kept");
     cluster.catch_up(2);
     assert!(
-        cluster.says(2, 7, "recover --lost 1,2 --dry-run").contains("answers, so it is not lost")
+        cluster.says(2, 7, "recover --lost 1,2 --dry-run").contains("responds, so it is not lost")
     );
-    assert!(cluster.says(2, 3, "recover --lost 9 --dry-run").contains("node 9 is no member"));
+    assert!(cluster.says(2, 3, "recover --lost 9 --dry-run").contains("node 9 is not a member"));
     assert!(cluster.says(2, 0, "recover").contains("nothing is left to do"));
     cluster.kill(&ALL);
     cluster.spawn(2, &[]);

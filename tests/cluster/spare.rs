@@ -47,7 +47,7 @@ fn a_node_that_a_shard_needs_is_not_given_up_and_a_node_without_its_shard_is_not
             output.status.code() == Some(7) && said.contains("shard 1 ") && said.contains(words)
         });
     };
-    let silent = format!("node {} does not answer", lost + 1);
+    let silent = format!("node {} does not respond", lost + 1);
 
     cluster.kill(&[lost]);
     is_refused(&cluster, &format!("drain {id}"), &silent);

@@ -73,14 +73,19 @@ async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
     new.spawn_alone(0, &["--peers", &format!("2={absent},3={unused}")]);
     let (code, said) = refused(&new, 2, &format!("1={first}"));
     assert_eq!(code, Some(7), "{said}");
-    assert!(said.contains("this node was given a list of nodes 1, 3, node 1"), "{said}");
+    assert!(
+        said.contains("this node was started with the list of nodes 1, 3, but node 1"),
+        "{said}"
+    );
     cluster.kill(&[2]);
     // Only a node without data can take this for a mistake: members may exchange their addresses.
     let empty = Cluster::new(3);
     let (code, said) = refused(&empty, 2, &format!("1={two},2={one}"));
     assert_eq!(code, Some(7), "{said}");
     assert!(
-        said.contains(&format!("--peers says that node 1 is at {two}: there is node 2")),
+        said.contains(&format!(
+            "--peers lists node 1 at {two}, but the node at that address is node 2"
+        )),
         "{said}"
     );
     let (code, said) = refused(&cluster, 2, &format!("3={one}"));
@@ -160,7 +165,7 @@ async fn of_three_nodes_with_the_same_backup_one_serves() {
     // Any node may be the one that stays: it depends on which of them opens its directory first.
     let mut refused = Vec::new();
     wait_until("two nodes are refused", || {
-        let hint = "keep the directory of one node";
+        let hint = "keep the data directory of one node";
         refused = (0..3).filter(|node| restored.has_logged(*node, hint)).collect();
         refused.len() >= 2
     });

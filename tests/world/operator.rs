@@ -98,7 +98,7 @@ async fn promote(run: &Run, standby: u8) -> Result<(), ClientError> {
         let Err(error) = client.promote_member(standby.into(), false).await else { break };
         has_begun |= error.outcome() == Some(Outcome::Unknown);
         // With all votes taken, no attempt can have given the node one.
-        let has_no_vote = error.to_string().contains("nodes vote, and no more can");
+        let has_no_vote = error.to_string().contains("already has the maximum of");
         if !has_begun || has_no_vote || run.is_ending() {
             return Err(error);
         }
@@ -226,7 +226,7 @@ impl Operator {
                 run.hosts.all().into_iter().filter_map(|it| Some((it, run.hosts.end_of(it)?)))
             {
                 let is_removed = self.replaced.borrow().contains(&host)
-                    && end.contains("taken out of the cluster");
+                    && end.contains("removed from the cluster");
                 if run.hosts.has_failed_sync(host) && end.contains("Input/output error") {
                     continue;
                 }

@@ -113,9 +113,9 @@ async fn one(
             Ok((Shard { shard, ..Shard::default() }, Files::Lost))
         }
         Best::Lost => {
-            let message = format!("no node that answers has shard {shard}");
+            let message = format!("no reachable node has shard {shard}");
             Err(Failure::new(ErrorCode::NoLeader, message)
-                .with_hint("ask a node that has data: prkdb status lists them"))
+                .with_hint("connect to a node that has data; prkdb status lists the nodes"))
         }
     }
 }

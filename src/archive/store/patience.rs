@@ -45,7 +45,8 @@ impl Patience {
             return Err(error);
         }
         if left.is_zero() {
-            let message = format!("the store is unavailable for {} s: {error}", waited.as_secs());
+            let message =
+                format!("the store has been unavailable for {} s: {error}", waited.as_secs());
             return Err(Error { message, ..error });
         }
         if self.is_report_due() {

@@ -128,7 +128,7 @@ async fn run(
             Ok(base)
         }
         Err(failure) => {
-            warn!(shard, %failure, "cannot archive a base; will retry");
+            warn!(shard, %failure, "cannot upload a base backup; will retry");
             let failing = Failing::after(earlier_failure.as_ref(), &failure);
             let factor = match failure.code {
                 ErrorCode::Corrupt => PAUSE_PER_ATTEMPT_MAX,

@@ -123,11 +123,10 @@ fn compare(shard: &Shard, mark: Mark) -> Comparison {
     let (Mark { term, index, witness }, applied) = (mark, applied(shard).index);
     if index > applied {
         return Comparison::Differs(format!(
-            "has entry {index}, and the cluster ends with {applied}"
+            "has entry {index}, but the last entry of the cluster is {applied}"
         ));
     }
-    let differs =
-        |index| Comparison::Differs(format!("has another entry {index} than the cluster"));
+    let differs = |index| Comparison::Differs(format!("differs from the cluster at entry {index}"));
     match shard.log_id_at(index) {
         Some(id) if id.term != term => return differs(index),
         Some(_) => {}

@@ -81,8 +81,10 @@ pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
     let lag_max = (node.config().archive.interval * BEHIND_INTERVALS).max(BEHIND_TIME_MIN);
     if let Some(lag) = lag(node).filter(|lag| *lag > lag_max) {
         let cause = view.cause.as_ref().map_or("the store is slow".to_owned(), Failure::to_string);
-        let message =
-            format!("the archive may lack the writes of the last {} s: {cause}", lag.as_secs());
+        let message = format!(
+            "the archive may be missing the writes of the last {} s: {cause}",
+            lag.as_secs()
+        );
         let hint = view.cause.as_ref().map_or("", |cause| &cause.hint);
         report("archive_behind", message, &or_fix(hint, "the archive then catches up"));
     }
@@ -101,8 +103,7 @@ pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
     if let Some(lost) = view.lost {
         report("archive_damaged", lost.to_string(), &lost.hint);
     } else if let Some(message) = view.damage {
-        let hint =
-            "take new bases with prkdb archive sync --base; prkdb archive verify names all damage";
+        let hint = "take new base backups with prkdb archive sync --base; prkdb archive verify lists all damaged objects";
         report("archive_damaged", message, hint);
     }
     reasons

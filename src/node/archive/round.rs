@@ -78,7 +78,8 @@ fn next_page(newest: &Page, shards: &[bool]) -> Page {
 fn without_base(shard: u32, leads: &Leads) -> Failure {
     let why = leads.base_failure.as_deref().unwrap_or("it is being uploaded");
     let hint = leads.base_failing.as_ref().map(|failing| failing.hint.clone());
-    unavailable(format!("shard {shard} has no base: {why}")).with_hint(hint.unwrap_or_default())
+    unavailable(format!("shard {shard} has no base backup: {why}"))
+        .with_hint(hint.unwrap_or_default())
 }
 
 fn row_of(page: &mut Page, shard: u32) -> &mut Row {
@@ -271,7 +272,7 @@ fn missed(causes: Vec<Failure>, ends: &[(u32, End)]) -> Outcome {
     }
     let late = || {
         unavailable(
-            "the leaders of the shards did not all hold their writes at one time".to_owned(),
+            "the shard leaders could not all pause their writes at the same time".to_owned(),
         )
     };
     Outcome::Missed(causes.into_iter().next().unwrap_or_else(late))

@@ -210,7 +210,10 @@ pub(super) async fn call<T: DeserializeOwned>(
     };
     let Ok(answer) = tokio::time::timeout(time_max, Box::pin(answered)).await else {
         let id = at.map_or(node.node_id(), |other| other.node_id);
-        return Err(unavailable(format!("node {id} has not answered in {} s", time_max.as_secs())));
+        return Err(unavailable(format!(
+            "node {id} did not respond within {} s",
+            time_max.as_secs()
+        )));
     };
     decode(&answer?)
 }
@@ -226,7 +229,7 @@ pub(super) async fn call_leader<T: DeserializeOwned>(
         loop {
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             if node.leader_of_shard(shard) != Some(id) {
-                return unavailable(format!("node {id} does not lead it any more"));
+                return unavailable(format!("node {id} is no longer its leader"));
             }
         }
     };

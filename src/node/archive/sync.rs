@@ -169,8 +169,10 @@ fn unserved(
             format!("the base backup of shard {shard} has failed: {}", failing.cause),
             failing.hint,
         ),
-        _ if bases_from_page > 0 => ("the new bases are not complete".to_owned(), String::new()),
-        _ => ("the store has not answered yet".to_owned(), String::new()),
+        _ if bases_from_page > 0 => {
+            ("the new base backups are not complete".to_owned(), String::new())
+        }
+        _ => ("the store has not responded yet".to_owned(), String::new()),
     };
     v1::SyncArchiveReply { cause, hint, bases_from_page, ..Default::default() }
 }
@@ -238,7 +240,8 @@ pub(crate) async fn take_last_point(node: &Arc<Node>) {
             Some(_) if node.peers().level(id) < LEVEL_OF_LAST_POINTS => return,
             Some(writer) => {
                 let call = call_leader(node, (0, Some(writer)), Step::LastPoint);
-                let late = |_| Err(unavailable(format!("node {id} has not taken one in time")));
+                let late =
+                    |_| Err(unavailable(format!("node {id} did not take a restore point in time")));
                 timeout_at(deadline, Box::pin(call)).await.unwrap_or_else(late)
             }
         };
@@ -250,5 +253,5 @@ pub(crate) async fn take_last_point(node: &Arc<Node>) {
             break;
         }
     }
-    warn!(%cause, "stopping without a last point in the archive");
+    warn!(%cause, "stopping without a final restore point in the archive");
 }

@@ -353,7 +353,8 @@ impl Writer {
         let mut journal = Journal { folder, id, newest, unconfirmed };
         let recovery = node.fencing().number();
         if journal.newest.recovery > recovery {
-            let message = "the archive is of nodes that have recovered without this one".to_owned();
+            let message =
+                "the archive belongs to a cluster that was recovered without this node".to_owned();
             return Err(conflict(
                 message,
                 "stop this node, and start it with an empty directory and --join",
@@ -401,7 +402,7 @@ impl Writer {
         self.misses = self.misses.saturating_add(1);
         // The first rounds of a term or of a base often miss.
         if self.misses >= 8 && self.misses.is_power_of_two() {
-            warn!(%cause, rounds = self.misses, "the archive gets no new point");
+            warn!(%cause, rounds = self.misses, "cannot add a restore point to the archive");
         }
         node.archive.view.send_modify(|view| {
             (view.cause, view.is_behind, view.attempted) = (Some(cause), true, request);

@@ -101,7 +101,10 @@ pub(super) fn not_altered(name: &CollectionName, error: AlterError) -> Failure {
 }
 
 pub(super) fn changed_meanwhile(name: &CollectionName) -> Failure {
-    Failure::new(ErrorCode::VersionMismatch, format!("collection '{name}' was changed meanwhile"))
+    Failure::new(
+        ErrorCode::VersionMismatch,
+        format!("collection '{name}' was changed concurrently"),
+    )
 }
 
 pub(super) fn colocate(node: &Node, known: &CollectionEntry) -> Result<Decision, Failure> {
@@ -110,7 +113,7 @@ pub(super) fn colocate(node: &Node, known: &CollectionEntry) -> Result<Decision,
         let message =
             format!("collection '{}' was made movable, or a partition of it is moving", known.name);
         return Err(Failure::new(ErrorCode::AlterRefused, message)
-            .with_hint("wait for the move, or create a collection with --colocate, and copy"));
+            .with_hint("wait for the move to finish, or create a collection with --colocate and copy the records to it"));
     }
     if known.settings.placement == Placement::Colocated {
         return Ok(Decision::Unchanged(known.clone()));
@@ -121,7 +124,7 @@ pub(super) fn colocate(node: &Node, known: &CollectionEntry) -> Result<Decision,
             place.number, known.name, place.shard
         );
         return Err(Failure::new(ErrorCode::AlterRefused, message)
-            .with_hint("create a collection with --colocate, and copy"));
+            .with_hint("create a collection with --colocate, and copy the records to it"));
     }
     let settings = CollectionSettings { placement: Placement::Colocated, ..known.settings };
     Ok(Decision::Write(next_row(node, known, settings)?, None))
@@ -238,10 +241,10 @@ pub(super) fn check_one_shard(route: &Route) -> Result<(), Failure> {
     if route.shards().len() > 1 {
         let name = &route.collection.name;
         let message = format!(
-            "collection '{name}' is spread over shards, and the partitioner client needs one"
+            "collection '{name}' is spread over several shards, but the partitioner 'client' needs a single shard"
         );
         return Err(Failure::new(ErrorCode::AlterRefused, message)
-            .with_hint("create a collection with --colocate, and copy"));
+            .with_hint("create a collection with --colocate, and copy the records to it"));
     }
     Ok(())
 }

@@ -104,11 +104,11 @@ fn check_lasting_choices(route: &Route, wanted: &Declaration) -> Result<(), Fail
     } else if wanted.layout.ranges.is_empty() == known.has_ranges()
         || settings.partitioner != known.settings.partitioner
     {
-        "another partitioner would move its keys to other partitions"
+        "the partitioner cannot be changed, because existing keys would map to different partitions"
     } else if route.has_client_partitioner()
         && !wanted.properties.contains_key(CLIENT_PARTITIONER.0)
     {
-        "it has the partitioner client, which cannot be undone"
+        "it has the partitioner 'client', which cannot be undone"
     } else if (known.settings.placement, settings.placement)
         == (Placement::Colocated, Placement::Spread)
     {
@@ -119,5 +119,5 @@ fn check_lasting_choices(route: &Route, wanted: &Declaration) -> Result<(), Fail
         return Ok(());
     };
     Err(Failure::new(ErrorCode::AlterRefused, format!("collection '{}': {why}", known.name))
-        .with_hint("create another collection with these settings, and copy"))
+        .with_hint("create another collection with these settings, and copy the records to it"))
 }

@@ -26,7 +26,7 @@ pub(crate) fn check_split_key(key: &[u8]) -> Result<(), Failure> {
         key.len()
     );
     Err(Failure::new(ErrorCode::KeyTooLarge, message)
-        .with_hint("split at the beginning of the key"))
+        .with_hint("split at a shorter prefix of the key"))
 }
 
 /// Returns the layout of a new collection whose ranges begin at some keys, in any order.
@@ -66,12 +66,12 @@ pub(super) fn check_layout(
         && properties.is_some_and(|all| all.contains_key(CLIENT_PARTITIONER.0))
     {
         return Err(refused(format!(
-            "collection '{name}': the partitioner client keeps all keys in one shard, so it excludes ranges and --movable"
+            "collection '{name}': the partitioner 'client' keeps all keys in one shard, so it cannot be combined with ranges or --movable"
         )));
     }
     if row.has_ranges() && row.layout.ranges.len() != row.partitions.len() {
         return Err(refused(format!(
-            "collection '{name}' has ranges: it gets more partitions by splits"
+            "collection '{name}' is partitioned by range: to add a partition, split an existing one"
         ))
         .with_hint("prkdb partition split --help"));
     }

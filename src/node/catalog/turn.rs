@@ -116,7 +116,7 @@ impl<'a> Turn<'a> {
         }
         Err(Failure::new(
             ErrorCode::NoLeader,
-            format!("collection '{}' was changed meanwhile", row.name),
+            format!("collection '{}' was changed concurrently", row.name),
         ))
     }
 
@@ -204,10 +204,11 @@ fn unfinished(row: &CollectionEntry, failed: BTreeMap<u32, Failure>) -> Option<F
         format!("the change of collection '{}' is stored", row.name)
     };
     let late = match numbers.as_slice() {
-        [one] => format!("shard {one} follows"),
-        all => format!("shards {} follow", all.join(", ")),
+        [one] => format!("shard {one} will apply it"),
+        all => format!("shards {} will apply it", all.join(", ")),
     };
     let message = format!("{done}; {late} later: {cause}").into();
-    let hint = "the cluster finishes the change when every shard takes writes: prkdb status".into();
+    let hint =
+        "the cluster finishes the change when every shard accepts writes; see: prkdb status".into();
     Some(Failure { outcome: Outcome::Unknown, message, hint, ..cause })
 }

@@ -184,8 +184,8 @@ impl Cluster<'_> {
         let from = asks.from.clone().unwrap_or_default();
         let id = from.node_id;
         if from.protocol != PROTOCOL {
-            let message = format!("node {id} speaks another version of the messages between nodes");
-            return Err(mismatch(message).with_hint("run one release everywhere"));
+            let message = format!("node {id} uses a different version of the peer protocol");
+            return Err(mismatch(message).with_hint("run the same release on all nodes"));
         }
         check_member(&self.node.catalog(), &from)?;
         if !from.cluster_id.is_empty() && from.cluster_id != self.node.cluster_id().as_slice() {
@@ -221,7 +221,7 @@ impl Cluster<'_> {
             return Err(mismatch(message).with_hint(format!("prkdb member replace {id}")));
         }
         if !is_member && asks.was_member {
-            let message = format!("node {id} was taken out of the cluster");
+            let message = format!("node {id} was removed from the cluster");
             let hint = "to join again, start it with an empty data directory";
             return Err(mismatch(message).with_hint(hint));
         }

@@ -120,7 +120,7 @@ impl Cluster<'_> {
         let moves = plan.iter().filter_map(|(shard, to)| {
             let from = leaders.get(shard).copied().unwrap_or_default();
             let reason = if from == 0 {
-                "no node leads it".to_owned()
+                "it has no leader".to_owned()
             } else {
                 format!("node {from} leads {} shards, node {to} leads {}", count(from), count(*to))
             };
@@ -152,12 +152,12 @@ impl Cluster<'_> {
                 Ok(from) => from,
                 Err(reason) => {
                     let reason = match &reason {
-                        Unanswered::Silent => "does not answer",
+                        Unanswered::Silent => "does not respond",
                         Unanswered::Failed(reason) => reason,
                     };
                     let message = format!("node {node} ({address}): {reason}");
                     return Err(
-                        refused(message).with_hint("start it, or take it out: prkdb member remove")
+                        refused(message).with_hint("start the node, or remove it with: prkdb member remove")
                     );
                 }
             };
@@ -165,8 +165,8 @@ impl Cluster<'_> {
             self.node.peers().set_down(node, false);
             if from.level < LEVEL_OF_LEADERS {
                 let message =
-                    format!("node {node} runs an older release, which would take the shards back");
-                return Err(refused(message).with_hint("run one release everywhere"));
+                    format!("node {node} runs an older release, which would undo the transfers of leadership");
+                return Err(refused(message).with_hint("run the same release on all nodes"));
             }
             Ok((from.ready_ms > 0).then_some(node))
         });
@@ -202,7 +202,7 @@ impl Cluster<'_> {
             while !handle.is_leading() {
                 if Instant::now() >= until {
                     let message = format!(
-                        "shard {} has another leader, which does not hand over",
+                        "the leader of shard {} did not transfer its leadership",
                         handle.number
                     );
                     return Err(refused(message).with_hint("prkdb shard list"));

@@ -23,8 +23,7 @@ use crate::{Node, NodeError, catalog::levels::LEVEL_OF_REPAIRS};
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Hint for nodes with directories of different clusters.
-const ONE_DIRECTORY: &str =
-    "keep the directory of one node, and start the others with empty ones: they join it";
+const ONE_DIRECTORY: &str = "keep the data directory of one node, and start the other nodes with empty directories, so that they join it";
 
 /// The role of a node at its first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +143,7 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
     }
     if !config.has_other_peers() && node.identity().is_some_and(|identity| identity.joins) {
         let reason = "the data directory is that of a node which has not joined its cluster yet";
-        let hint = "--join HOST:PORT, of a running node".to_owned();
+        let hint = "specify a running member with --join HOST:PORT".to_owned();
         return Err(refuse(ErrorCode::IdentityMismatch, reason.to_owned(), hint));
     }
     loop {
@@ -185,7 +184,9 @@ pub(crate) async fn check_peers(node: &Node) -> Result<(), NodeError> {
         peers.iter().try_for_each(|met| check(&own, met))?;
         refuse_twin(node, replies(&peers)).await?;
         let Some(other) = starts_another_cluster(&own, &peers)? else { return Ok(()) };
-        node.waits(format!("waiting for node {other} to end: its directory is of another cluster"));
+        node.waits(format!(
+            "waiting for node {other} to exit: its data directory belongs to another cluster"
+        ));
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -233,7 +234,7 @@ fn starts_another_cluster(own: &Own, peers: &[Met]) -> Result<Option<u64>, NodeE
         return Ok(Some(other));
     }
     let reason = format!(
-        "the data directories of nodes {other} and {} are of different clusters",
+        "the data directories of nodes {other} and {} belong to different clusters",
         own.node_id
     );
     Err(refuse(ErrorCode::IdentityMismatch, reason, ONE_DIRECTORY.to_owned()))
@@ -293,10 +294,10 @@ pub(super) fn check_protocol(peer: &v1::Introduction) -> Result<(), NodeError> {
         return Ok(());
     }
     let reason = format!(
-        "node {} ({}) speaks version {} of the messages between nodes, this one {PROTOCOL}",
+        "node {} ({}) uses version {} of the peer protocol, but this node uses version {PROTOCOL}",
         peer.node_id, peer.address, peer.protocol
     );
-    Err(refuse(ErrorCode::NewerFormat, reason, "run one release everywhere".into()))
+    Err(refuse(ErrorCode::NewerFormat, reason, "run the same release on all nodes".into()))
 }
 
 /// Compares a peer with this node's configuration, if it has answered.
@@ -305,8 +306,10 @@ fn check(this: &Own, (id, address, reply): &Met) -> Result<(), NodeError> {
     let Ok(reply @ v1::IntroduceReply { from: Some(peer), .. }) = reply else { return Ok(()) };
     check_protocol(peer)?;
     if peer.node_id != *id {
-        let reason =
-            format!("--peers says that node {id} is at {address}: there is node {}", peer.node_id);
+        let reason = format!(
+            "--peers lists node {id} at {address}, but the node at that address is node {}",
+            peer.node_id
+        );
         return Err(refuse(ErrorCode::IdentityMismatch, reason, String::new()));
     }
     if peer.replica != 0 && !own.cluster_id.is_empty() && peer.cluster_id != own.cluster_id {
@@ -334,13 +337,13 @@ fn check_list(own: &v1::Introduction, peer: &v1::Introduction) -> Result<(), Nod
         return Ok(());
     }
     let reason = format!(
-        "this node was given a list of nodes {}, node {} ({}) of {}",
+        "this node was started with the list of nodes {}, but node {} ({}) with {}",
         shown(&own.peers),
         peer.node_id,
         peer.address,
         shown(&peer.peers)
     );
-    let hint = "name the same nodes everywhere with --node-id and --peers".to_owned();
+    let hint = "specify the same nodes everywhere with --node-id and --peers".to_owned();
     Err(refuse(ErrorCode::IdentityMismatch, reason, hint))
 }
 
@@ -374,7 +377,7 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
         && !bug!(OpeningTakenForEmpty)
     {
         return Ok(Decision::Wait(format!(
-            "waiting for node {node_id} ({address}) to open its data directory; a new cluster needs empty ones"
+            "waiting for node {node_id} ({address}) to open its data directory; a new cluster is created only if all directories are empty"
         )));
     }
     said.iter().try_for_each(|peer| check_list(&own.said, peer))?;
@@ -393,7 +396,7 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
     Ok(if first == said.node_id {
         Decision::Go(Role::Begin)
     } else {
-        Decision::Wait(format!("waiting for node {first} to begin the cluster"))
+        Decision::Wait(format!("waiting for node {first} to bootstrap the cluster"))
     })
 }
 

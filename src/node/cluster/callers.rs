@@ -62,8 +62,7 @@ impl Cluster<'_> {
         let last = lock(&self.callers.last).clone();
         let (id, address, _) = last.filter(|(.., at)| at.elapsed() < SILENCE_TIME)?;
         Some(format!(
-            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join \
-             {address}, or restore a backup of that node; to begin an empty cluster, stop that node"
+            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address}, or restore a backup of that node; to bootstrap an empty cluster, stop that node"
         ))
     }
 

@@ -98,7 +98,7 @@ impl<'a> Cluster<'a> {
         let own: Vec<Replica> =
             replicas.into_iter().filter(|replica| node_of(self.node, replica) == node_id).collect();
         if own.is_empty() {
-            let message = format!("node {node_id} is no member of the cluster");
+            let message = format!("node {node_id} is not a member of the cluster");
             return Err(
                 Failure::new(ErrorCode::NodeNotFound, message).with_hint("prkdb member list")
             );
@@ -112,7 +112,7 @@ impl<'a> Cluster<'a> {
         // The leader's own membership changes also take the lock, but only briefly.
         timeout(self.node.timeouts().of(TURN_TIME_MAX), self.member_changes.lock()).await.map_err(
             |_| {
-                refused("another change of the nodes is in progress".to_owned())
+                refused("another membership change is in progress".to_owned())
                     .with_hint("prkdb member list")
             },
         )
@@ -147,7 +147,7 @@ impl<'a> Cluster<'a> {
         let mut after = before.clone();
         after.retain(|voter| *voter != node_id);
         if after.is_empty() {
-            return Err(refused(format!("node {node_id} is the only one that votes")));
+            return Err(refused(format!("node {node_id} is the only voter")));
         }
         self.check_spare(node_id, absence).await?;
         Ok(Voters { before, after })
@@ -168,15 +168,16 @@ impl<'a> Cluster<'a> {
         let turn = self.gather_shards(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
         if removal == Removal::OfStandby && !known.iter().all(|replica| replica.member.is_standby) {
-            return Err(refused(format!("node {node_id} is no standby"))
+            return Err(refused(format!("node {node_id} is not a standby"))
                 .with_hint(format!("prkdb member remove {node_id}")));
         }
         if removal == Removal::ToComeBack {
             for replica in &known {
                 if self.answers(replica).await {
                     let address = self.node.connections().address(&replica.member);
-                    let message = format!("node {node_id} ({address}) runs, with its data");
-                    let hint = "stop it first, if its directory is to be given up";
+                    let message =
+                        format!("node {node_id} ({address}) is running and still has its data");
+                    let hint = "to discard its data directory, stop the node first";
                     return Err(refused(message).with_hint(hint));
                 }
             }
@@ -193,7 +194,9 @@ impl<'a> Cluster<'a> {
             leave(self.node).await;
             drop(turn);
             self.node.check_leads(0)?;
-            return Err(refused(format!("node {node_id} leads, and no other node takes over")));
+            return Err(refused(format!(
+                "node {node_id} is the leader, and no other node can take over"
+            )));
         }
         let _leaving = self.candidates.turn_away(node_id);
         // The metadata shard last: until then the node is a member, and the command can be repeated.
@@ -244,7 +247,10 @@ impl<'a> Cluster<'a> {
             return Ok((from.node_id, Voters { before: voters, after }, Added::Kept));
         }
         if from.address == self.node.advertised() {
-            return Err(refused(format!("{address} is node {} itself, which leads", from.node_id)));
+            return Err(refused(format!(
+                "{address} is node {} itself, which is the leader",
+                from.node_id
+            )));
         }
         if is_member {
             self.check_role(from.node_id, is_standby, &from.address)?;
@@ -253,7 +259,7 @@ impl<'a> Cluster<'a> {
         // This may be a retry after another leader invited the node.
         let joins = from.cluster_id == self.node.cluster_id().as_slice();
         if !from.awaits_adoption && !joins {
-            let message = format!("the node at {address} does not wait for a cluster");
+            let message = format!("the node at {address} is not waiting to be added to a cluster");
             return Err(refused(message).with_hint("start it with: prkdb serve --standby"));
         }
         if node != 0 && from.node_id != 0 && node != from.node_id {
@@ -306,7 +312,7 @@ impl<'a> Cluster<'a> {
             None if *from.cluster_id != self.node.cluster_id()
                 && self.replicas_of(wanted).is_ok() =>
             {
-                Err(refused(format!("the cluster has a node {wanted}"))
+                Err(refused(format!("the cluster already has a node {wanted}"))
                     .with_hint(format!("prkdb member replace {wanted}")))
             }
             None => Ok(wanted),
@@ -320,10 +326,7 @@ impl<'a> Cluster<'a> {
             return Ok(());
         }
         let (is, hint) = if is_standby {
-            (
-                "a member that votes",
-                format!("if it has a new disk, run: prkdb member add {address}"),
-            )
+            ("a voting member", format!("if it has a new disk, run: prkdb member add {address}"))
         } else {
             let hint = format!(
                 "prkdb member promote {node_id}; if it has a new disk, first run: prkdb replication add {address}"
@@ -386,16 +389,18 @@ impl<'a> Cluster<'a> {
             return Ok(Voters { after: before.clone(), before });
         }
         if !before.contains(&node_id) && before.len() >= VOTERS_MAX {
-            return Err(refused(format!("{VOTERS_MAX} nodes vote, and no more can"))
-                .with_hint("remove one of them first: prkdb member remove ID"));
+            return Err(refused(format!(
+                "the cluster already has the maximum of {VOTERS_MAX} voters"
+            ))
+            .with_hint("remove one of them first: prkdb member remove ID"));
         }
         for replica in &known {
             // An unreachable voter could cost the others their majority.
             if !self.answers(replica).await {
                 let address = self.node.connections().address(&replica.member);
-                let message = format!("node {node_id} ({address}) does not answer");
+                let message = format!("node {node_id} ({address}) does not respond");
                 return Err(Failure::new(ErrorCode::NodeUnreachable, message)
-                    .with_hint("start it, and promote it then"));
+                    .with_hint("start the node, and then promote it"));
             }
         }
         if self.node.peers().report(node_id).is_some_and(|report| eligibility::is_full(&report)) {
@@ -417,7 +422,9 @@ impl<'a> Cluster<'a> {
             let has_all = own.is_some_and(|own| own.matched >= Some(handle.group.last_index()));
             if let Some(reason) = handle.group.unreadable().filter(|_| !has_all) {
                 let number = handle.number;
-                let message = format!("node {node_id} cannot get all of shard {number}: {reason}");
+                let message = format!(
+                    "node {node_id} cannot receive a complete copy of shard {number}: {reason}"
+                );
                 return Err(refused(message).with_hint("prkdb status"));
             }
         }
@@ -432,7 +439,9 @@ impl<'a> Cluster<'a> {
                 change_patiently(self.node, &handle, |replicas| for_promotion(replicas, node_id));
             promoted.await.map_err(|reason| {
                 let number = handle.number;
-                let message = format!("node {node_id} may not vote in shard {number}: {reason}");
+                let message = format!(
+                    "node {node_id} may not have become a voter of shard {number}: {reason}"
+                );
                 Failure::unknown(message)
             })?;
         }

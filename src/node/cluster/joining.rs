@@ -94,7 +94,7 @@ impl Cluster<'_> {
     /// [`ErrorCode::MemberRefused`].
     pub(crate) fn adopt_into(self, asks: v1::AdoptRequest) -> Result<(), Failure> {
         if !self.adoption.is_awaited() {
-            let message = "the node does not wait for a cluster";
+            let message = "the node is not waiting to be added to a cluster";
             return Err(Failure::new(ErrorCode::MemberRefused, message));
         }
         let v1::AdoptRequest { address, node_id, is_standby } = asks;
@@ -302,7 +302,7 @@ pub(super) async fn find_cluster(
             },
             Err(reason) if began.elapsed() > node.timeouts().of(SEARCH_TIME_MAX) => {
                 let reason = format!("cannot reach {address} to join its cluster: {reason}");
-                let hint = "--join names the address of a running node".to_owned();
+                let hint = "--join must be the address of a running node".to_owned();
                 return Err(refuse(ErrorCode::Unreachable, reason, hint));
             }
             Err(reason) => format!("{address}: {reason}"),
@@ -321,7 +321,7 @@ fn found(
     let Some(from) = &reply.from else { return Ok(None) };
     if from.address == node.advertised() {
         let reason = format!("{address} is this node itself");
-        let hint = "--join names another node".to_owned();
+        let hint = "--join must be the address of another node".to_owned();
         return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
     }
     super::bootstrap::check_protocol(from)?;

@@ -315,7 +315,7 @@ impl Cluster<'_> {
         let Some(led) = self.node.shards().local().find(|handle| handle.leads_group()) else {
             return Ok(());
         };
-        let message = format!("no other node takes over shard {}", led.number);
+        let message = format!("no other node took over the leadership of shard {}", led.number);
         Err(refused(message).with_hint("prkdb status"))
     }
 

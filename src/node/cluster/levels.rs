@@ -37,9 +37,9 @@ pub(super) fn check_member(catalog: &Catalog, from: &v1::Introduction) -> Result
         return Ok(());
     }
     let message = format!(
-        "node {id} runs an older release: it has level {own}, and the cluster uses level {level}"
+        "node {id} runs an older release: it supports feature level {own}, but the cluster uses feature level {level}"
     );
-    Err(mismatch(message).with_hint("run one release everywhere"))
+    Err(mismatch(message).with_hint("run the same release on all nodes"))
 }
 
 /// Refuses a data directory whose cluster uses a level that this release lacks.
@@ -48,7 +48,9 @@ pub(crate) fn check_stored_level(catalog: &Catalog) -> Result<(), NodeError> {
     if level <= LEVEL {
         return Ok(());
     }
-    let reason = format!("the cluster uses level {level}, and version {VERSION} has level {LEVEL}");
+    let reason = format!(
+        "the cluster uses feature level {level}, but version {VERSION} supports only feature level {LEVEL}"
+    );
     Err(refuse(ErrorCode::NewerFormat, reason, "start the node with the newer release".to_owned()))
 }
 
@@ -91,8 +93,8 @@ impl Cluster<'_> {
                 (replica.member.node_id, self.node.connections().address(&replica.member));
             let state = match self.introduce_to_member(&replica.member).await {
                 Ok(from) if from.level >= needed => continue,
-                Ok(_) => "runs an older one",
-                Err(_) => "does not answer",
+                Ok(_) => "runs an older version",
+                Err(_) => "does not respond",
             };
             let message = format!(
                 "{change} needs version {VERSION} on every node: node {node} ({address}) {state}"
@@ -119,7 +121,7 @@ impl Cluster<'_> {
         }
         let reported = |replica: &Replica| node.peers().level(replica.member.node_id);
         let lowest = others.iter().map(reported).fold(LEVEL, u32::min);
-        self.require_level(&Turn::take(node).await?, lowest, "a higher level").await
+        self.require_level(&Turn::take(node).await?, lowest, "a higher feature level").await
     }
 }
 

@@ -125,7 +125,7 @@ impl<'a> Cluster<'a> {
             let row = layout.rows.entry(*shard).or_insert(Row { nodes: BTreeSet::new(), founder });
             // Its nodes may have gone down since the picture was made.
             if row.nodes.is_empty() && founder.is_none() {
-                let message = format!("no node of the new shard {shard} answers");
+                let message = format!("no node of the new shard {shard} responds");
                 return Err(refused(message).with_hint("prkdb status"));
             }
             row.nodes.clone_from(&placed.nodes);
@@ -179,9 +179,9 @@ impl<'a> Cluster<'a> {
         if let Some((shard, placed)) = after.shards.iter().find(|(_, placed)| is_short(placed)) {
             let (count, bytes) = (after.replicas, placed.bytes);
             let message = format!(
-                "fewer than {count} nodes have room for the {bytes} bytes of shard {shard}"
+                "fewer than {count} nodes have enough disk space for the {bytes} bytes of shard {shard}"
             );
-            return Err(refused(message).with_hint("free space, or add a node"));
+            return Err(refused(message).with_hint("free disk space, or add a node"));
         }
         let partitions = after.spread(&self.movables().await);
         layout.spreads |= !partitions.is_empty();
@@ -264,15 +264,16 @@ impl<'a> Cluster<'a> {
             }
         }
         let Some(host) = picture.hosts.get(&to) else {
-            let message =
-                format!("node {to} takes no replicas: it is down, leaves, or is a standby");
+            let message = format!(
+                "node {to} cannot receive replicas: it is down, is being removed, or is a standby"
+            );
             return Err(refused(message).with_hint("prkdb status"));
         };
         let (bytes, free) = (placed.bytes, host.free);
         let needed = prkdb_storage::room_for_copy(bytes, self.node.config().segment_bytes);
         if free < needed && !voters.contains(&to) {
             return Err(refused(format!(
-                "shard {shard} has {bytes} bytes and needs {needed}, and node {to} has room for {free}"
+                "shard {shard} has {bytes} bytes and needs {needed}, but node {to} has only {free} bytes available"
             )));
         }
         placed.nodes.remove(&from);
@@ -310,7 +311,7 @@ impl<'a> Cluster<'a> {
             after.shards.iter().find_map(|(shard, it)| it.nodes.contains(&node_id).then_some(shard))
         {
             let message = format!(
-                "no node can take shard {shard} from node {node_id}: it needs {needed} nodes with room, and {left} others are up"
+                "no node can take shard {shard} from node {node_id}: the shard needs {needed} nodes with enough disk space, and {left} other nodes are up"
             );
             return Err(refused(message).with_hint("add a node, or: prkdb rebalance --replicas N"));
         }
@@ -386,7 +387,7 @@ fn shards_wanted(layout: &Layout, picture: &Picture, asked: u32) -> Result<u32, 
     }
     if replicas > VOTERS_MAX.min(nodes) {
         let message = format!(
-            "a shard cannot have {replicas} replicas: at most {VOTERS_MAX} vote, and {nodes} nodes can store one"
+            "a shard cannot have {replicas} replicas: the limit is {VOTERS_MAX} voters, and {nodes} nodes can store a replica"
         );
         return Err(refused(message).with_hint("prkdb member list"));
     }

@@ -81,7 +81,7 @@ pub async fn recover(
         let message =
             format!("node {} has lost shard 0, and does not know the members", node.node_id());
         return Err(Failure::new(ErrorCode::Replaying, message)
-            .with_hint("name a node with data: prkdb --server HOST:PORT"));
+            .with_hint("connect to a node that has data: prkdb --server HOST:PORT"));
     }
     if !asks.dry_run && *asks.cluster_id != node.cluster_id() {
         let message = "the request does not have the id of this cluster";
@@ -107,7 +107,7 @@ pub async fn recover(
     let margin = ANSWER_TIME.min(deadline.saturating_duration_since(Instant::now()) / 4);
     let ended = timeout_at(deadline - margin, Box::pin(rounds)).await;
     ended.unwrap_or_else(|_| {
-        Err(waiting(format!("the recovery has not ended: {reason}"))
+        Err(waiting(format!("the recovery has not finished: {reason}"))
             .with_hint("run the command again"))
     })
 }
@@ -203,7 +203,7 @@ impl Recovery<'_> {
                 let message =
                     format!("only the unfinished copy of a move is left of partition {name}");
                 Err(refused(message).with_hint(format!(
-                    "start a node that has shard {shard}; or serve the copy, which may lack records of any age: --give-up {shard}"
+                    "start a node that has shard {shard}; or serve the copy, which may be missing records of any age: --give-up {shard}"
                 )))
             }
         }
@@ -232,8 +232,8 @@ fn to_wire(Member { address, node_id, .. }: Member) -> v1::Member {
 }
 
 fn answers_still(id: u64) -> Failure {
-    refused(format!("node {id} answers, so it is not lost"))
-        .with_hint("leave it out of --lost, also if its disk is empty")
+    refused(format!("node {id} responds, so it is not lost"))
+        .with_hint("leave it out of --lost, even if its disk is empty")
 }
 
 /// Lets all replicas of a shard vote for the best log, and then makes its replica the only voter.
@@ -246,8 +246,9 @@ async fn force(
     let (winner, best) = survivors.best(shard).expect("a shard is forced from a replica");
     let (at, replicas) = ((survivors.fence().number, shard), survivors.replicas(shard));
     let term = replicas.iter().map(|(_, it)| it.state.term).fold(0, u64::max) + TERMS_MARGIN;
-    let candidate = getrandom::u64()
-        .map_err(|error| Failure::new(ErrorCode::Internal, format!("draw an id: {error}")))?;
+    let candidate = getrandom::u64().map_err(|error| {
+        Failure::new(ErrorCode::Internal, format!("cannot generate an ID: {error}"))
+    })?;
     let ballot = v1::Ballot { term, replica: candidate, is_committed: false };
     let to = |replica| {
         Some(v1::ReplicaAddress { cluster_id: node.cluster_id().to_vec().into(), shard, replica })
@@ -277,7 +278,7 @@ async fn force(
         entries: vec![entry],
     };
     ask(node, &winner.member, at, Step::Append(append)).await?;
-    warn!(shard, node = winner.member.node_id, "recovery: a shard goes on without its majority");
+    warn!(shard, node = winner.member.node_id, "recovery: a shard continues without its quorum");
     Ok(())
 }
 

@@ -40,7 +40,7 @@ const BLOCKED_PAUSE: Duration = Duration::from_millis(500);
 /// A repair that finds no leader for this long waits for more than an election.
 const LEADERLESS_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(10);
 /// The remedy if two processes run as one node.
-const TWIN_HINT: &str = "stop one of the two";
+const TWIN_HINT: &str = "stop one of the two nodes";
 
 /// A question to the leader of a shard.
 #[derive(Clone, Copy, Debug)]
@@ -222,8 +222,7 @@ impl Cluster<'_> {
         if since.elapsed() >= self.node.timeouts().of(LEADERLESS_TIME_MAX)
             && self.repairs.of(shard).is_some()
         {
-            let obstacle = "no node leads the shard. Start the nodes that are down; if most of its disks are lost: \
-                            prkdb recover --dry-run";
+            let obstacle = "the shard has no leader. Start the nodes that are down; if most of its replicas are permanently lost, run: prkdb recover --dry-run";
             self.repairs.block(shard, Some(obstacle.to_owned()));
         }
     }
@@ -358,7 +357,7 @@ impl Cluster<'_> {
         };
         self.sound_leader(handle).or_else(|| {
             let message = format!(
-                "shard {} is damaged here, and no sound replica leads it yet",
+                "shard {} is damaged here, and no intact replica leads it yet",
                 handle.number
             );
             let has_sound = self.node.voters_of_shard(handle.number).into_iter().any(is_sound);

@@ -40,7 +40,7 @@ impl Cluster<'_> {
                 self.check_others_sound(&handle, &from, asks.replica),
             )
             .await;
-            return match checked.unwrap_or_else(|_| Err("no majority answered".to_owned())) {
+            return match checked.unwrap_or_else(|_| Err("a quorum did not respond".to_owned())) {
                 Ok(()) => reply(State::Removed, String::new()),
                 Err(reason) => reply(State::Blocked, reason),
             };
@@ -166,7 +166,7 @@ impl Cluster<'_> {
     /// also arrive after its replica was given up.
     async fn reach(self, new: u64, places: [String; 2]) -> Result<String, v1::ReplaceReply> {
         find_replica(self.node, new, &places).await.ok_or_else(|| {
-            reply(State::Blocked, format!("the leader does not reach the node at {}", places[1]))
+            reply(State::Blocked, format!("the leader cannot reach the node at {}", places[1]))
         })
     }
 

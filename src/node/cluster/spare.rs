@@ -63,7 +63,7 @@ impl Votes {
         let counted = self.voters.iter().filter(|(voter, _)| moves || **voter != node);
         let faults = counted.clone().filter_map(|(voter, fault)| {
             let words = match (*fault)? {
-                Fault::Silent => "does not answer",
+                Fault::Silent => "does not respond",
                 Fault::Empty => "has not rebuilt its replica",
                 Fault::Full => "has a full disk",
                 Fault::Behind if absence == Absence::Stop => "is far behind",
@@ -82,7 +82,7 @@ impl Votes {
             format!("shard {shard} needs node {node}: without it,")
         };
         (working <= of / 2).then(|| {
-            format!("{what} {working} of {of} nodes that vote are available, which is no majority{faults}")
+            format!("{what} {working} of {of} voters are available, which is not a quorum{faults}")
         })
     }
 

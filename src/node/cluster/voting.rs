@@ -65,7 +65,7 @@ impl Cluster<'_> {
         let mut moves = self.racks().spread(&mut voters, &hosts, self.node.node_id());
         if !moves.is_empty() && !self.has_level(LEVEL_OF_VOTES) {
             reply.warnings.push(format!(
-                "the votes of shard 0 move only with version {VERSION} on every node"
+                "changing the voters of shard 0 needs version {VERSION} on every node"
             ));
             (moves, voters) = (Vec::new(), self.node.voters_of_shard(0));
         }
@@ -122,7 +122,7 @@ impl Cluster<'_> {
         };
         passing.await.map_err(|reason: String| {
             refused(format!(
-                "node {to} may not have got the vote of node {from} in shard 0: {reason}"
+                "node {to} may not have replaced node {from} as a voter of shard 0: {reason}"
             ))
             .with_hint("try again: prkdb rebalance")
         })

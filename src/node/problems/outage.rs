@@ -8,7 +8,7 @@ use crate::{Node, cluster::shard_list::Voters};
 /// Collections in one message; the others are counted.
 const NAMES_MAX: usize = 5;
 
-const WAIT: &str = "wait for the election; if it lasts, read the logs of the nodes";
+const WAIT: &str = "wait for the election; if no leader is elected, read the logs of the nodes";
 
 /// Adds to a finding about a shard what is unavailable with it. Returns that message, and the hint.
 pub(super) fn describe(
@@ -36,8 +36,8 @@ pub(crate) fn of_leaderless_start(node: &Node, shard: u32) -> String {
 pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
     (node.is_recovering() && node.check_leads(0).is_ok()).then(|| {
         let message =
-            "a recovery has not ended: its shards take no records, and collections cannot change";
-        let hint = format!("if it does not run any more, repeat it: {}", command(node, &[]));
+            "a recovery has not finished: its shards do not accept records, and collections cannot be changed";
+        let hint = format!("if the command is no longer running, repeat it: {}", command(node, &[]));
         node.reason(v1::Severity::Critical, "recovering", None, message.to_owned(), &hint)
     })
 }
@@ -46,7 +46,7 @@ fn remedy_of(node: &Node, shard: u32) -> String {
     let voters = node.cluster().reported_voters(shard);
     if node.is_recovering_shard(shard) {
         return format!(
-            "a recovery has not ended; if it does not run any more, repeat it: {}",
+            "a recovery has not finished; if the command is no longer running, repeat it: {}",
             command(node, &[])
         );
     }
@@ -95,7 +95,7 @@ fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> String {
     }
     if up.len() + down.len() > all / 2 {
         return format!(
-            "start {} with the old data directory. If that is gone for good: {recover}",
+            "start {} with the old data directory. If the data is permanently lost, run: {recover}",
             nodes(down)
         );
     }

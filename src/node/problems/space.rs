@@ -39,7 +39,7 @@ fn describe(node: &Node, mut sizes: Vec<(&CollectionEntry, u64)>) -> String {
         // Retention and truncation would have to write a tombstone for each key first.
         if node.shards().local().any(|handle| handle.shard.keys(row.id) > 0) {
             let command = format!("prkdb collection drop {}", shell::name_with(name, ""));
-            format!("{name} has {mib} MiB with keys, which only a drop frees now: {command}")
+            format!("{name} has {mib} MiB and a key index, so only dropping it frees space now: {command}")
         } else {
             let arguments = shell::name_with(name, "--before TIME");
             format!("{name} has {mib} MiB: prkdb collection truncate {arguments}")
@@ -50,5 +50,5 @@ fn describe(node: &Node, mut sizes: Vec<(&CollectionEntry, u64)>) -> String {
     if remedies.is_empty() {
         return hint.to_owned();
     }
-    format!("{hint}, or give up records. {}", remedies.join("; "))
+    format!("{hint}, or delete records. {}", remedies.join("; "))
 }

@@ -143,7 +143,7 @@ impl PeerConnections {
         match &reply {
             Err(reason) if !silent.contains(address) => {
                 silent.insert(address.to_owned());
-                warn!(address, reason, "a node takes no entries");
+                warn!(address, reason, "a node does not accept entries");
             }
             Ok(_) if silent.remove(address) => info!(address, "the node takes entries again"),
             _ => {}

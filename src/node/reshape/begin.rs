@@ -65,8 +65,8 @@ pub async fn split_partition(
         let turn = Turn::take(&node).await?;
         let (mut row, place) = next_row(&node, &name, number)?;
         let Some(range) = row.layout.range(number) else {
-            return Err(refused(format!("collection '{name}' hashes its keys: only a range is split"))
-                .with_hint("create a collection with --partitioner range, and copy"));
+            return Err(refused(format!("collection '{name}' hashes its keys: only a range partition can be split"))
+                .with_hint("create a collection with --partitioner range, and copy the records to it"));
         };
         match row.activity(number) {
             Activity::Idle if row.partitions.len() < RANGES_MAX => {}
@@ -79,7 +79,7 @@ pub async fn split_partition(
             None => {
                 let measured = ask_first(&node, (place.shard, place.partition), Step::Measure(Measure {})).await?;
                 Some(measured.middle_key).filter(|key| !key.is_empty()).ok_or_else(|| {
-                    refused(format!("partition {number} of collection '{name}' has fewer than two keys, and so no middle")).with_hint("name a key with --at")
+                    refused(format!("partition {number} of collection '{name}' has fewer than two keys, so a split key cannot be chosen automatically")).with_hint("specify a key with --at")
                 })?
             }
         };
@@ -114,7 +114,7 @@ pub async fn move_partition(
         let (mut row, place) = next_row(&node, &name, number)?;
         if !row.is_movable() {
             return Err(refused(format!(
-                "collection '{name}' is not movable: its keys may share transactions"
+                "collection '{name}' is not movable: transactions may rely on its keys being in one shard"
             ))
             .with_hint(format!("prkdb collection alter {name} --movable")));
         }
@@ -149,7 +149,7 @@ pub(super) async fn begin_move(
     shard: u32,
 ) -> Result<(), Failure> {
     if !node.working_shards().contains(&shard) {
-        let message = format!("there is no shard {shard} that takes partitions");
+        let message = format!("there is no shard {shard} that can store partitions");
         return Err(
             Failure::new(ErrorCode::PartitionNotFound, message).with_hint("prkdb shard list")
         );

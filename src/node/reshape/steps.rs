@@ -129,7 +129,7 @@ fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
     let needed = size.disk_bytes.saturating_add(DISK_MARGIN_BYTES);
     if let Some((free, _)) = node.disk_space().filter(|(free, _)| *free < needed) {
         let message = format!(
-            "shard {number} has no room: the move needs {needed} bytes, and the disk of node {id} has {free} free"
+            "shard {number} does not have enough disk space: the move needs {needed} bytes, and the disk of node {id} has {free} free"
         );
         return Err(Failure::new(ErrorCode::DiskFull, message)
             .with_hint("free space there, or choose another shard"));
@@ -137,7 +137,7 @@ fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
     let left = node.budget.index_bytes_max().saturating_sub(node.budget.used(MemoryUse::Index));
     if size.index_bytes > left {
         let message = format!(
-            "shard {number} has no room: the keys need about {} bytes, and node {id} has {left} left (index-memory)",
+            "shard {number} does not have enough memory: the keys need about {} bytes, and node {id} has {left} left (index-memory)",
             size.index_bytes
         );
         return Err(Failure::new(ErrorCode::IndexMemory, message)

@@ -41,9 +41,9 @@ pub(crate) fn stuck(node: &Node, may_see: MaySee<'_>) -> Option<v1::Reason> {
     let row = stored(node, id)?;
     let name = Some(row.name.as_str()).filter(|name| may_see(name)).unwrap_or("COLLECTION");
     let what = match job {
-        Job::Split(_, number) => format!("the split that makes partition {name}:{number}"),
+        Job::Split(_, number) => format!("the split that creates partition {name}:{number}"),
         Job::Move(_, number) => format!("the move of partition {name}:{number}"),
-        Job::Leftovers(_) => format!("the removal of what moves of {name} have left behind"),
+        Job::Leftovers(_) => format!("the cleanup after moves of {name}"),
     };
     let (message, hint) = match (cause, job) {
         (Cause::Backlog(offsets), Job::Move(_, number)) => {
@@ -52,7 +52,7 @@ pub(crate) fn stuck(node: &Node, may_see: MaySee<'_>) -> Option<v1::Reason> {
                 shell::name_with(&format!("{name}:{number}"), &format!("--to-shard {source}"));
             (
                 format!(
-                    "{what} falls behind: it is written faster than it is copied, the copy lacks {offsets} records, and retention waits"
+                    "{what} falls behind: it is written faster than it is copied, the copy is missing {offsets} records, and retention is paused"
                 ),
                 format!(
                     "slow its writers, raise serve --move-rate on the nodes of shard {target}, or cancel it: prkdb partition move {back}"
@@ -63,7 +63,7 @@ pub(crate) fn stuck(node: &Node, may_see: MaySee<'_>) -> Option<v1::Reason> {
         (Cause::Failure(failure), _) => (
             format!("{what} waits: {failure}"),
             format!(
-                "it goes on when that is mended; to cancel a move, move the partition to its present shard: prkdb collection describe {}",
+                "it continues when the cause is fixed; to cancel a move, move the partition to its current shard: prkdb collection describe {}",
                 shell::name_with(name, "")
             ),
         ),

@@ -39,7 +39,7 @@ pub(crate) async fn start(
     cluster::check_stored_level(&metadata.log.shard.catalog())?;
     if node.config().trusts_log {
         tracing::warn!(
-            "--trust-log: this node votes whatever its logs have lost; remove the option after this start"
+            "--trust-log: this node votes even if its logs have lost entries; remove the option after this start"
         );
     }
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.

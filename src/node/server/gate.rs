@@ -128,7 +128,7 @@ async fn let_in(
     if node.config().is_private && !matches!(caller.principal, Principal::KeyHolder) {
         return Err(Failure::new(
             ErrorCode::Unauthenticated,
-            "only its cluster key opens this node",
+            "this node accepts only its own cluster key",
         ));
     }
     let security = node.security();
@@ -156,10 +156,8 @@ async fn let_in(
 }
 
 fn other_cluster(node: &Node) -> Failure {
-    let message = format!(
-        "{} belongs to another cluster than the one that the call names",
-        node.advertised()
-    );
+    let message =
+        format!("{} belongs to another cluster than the request specifies", node.advertised());
     Failure::new(ErrorCode::IdentityMismatch, message)
         .with_hint("prkdb status shows the cluster of a node")
 }
@@ -167,8 +165,10 @@ fn other_cluster(node: &Node) -> Failure {
 /// The error for a connection beyond the limit.
 fn no_place(node: &Node) -> Failure {
     let limit = node.config().max_connections;
-    let message =
-        format!("the node has {limit} connections, and takes no more ({})", names::CONNECTIONS);
+    let message = format!(
+        "the node has {limit} connections, and does not accept more ({})",
+        names::CONNECTIONS
+    );
     Failure::new(ErrorCode::Overloaded, message).with_hint(
         "close connections that are not used, or raise the limit: prkdb serve --max-connections N",
     )

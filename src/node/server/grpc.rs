@@ -239,7 +239,7 @@ fn admit(node: &Node, peer: SocketAddr, logged_at: &mut Option<Instant>) -> Opti
     let limit = node.config().max_connections;
     if logged_at.is_none_or(|logged_at| logged_at.elapsed() > LOG_INTERVAL) {
         *logged_at = Some(Instant::now());
-        warn!(%peer, limit, "connections are refused: the node has as many as max-connections allows");
+        warn!(%peer, limit, "connections are refused: the node has reached max-connections");
     }
     limits.connect_beyond_limit(peer.ip())
 }

@@ -48,7 +48,7 @@ pub(super) fn check(config: &Config, clock: &dyn Clock) -> Result<(), NodeError>
         warn!(now_ms, "the machine's clock is set before 2020");
     }
     if geteuid().is_root() && !is_container() {
-        warn!("running as root: a user of its own is safer");
+        warn!("running as root: a dedicated user is safer");
     }
     info!(
         node = config.node_id,
@@ -87,7 +87,7 @@ pub(super) fn check_file_system(dir: &Path) {
         warn!(%dir, kind, "the data directory is not on a local disk");
     }
     if let Some(kind) = copies_on_write(found.f_type) {
-        warn!(%dir, kind, "the file system reserves no room: a full disk ends the node; keep some of it free");
+        warn!(%dir, kind, "the file system does not support preallocation, so the node exits if the disk becomes full; keep free disk space");
     }
 }
 

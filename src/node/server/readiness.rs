@@ -123,7 +123,7 @@ fn missing(node: &Node) -> Option<String> {
         let is_standby = own.is_some_and(|own| own.member.is_standby);
         // Until then this node cannot replace another one that dies.
         if !is_standby && !handle.group.has_vote() && voters(&handle) < cluster::VOTERS_MAX {
-            return Some(format!("waiting for a vote in shard {number}"));
+            return Some(format!("waiting to become a voter of shard {number}"));
         }
         if node.leader_of_shard(number).is_none() {
             return Some(problems::of_leaderless_start(node, number));

@@ -225,5 +225,5 @@ pub(crate) fn remove_leftovers(disk: &dyn Disk, data_dir: &Path) {
 
 /// Returns random numbers for the files of a directory.
 pub(crate) fn random(path: &Path) -> Result<OsRng, NodeError> {
-    OsRng::new().map_err(NodeError::io("draw random numbers for", path))
+    OsRng::new().map_err(NodeError::io("generate random numbers for", path))
 }

@@ -128,7 +128,7 @@ impl ShardHandle {
         if self.is_leaderless.load(Ordering::Relaxed) {
             return Err(Failure::new(
                 ErrorCode::NoLeader,
-                format!("shard {} has no leader that this node reaches", self.number),
+                format!("shard {} has no leader that this node can reach", self.number),
             ));
         }
         Ok(())

@@ -94,7 +94,7 @@ impl Loss {
         let error = NodeError::Cluster {
             code: ErrorCode::IdentityMismatch,
             reason: format!("shard {shard}: {}", finding.detail),
-            hint: "in a cluster, a start without --no-repair gets it from the other nodes"
+            hint: "in a cluster, start the node without --no-repair to rebuild the shard from the other nodes"
                 .to_owned(),
         };
         Self { finding, error }
@@ -270,7 +270,8 @@ impl Replicas<JudgedShard> {
                     first.dir.path().display(),
                     later.dir.path().display()
                 ),
-                hint: "move the one away that was copied there".to_owned(),
+                hint: "move the directory that was copied there out of the data directory"
+                    .to_owned(),
             }),
         }
     }

@@ -17,7 +17,7 @@ pub(super) fn config(args: &ArchiveArgs, data_dir: &Path) -> Result<ArchiveConfi
             if absolute(data_dir).is_ok_and(|data_dir| path.starts_with(data_dir)) =>
         {
             let message = format!("--archive: {} is inside the data directory", path.display());
-            return Err(Failure::usage(message).hint("name a directory on another disk").into());
+            return Err(Failure::usage(message).hint("specify a directory on another disk").into());
         }
         Some(ArchiveUrl(Some(location))) => Destination::At(prkdb_s3::open(location)),
     };

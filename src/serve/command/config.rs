@@ -28,7 +28,7 @@ const HTTP_PORT_DISTANCE: u16 = 1000;
 pub(super) fn config(args: &Args) -> Result<Config> {
     let joins = args.join.is_some() || args.standby;
     if joins && args.node_id.is_none() && args.data_dir.is_none() {
-        let message = "--join and --standby need --data-dir or --node-id: the cluster gives the id";
+        let message = "--join and --standby need --data-dir or --node-id, because the default data directory depends on the node ID";
         return Err(Failure::usage(message).into());
     }
     let new_id = args.node_id.unwrap_or(u64::from(!joins));
@@ -106,8 +106,7 @@ fn check_own_entry(args: &Args, config: &Config, is_id_known: bool) -> Result {
     if is_own || (is_id_known && config.peers.len() > 1) {
         return Ok(());
     }
-    let message =
-        format!("--peers says that node {id} is at {named}, but this is node {id}, at {own}");
+    let message = format!("--peers lists node {id} at {named}, but this is node {id}, at {own}");
     let hint = format!("pass the --node-id of this node, or --advertise {named}");
     Err(Failure::usage(message).hint(hint).into())
 }
@@ -124,7 +123,9 @@ fn in_memory(size: u64) -> usize {
 
 fn resolve(address: &str) -> Result<SocketAddr> {
     let resolved = address.to_socket_addrs().and_then(|mut found| {
-        found.next().ok_or_else(|| std::io::Error::other("the name has no address"))
+        found
+            .next()
+            .ok_or_else(|| std::io::Error::other("the host name does not resolve to an address"))
     });
     resolved.map_err(|error| Failure::io(format_args!("resolve {address}"), &error).into())
 }

@@ -109,7 +109,10 @@ fn reload(
             tracing::info!("configuration reloaded: the log level is set");
             let waiting = changed(started_with, keys);
             if !waiting.is_empty() {
-                tracing::warn!(keys = waiting.join(", "), "changed keys wait for a restart");
+                tracing::warn!(
+                    keys = waiting.join(", "),
+                    "some changed settings take effect only after a restart"
+                );
             }
         }
         Err(Stop::Failed(failure)) => {

@@ -13,7 +13,7 @@ use crate::{
 
 /// Returns whether a warning of a recovery reports the loss of records that are older than the last write of their shard.
 fn is_loss(change: &str) -> bool {
-    change.contains("begins empty") || change.contains("may lack")
+    change.contains("begins empty") || change.contains("may be missing")
 }
 
 impl Disaster<'_> {

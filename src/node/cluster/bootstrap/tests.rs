@@ -42,7 +42,7 @@ fn the_smallest_id_begins_once_all_have_answered() {
         (met(1, Some(node(1, None))), met(2, Some(node(2, None))), met(3, Some(node(3, None))));
     assert_eq!(role(1, &[two, three]), Ok(Role::Begin));
     let waits = role(2, &[one, met(3, Some(node(3, None)))]).unwrap_err();
-    assert_eq!(waits, "waiting for node 1 to begin the cluster");
+    assert_eq!(waits, "waiting for node 1 to bootstrap the cluster");
     let waits = role(1, &[met(2, Some(node(2, None))), met(3, None)]).unwrap_err();
     assert_eq!(waits, "waiting for node 3 (host3:1): connection refused");
 }
@@ -60,11 +60,14 @@ fn a_cluster_that_is_there_is_joined_whoever_is_missing() {
 fn peers_that_are_somebody_else_are_refused() {
     let other = v1::Introduction { peers: vec![1, 2], ..node(2, None) };
     let said = role(1, &[met(2, Some(other)), met(3, None)]).unwrap_err();
-    assert_eq!(said, "this node was given a list of nodes 1, 2, 3, node 2 (host2:1) of 1, 2");
+    assert_eq!(
+        said,
+        "this node was started with the list of nodes 1, 2, 3, but node 2 (host2:1) with 1, 2"
+    );
     let said = role(1, &[met(2, Some(node(3, None)))]).unwrap_err();
-    assert_eq!(said, "--peers says that node 2 is at host2:1: there is node 3");
+    assert_eq!(said, "--peers lists node 2 at host2:1, but the node at that address is node 3");
     let newer = v1::Introduction { protocol: PROTOCOL + 1, ..node(2, None) };
-    assert!(role(1, &[met(2, Some(newer))]).unwrap_err().contains("speaks version 2"));
+    assert!(role(1, &[met(2, Some(newer))]).unwrap_err().contains("uses version 2"));
 }
 
 #[test]
@@ -107,7 +110,7 @@ fn of_nodes_that_start_with_directories_of_different_clusters_one_goes_on() {
     };
     assert_eq!(decided(1, &[3, 2]), Ok(Some(2)), "it waits for those that end");
     let ended = decided(2, &[1, 3]).unwrap_err();
-    assert_eq!(ended, "the data directories of nodes 1 and 2 are of different clusters");
+    assert_eq!(ended, "the data directories of nodes 1 and 2 belong to different clusters");
     assert_eq!(decided(1, &[]), Ok(None));
     // Of the same cluster, or without a directory.
     let peers = [met(2, Some(node(2, None)))];

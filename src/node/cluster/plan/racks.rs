@@ -59,7 +59,7 @@ impl Racks {
             let noun = if stopped.len() == 1 { "shard" } else { "shards" };
             (!stopped.is_empty()).then(|| {
                 format!(
-                    "the loss of rack '{rack}' would stop {noun} {}: it has too many of the votes",
+                    "the loss of rack '{rack}' would stop {noun} {}: too many of the voters are in that rack",
                     stopped.join(", ")
                 )
             })
@@ -84,7 +84,7 @@ impl Racks {
         };
         let full = self.0.iter().filter(|(node, _)| has_all(node));
         full.map(|(node, rack)| {
-            format!("node {node} is alone in rack '{rack}' and gets every shard: the cluster holds no more than its disk")
+            format!("node {node} is alone in rack '{rack}' and gets every shard, so its disk limits the capacity of the cluster")
         })
         .collect()
     }
@@ -140,7 +140,9 @@ mod tests {
             racks("aaabbcc").risks(&shards(&[&[1, 2, 3, 4, 5], &[1, 4, 6], &[1, 2, 6], &[6, 7]]));
         assert_eq!(
             risks,
-            ["the loss of rack 'a' would stop shards 0, 2: it has too many of the votes"]
+            [
+                "the loss of rack 'a' would stop shards 0, 2: too many of the voters are in that rack"
+            ]
         );
         assert_eq!(racks("aaa").risks(&shards(&[&[1, 2, 3]])), [""; 0]);
         assert_eq!(racks("aabc").risks(&shards(&[&[1, 2, 3, 4]])).len(), 1, "two of four");

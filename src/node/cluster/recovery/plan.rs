@@ -407,13 +407,13 @@ impl Plan {
             let all = all.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
             let why =
                 silent.get(id).map_or("an earlier recovery has declared it lost", String::as_str);
-            return Err(refused(format!("node {id} is a member, and does not answer: {why}"))
-                .with_hint(format!("start it, since it may have the best replica; if it is gone for good: --lost {all}")));
+            return Err(refused(format!("node {id} is a member, but does not respond: {why}"))
+                .with_hint(format!("start it, because it may have the newest replica; if it is permanently lost, use: --lost {all}")));
         }
         let is_known =
             |id: &&u64| members.contains_key(id) || fence.lost.iter().any(|it| it.node == **id);
         if let Some(id) = lost.iter().find(|id| !is_known(id)) {
-            let message = format!("node {id} is no member of the cluster");
+            let message = format!("node {id} is not a member of the cluster");
             return Err(Failure::new(ErrorCode::NodeNotFound, message).with_hint("prkdb status"));
         }
         if let Some(shard) = give_up.iter().find(|shard| **shard >= survivors.shards()) {

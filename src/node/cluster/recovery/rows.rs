@@ -300,7 +300,7 @@ impl Follower<'_> {
         if copies.iter().all(|it| it.role.phase() == Phase::Arriving) && best.is_some() {
             let shard = if self.forced.contains(&known.shard) { known.shard } else { place.shard };
             self.agreement.changes.push(format!(
-                "partition {name} may lack records of any age: only the unfinished copy of a move is left"
+                "partition {name} may be missing records of any age: only the unfinished copy of a move is left"
             ));
             self.agreement.incomplete.push((name.clone(), shard));
         }

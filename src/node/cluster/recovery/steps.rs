@@ -242,8 +242,11 @@ async fn begin(node: &Arc<Node>, shard: u32) -> Result<(), Failure> {
 }
 
 async fn tidy(node: &Node, shard: u32, Tidy { lost, promoted }: &Tidy) -> Result<(), String> {
-    let handle =
-        node.shards().both(shard).find(|it| it.leads_group()).ok_or("it does not lead any more")?;
+    let handle = node
+        .shards()
+        .both(shard)
+        .find(|it| it.leads_group())
+        .ok_or("it is no longer the leader")?;
     let changing = async {
         let guard = handle.group.begin_change().await?;
         for gone in guard.replicas.iter().filter(|it| lost.contains(&node_of(node, it))) {
@@ -261,7 +264,7 @@ async fn tidy(node: &Node, shard: u32, Tidy { lost, promoted }: &Tidy) -> Result
     };
     timeout(node.timeouts().of(LOOK_TIME_MAX), changing)
         .await
-        .unwrap_or_else(|_| Err(format!("no majority of shard {shard} answers")))
+        .unwrap_or_else(|_| Err(format!("a quorum of shard {shard} is not reachable")))
 }
 
 async fn disown(

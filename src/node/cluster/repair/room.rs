@@ -89,7 +89,7 @@ impl Cluster<'_> {
     async fn objection(self, new: &ShardHandle, stop: &CancellationToken) -> Option<String> {
         let asking = self.ask_leader(new.number, Question::IsSpare(new.group.replica()));
         let Some(reply) = stop.run_until_cancelled(asking).await.flatten() else {
-            return Some("no leader confirms that the other voters are sound".to_owned());
+            return Some("no leader confirms that the other voters are healthy".to_owned());
         };
         match reply.state() {
             State::Removed => None,
@@ -127,7 +127,8 @@ pub(super) async fn make(
         return Ok(None);
     };
     let blocked = |why: &str, pause| {
-        let reason = format!("a copy needs {needed} bytes, and {free} are free: free space{why}");
+        let reason =
+            format!("a copy needs {needed} bytes, but only {free} are free: free disk space{why}");
         cluster.repairs.block(shard, Some(reason));
         Ok(Some(pause))
     };
@@ -164,7 +165,7 @@ pub(super) async fn make(
     }
     warn!(
         shard,
-        needed, free, "the old replica is deleted to make room: the other voters are sound"
+        needed, free, "the old replica is deleted to free disk space: the other voters are healthy"
     );
     keep_only(node, new).await?;
     cluster.repairs.block(shard, None);

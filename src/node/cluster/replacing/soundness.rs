@@ -37,9 +37,9 @@ fn objection(others: &[Witness]) -> Option<String> {
             || running.is_some_and(|all| all.iter().any(|it| it.is_filling));
         let own = running.map(|all| all.iter().find(|it| it.replica == one.id));
         let fault = match own {
-            _ if is_replaced => "rebuilds its replica too",
+            _ if is_replaced => "is rebuilding its replica too",
             _ if !one.is_voter => return None,
-            None => "does not answer",
+            None => "does not respond",
             Some(None) => "has lost its replica",
             Some(Some(own)) if own.is_damaged => "has a damaged replica",
             Some(Some(own)) if own.is_full => "has a full disk",
@@ -67,7 +67,7 @@ impl Cluster<'_> {
         // The leader must be able to fill the new replica afterwards.
         if !handle.shard.has_room_for_checkpoint() {
             return Err(format!(
-                "node {} leads, and has no room for a checkpoint",
+                "the leader, node {}, does not have enough disk space for a checkpoint",
                 self.node.node_id()
             ));
         }
@@ -126,13 +126,13 @@ mod tests {
             |running: &[v1::ReplicaReport]| Witness { running: Some(running.to_vec()), ..sound(4) };
         let filling = v1::ReplicaReport { is_filling: true, ..report(9) };
         for (fourth, fault) in [
-            (Witness { running: None, ..sound(4) }, "does not answer"),
+            (Witness { running: None, ..sound(4) }, "does not respond"),
             (Witness { has_all: false, ..sound(4) }, "is behind"),
             (runs(&[]), "has lost its replica"),
             (runs(&[v1::ReplicaReport { is_damaged: true, ..report(4) }]), "has a damaged replica"),
             (runs(&[v1::ReplicaReport { is_full: true, ..report(4) }]), "has a full disk"),
-            (runs(&[report(4), filling]), "rebuilds its replica too"),
-            (Witness { is_voter: false, ..runs(&[filling]) }, "rebuilds its replica too"),
+            (runs(&[report(4), filling]), "is rebuilding its replica too"),
+            (Witness { is_voter: false, ..runs(&[filling]) }, "is rebuilding its replica too"),
         ] {
             let found = objection(&[sound(1), sound(2), sound(3), fourth]);
             assert_eq!(found, Some(format!("node 4 {fault}")));

@@ -62,7 +62,7 @@ pub(crate) enum ChangeError {
     Unconfirmed(String),
     #[error("node {0} has not caught up")]
     Behind(u64),
-    #[error("no majority answered")]
+    #[error("a quorum did not respond")]
     TimedOut,
     #[error("{0}")]
     Raft(String),

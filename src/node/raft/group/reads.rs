@@ -73,7 +73,7 @@ impl Group {
         };
         // Boxed, or every call would be as large as a question to the leader.
         let read = tokio::time::timeout(self.timeouts().of(READ_TIME_MAX), Box::pin(reading)).await;
-        read.unwrap_or_else(|_| Err("no majority answered in time".to_owned()))
+        read.unwrap_or_else(|_| Err("a quorum did not respond in time".to_owned()))
     }
 
     /// Waits until a majority has confirmed, after the call, that this replica leads in `term`: what it decided in that
@@ -91,7 +91,8 @@ impl Group {
             self.timeouts().of(READ_TIME_MAX),
             Box::pin(self.read_index_of_round()),
         );
-        let confirmed = asked.await.unwrap_or_else(|_| Err("no majority answered in time".into()));
+        let confirmed =
+            asked.await.unwrap_or_else(|_| Err("a quorum did not respond in time".into()));
         match confirmed?.own_term {
             Some(own) if own == term => Ok(()),
             _ => Err(format!("this replica does not lead in term {term} any more")),
@@ -117,7 +118,7 @@ impl Group {
         let (leader, member) = self.leader().ok_or("no leader is known")?;
         if leader == self.options.own.id {
             if self.lacks_quorum() {
-                return Err("no majority answers this leader".to_owned());
+                return Err("this leader cannot reach a quorum".to_owned());
             }
             return self.own_read_index().await;
         }
@@ -156,7 +157,7 @@ impl Group {
         let (id, _) = read.map_err(|error| match error.api_error() {
             // Its own text lists the whole membership.
             Some(openraft::errors::LinearizableReadError::QuorumNotEnough(_)) => {
-                "no majority answered in time".to_owned()
+                "a quorum did not respond in time".to_owned()
             }
             _ => error.to_string(),
         })?;

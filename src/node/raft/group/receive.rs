@@ -100,7 +100,10 @@ impl Group {
             let request = requests.next().await.transpose().map_err(io::Error::other)?;
             let Some(snapshot_request::Message::Piece(piece)) = request.and_then(|it| it.message)
             else {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it broke off"));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "the transfer was interrupted",
+                ));
             };
             let written = off_runtime(move || {
                 let written = inbox.write(&piece);

@@ -39,9 +39,9 @@ fn next_step(
     let old: Vec<&Replica> = replicas.iter().filter(is_old).collect();
     let blocked = |reason| (Replacement::Blocked(reason), None);
     match (old.is_empty(), successor.is_none()) {
-        (true, true) => return blocked(format!("node {from} is no member of the shard")),
+        (true, true) => return blocked(format!("node {from} is not a member of the shard")),
         (true, false) => return (Replacement::Done, None),
-        _ if is_damaged => return blocked("no sound replica leads the shard".to_owned()),
+        _ if is_damaged => return blocked("no intact replica leads the shard".to_owned()),
         _ => {}
     }
     if let Some(reason) = obstacle(replicas, own, from, silence_max) {

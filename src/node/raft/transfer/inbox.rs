@@ -122,10 +122,13 @@ impl Inbox {
     /// `InvalidInput` for anything else, and the errors of the disk.
     pub(in crate::raft) fn write(&mut self, piece: &Piece) -> io::Result<()> {
         let number = piece.file as usize;
-        let file = self.files.get_mut(number).ok_or_else(|| refused("a piece of no file"))?;
+        let file = self
+            .files
+            .get_mut(number)
+            .ok_or_else(|| refused("a chunk does not belong to any file"))?;
         let end = piece.position.saturating_add(piece.data.len() as u64);
         if piece.position != file.held || end > file.bytes {
-            return Err(refused(format!("a piece of {} has another place", file.name)));
+            return Err(refused(format!("a chunk of {} has an unexpected position", file.name)));
         }
         let handle = match &self.open {
             Some((open, handle)) if *open == number => handle,

@@ -129,7 +129,11 @@ fn a_partition_is_incomplete_if_only_the_unfinished_copy_of_a_move_is_left() {
     let alone = agreed(&row(&[2]), std::slice::from_ref(&arriving), &[2]);
     assert_eq!(alone.incomplete, [("c:0".to_owned(), 2)]);
     assert_eq!(places(&alone.outdated), [(2, 1)]);
-    assert!(alone.changes[0].contains("partition c:0 may lack records"), "{:?}", alone.changes);
+    assert!(
+        alone.changes[0].contains("partition c:0 may be missing records"),
+        "{:?}",
+        alone.changes
+    );
 
     let source = hosted((1, 9, 0), Phase::Sealed, 4, 30);
     let with_source = agreed(&row(&[2]), &[source, arriving], &[2]);
