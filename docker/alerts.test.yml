@@ -14,7 +14,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: prkdb, instance: bad, severity: critical}
             exp_annotations:
-              summary: bad does not answer
+              summary: bad does not respond
               description: Start the node, or check the network and its http address.
               runbook: prkdb status
               guide: docs/guide/runbooks.md#a-node-is-down
@@ -32,7 +32,7 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: critical, code: damaged}
             exp_annotations:
               summary: bad reports damaged, and requests fail
-              description: Do what the status says for this reason. Without a majority, start the nodes that are down.
+              description: Follow the hint of prkdb status. If a shard has lost its quorum, start the nodes that are down.
               runbook: prkdb status
               guide: docs/guide/runbooks.md#runbooks
 
@@ -49,7 +49,7 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning, code: drained}
             exp_annotations:
               summary: bad reports drained
-              description: Do what the status says for this reason, before a second fault stops the cluster.
+              description: Follow the hint of prkdb status, before a second failure stops the cluster.
               runbook: prkdb status
               guide: docs/guide/runbooks.md#runbooks
 
@@ -70,7 +70,7 @@ tests:
           - exp_labels: {job: bad, severity: critical}
             exp_annotations:
               summary: More than 1 % of the writes to bad fail
-              description: Find the code that rises. Free space for disk_full, and start the nodes that are down for no_leader.
+              description: Find the error code that is increasing. For disk_full, free disk space. For no_leader, start the nodes that are down.
               runbook: prkdb metrics --match rpc_requests --watch
               guide: docs/guide/runbooks.md#writes-fail
 
@@ -149,7 +149,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: bad, severity: warning, node: 3, shard: 1}
             exp_annotations:
-              summary: Node 3 of bad does not catch up in shard 1
+              summary: Node 3 of bad is not catching up in shard 1
               description: Check the disk and the network of that node.
               runbook: prkdb member list
               guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
@@ -166,7 +166,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: bad, severity: warning, group: billing}
             exp_annotations:
-              summary: Group billing of bad is over 10 minutes behind, and falls further
+              summary: Group billing of bad is over 10 minutes behind, and its lag is growing
               description: Start the consumers of the group, or add members.
               runbook: prkdb consumer lag
               guide: docs/guide/runbooks.md#a-group-lags
@@ -184,7 +184,7 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning}
             exp_annotations:
               summary: bad restarted more than twice in 30 minutes
-              description: Read why it ended in its log, and look for kills for lack of memory.
+              description: Read the log of the node to see why it exited, and check for out-of-memory kills.
               runbook: prkdb doctor
               guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
@@ -241,14 +241,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: prkdb-bad, severity: warning}
             exp_annotations:
-              summary: prkdb-bad has no complete backup of the last 26 hours
-              description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
+              summary: prkdb-bad has not completed a backup in the last 26 hours
+              description: Run journalctl -u prkdb-backup to see why the backup failed, or enable prkdb-backup.timer.
               runbook: prkdb backup rotate
               guide: docs/guide/runbooks.md#there-is-no-recent-backup
           - exp_labels: {job: prkdb-never, severity: warning}
             exp_annotations:
-              summary: prkdb-never has no complete backup of the last 26 hours
-              description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
+              summary: prkdb-never has not completed a backup in the last 26 hours
+              description: Run journalctl -u prkdb-backup to see why the backup failed, or enable prkdb-backup.timer.
               runbook: prkdb backup rotate
               guide: docs/guide/runbooks.md#there-is-no-recent-backup
       - alertname: PrkdbArchiveBehind
@@ -256,8 +256,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: prkdb-bad, severity: warning}
             exp_annotations:
-              summary: The archive of prkdb-bad lacks the writes of more than 5 minutes
-              description: Mend the cause that prkdb status names.
+              summary: The archive of prkdb-bad is more than 5 minutes behind
+              description: Fix the cause that prkdb status reports.
               runbook: prkdb status
               guide: docs/guide/runbooks.md#the-archive-has-a-problem
 

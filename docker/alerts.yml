@@ -30,7 +30,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} does not respond"
           description: Start the node, or check the network and its http address.
           runbook: prkdb status
           guide: docs/guide/runbooks.md#a-node-is-down
@@ -43,7 +43,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ or $labels.instance $labels.job }} reports {{ $labels.code }}, and requests fail"
-          description: Do what the status says for this reason. Without a majority, start the nodes that are down.
+          description: Follow the hint of prkdb status. If a shard has lost its quorum, start the nodes that are down.
           runbook: prkdb status
           guide: docs/guide/runbooks.md#runbooks
 
@@ -55,7 +55,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ or $labels.instance $labels.job }} reports {{ $labels.code }}"
-          description: Do what the status says for this reason, before a second fault stops the cluster.
+          description: Follow the hint of prkdb status, before a second failure stops the cluster.
           runbook: prkdb status
           guide: docs/guide/runbooks.md#runbooks
 
@@ -67,7 +67,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "More than 1 % of the writes to {{ $labels.job }} fail"
-          description: Find the code that rises. Free space for disk_full, and start the nodes that are down for no_leader.
+          description: Find the error code that is increasing. For disk_full, free disk space. For no_leader, start the nodes that are down.
           runbook: prkdb metrics --match rpc_requests --watch
           guide: docs/guide/runbooks.md#writes-fail
 
@@ -107,7 +107,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} of {{ $labels.job }} does not catch up in shard {{ $labels.shard }}"
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} is not catching up in shard {{ $labels.shard }}"
           description: Check the disk and the network of that node.
           runbook: prkdb member list
           guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
@@ -117,7 +117,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.job }} is over 10 minutes behind, and falls further"
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} is over 10 minutes behind, and its lag is growing"
           description: Start the consumers of the group, or add members.
           runbook: prkdb consumer lag
           guide: docs/guide/runbooks.md#a-group-lags
@@ -127,7 +127,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} restarted more than twice in 30 minutes"
-          description: Read why it ended in its log, and look for kills for lack of memory.
+          description: Read the log of the node to see why it exited, and check for out-of-memory kills.
           runbook: prkdb doctor
           guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
@@ -149,8 +149,8 @@ groups:
           unless min by (job) (min_over_time(prkdb_archive_lag_seconds[1h])) < 300
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has no complete backup of the last 26 hours"
-          description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
+          summary: "{{ $labels.job }} has not completed a backup in the last 26 hours"
+          description: Run journalctl -u prkdb-backup to see why the backup failed, or enable prkdb-backup.timer.
           runbook: prkdb backup rotate
           guide: docs/guide/runbooks.md#there-is-no-recent-backup
 
@@ -158,8 +158,8 @@ groups:
         expr: max by (job) (prkdb_archive_lag_seconds) > 300
         labels: {severity: warning}
         annotations:
-          summary: "The archive of {{ $labels.job }} lacks the writes of more than 5 minutes"
-          description: Mend the cause that prkdb status names.
+          summary: "The archive of {{ $labels.job }} is more than 5 minutes behind"
+          description: Fix the cause that prkdb status reports.
           runbook: prkdb status
           guide: docs/guide/runbooks.md#the-archive-has-a-problem
 
