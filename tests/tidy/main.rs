@@ -6,6 +6,7 @@ mod imports;
 mod layers;
 mod licences;
 mod links;
+mod wording;
 
 use std::{
     fs,
