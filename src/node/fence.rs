@@ -137,6 +137,11 @@ pub(crate) fn settled_in(catalog: &Catalog) -> u64 {
     cluster_property(catalog, SETTLED).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
+/// Returns the offset at which a partition continues after the recovery with this number, unless the partition is very long.
+pub(crate) fn offset_after(recovery: u64) -> u64 {
+    2 * recovery * prkdb_storage::sequencer::RECOVERY_GAP
+}
+
 impl Node {
     pub(crate) fn fencing(&self) -> &Arc<Fencing> {
         &self.connections().fencing

@@ -7,6 +7,14 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bug {
+    /// A learner is promoted to voter before it has caught up.
+    LearnerPromotedEarly,
+    /// A recovery continues from the survivor with the highest ID, whichever log is the newest.
+    HighestIdWins,
+    /// A recovery removes the records before the gap that it leaves.
+    GapTrimsLog,
+    /// A partition that is created after the catalogue was recovered starts at offset 0.
+    NewPartitionWithoutGap,
     /// A node uses its own copy of the catalogue, however old it is.
     StaleCatalog,
     /// A joining node gets its vote in the metadata shard alone, as if the leader had died at that moment.

@@ -9,17 +9,26 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_storage::{
-    kv::catalog::{Catalog, CollectionEntry},
+    bug::bug,
+    kv::{
+        catalog::{Catalog, CollectionEntry},
+        layout::role_in,
+    },
     sequencer::{Reshape, WriteRequest},
 };
-use prkdb_types::{ShardCommand, command::PartitionPlace};
+use prkdb_types::{
+    ShardCommand,
+    command::{PartitionPlace, ShardChange},
+};
 use tokio::time::Instant;
 
 use super::turn::WRITE_TIME_MAX;
-use crate::{Node, forward, outcome::Failure};
+use crate::{Node, fence, forward, outcome::Failure};
 
 /// Number of commands in one entry: those of a large collection need several, and those of all ranges fit.
 const COMMANDS_AT_ONCE: usize = 4096;
+/// Number of partitions that one entry creates with a gap, which takes about 50 frames for each recovery.
+const GAPS_AT_ONCE: usize = 32;
 
 /// By shard and collection, the version of the row that a shard on other nodes has confirmed.
 #[derive(Debug, Default)]
@@ -114,9 +123,36 @@ pub(crate) async fn write_commands(
             .is_ok_and(|partition| hosted.partition_version(partition) >= command.version)
     };
     records.retain(|record| !ShardCommand::parse_record(record).is_ok_and(is_applied));
-    if records.is_empty() {
-        return Ok(());
+    let host = |records, first_offset| {
+        let request = WriteRequest::Reshape(Arc::new(Reshape::Host { records, first_offset }));
+        node.write(shard, request, Some(deadline))
+    };
+    // A recovered catalogue may have lost a partition of the same name, in which clients still hold offsets.
+    let loss = node.last_loss(|shard| shard == 0);
+    let creates = |record: &Bytes| collection_of_new_partition(&hosted, record);
+    if loss > 0 && records.iter().any(|it| creates(it).is_some()) && !bug!(NewPartitionWithoutGap) {
+        node.catch_up_catalog().await?;
+        let catalog = node.catalog();
+        let is_of_user = |id| catalog.collections.get(&id).is_some_and(|it| !it.name.is_system());
+        let new: Vec<_> =
+            records.extract_if(.., |it| creates(it).is_some_and(is_of_user)).collect();
+        for some in new.chunks(GAPS_AT_ONCE) {
+            host(some.to_vec(), fence::offset_after(loss)).await?;
+        }
     }
-    let request = WriteRequest::Reshape(Arc::new(Reshape::Host { records }));
-    node.write(shard, request, Some(deadline)).await.map(drop)
+    if !records.is_empty() {
+        host(records, 0).await?;
+    }
+    Ok(())
+}
+
+/// Returns the collection in which a command creates an empty partition. A partition that comes from a split or a move does not
+/// count, because it takes its offsets from its source.
+fn collection_of_new_partition(hosted: &Catalog, record: &[u8]) -> Option<u32> {
+    let ShardChange::PartitionPut(put) = ShardCommand::parse_record(record).ok()?.change? else {
+        return None;
+    };
+    let role = role_in(record).unwrap_or_default();
+    let has_source = role.is_split || role.parent.is_some() || !role.phase().is_served();
+    (!has_source && !hosted.has_hosted(put.partition)).then_some(put.collection)
 }

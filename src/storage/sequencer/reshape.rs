@@ -12,6 +12,7 @@ use prkdb_types::{
 
 use super::{Sequencer, Transaction, Verdict, refused};
 use crate::{
+    bug::bug,
     kv::{
         layout::role_in,
         lineage::{Lineage, is_annex, owner_of},
@@ -36,6 +37,8 @@ pub enum Reshape {
     Host {
         /// In order, applied as one.
         records: Vec<Bytes>,
+        /// The partitions that these commands create [skip](Reshape::Skip) the offsets below this one.
+        first_offset: u64,
     },
     /// Changes the state of a partition as a parent or a child.
     Lineage {
@@ -166,7 +169,9 @@ impl Sequencer {
         step: &Reshape,
     ) -> Result<Verdict, Verdict> {
         match step {
-            Reshape::Host { records } => self.decide_host(state, records),
+            Reshape::Host { records, first_offset } => {
+                self.decide_host(state, records, *first_offset)
+            }
             Reshape::Lineage { partition, change } => {
                 // A move copies only what its source shows, and that must not change under it.
                 check_trim(state, *partition)?;
@@ -197,7 +202,8 @@ impl Sequencer {
                 let mut frames =
                     self.frames_in(state, *partition, state.catalog().phase(*partition))?;
                 // An accepted step has at least one frame.
-                frames.note(&Note::default(), 0)?;
+                let log_start = if bug!(GapTrimsLog) { frames.next_offset } else { 0 };
+                frames.note(&Note { log_start, ..Note::default() }, 0)?;
                 frames.skip_to(frames.next_offset.max(*to), true)?;
                 self.check_step_room(frames.bytes())?;
                 Ok(self.place_frames(frames))
@@ -206,7 +212,12 @@ impl Sequencer {
     }
 
     /// A new child begins at the end of its parent, in the entry that narrows the parent.
-    fn decide_host(&mut self, state: &State, records: &[Bytes]) -> Result<Verdict, Verdict> {
+    fn decide_host(
+        &mut self,
+        state: &State,
+        records: &[Bytes],
+        first_offset: u64,
+    ) -> Result<Verdict, Verdict> {
         let (mut children, mut dropped, mut changes_roles) = (Vec::new(), Vec::new(), false);
         for record in records {
             let command = ShardCommand::parse_record(record)
@@ -235,6 +246,10 @@ impl Sequencer {
                 let mut frames = Frames { partition, next_offset: 0, all: Vec::new() };
                 frames.skip_to(end, false)?;
                 frames.note(&Note { log_start, ..Note::default() }, 0)?;
+                children.push(frames);
+            } else if first_offset > 0 && !state.has_hosted(partition) {
+                let mut frames = Frames { partition, next_offset: 0, all: Vec::new() };
+                frames.skip_to(first_offset, true)?;
                 children.push(frames);
             }
         }

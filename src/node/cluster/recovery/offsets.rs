@@ -13,7 +13,7 @@ use prkdb_storage::{
 };
 use prkdb_types::command::PartitionPlace;
 
-use crate::{Node, outcome::Failure};
+use crate::{Node, fence::offset_after, outcome::Failure};
 
 /// The gaps of this many partitions are written at once.
 const PARTITIONS_AT_ONCE: usize = 256;
@@ -21,7 +21,7 @@ const PARTITIONS_AT_ONCE: usize = 256;
 /// Returns the offset at which a partition continues under a fence. It follows from the number of the fence, because the
 /// surviving replica may be empty, or may lack the gap of an earlier recovery. Only a very long partition continues later.
 fn next_offset(log_end: u64, fence: u64) -> u64 {
-    let usual = 2 * fence * RECOVERY_GAP;
+    let usual = offset_after(fence);
     if log_end == usual { usual } else { usual.max((log_end / RECOVERY_GAP + 2) * RECOVERY_GAP) }
 }
 

@@ -39,7 +39,10 @@ impl World {
         let places = self.row.all_places().filter(|place| place.shard as usize == shard);
         let records: Vec<Bytes> = places.map(|place| self.row.partition_record(&place)).collect();
         if !records.is_empty() {
-            self.shards[shard].accept(&WriteRequest::Reshape(Arc::new(Reshape::Host { records })));
+            self.shards[shard].accept(&WriteRequest::Reshape(Arc::new(Reshape::Host {
+                records,
+                first_offset: 0,
+            })));
             self.shards[shard].commit();
         }
     }

@@ -31,7 +31,7 @@ pub(super) fn host(engine: &mut Engine, version: u64, role: &Role) {
     };
     let records = PARTITIONS.map(record).into();
     engine.commit();
-    engine.accept(&WriteRequest::Reshape(Arc::new(Reshape::Host { records })));
+    engine.accept(&WriteRequest::Reshape(Arc::new(Reshape::Host { records, first_offset: 0 })));
     engine.commit();
 }
 
