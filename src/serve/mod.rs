@@ -15,7 +15,9 @@ pub fn run(config: Config, process: Process<'_>) -> Result<Stopped, NodeError> {
     run_with_api(config, process, |_| None)
 }
 
-fn run_with_api(
+/// As [`run`], with the HTTP API that `start_api` returns.
+#[doc(hidden)]
+pub fn run_with_api(
     config: Config,
     process: Process<'_>,
     start_api: impl FnOnce(&Port) -> Option<Arc<dyn HttpApi>> + Send + 'static,

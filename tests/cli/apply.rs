@@ -289,7 +289,7 @@ fn a_collection_that_changes_after_the_plan_is_refused_and_a_second_run_finishes
     session.flush().unwrap();
     let (said, status) = terminal::end(session);
     assert!(
-        status.contains(", 8)") && said.contains("'b' was changed meanwhile"),
+        status.contains(", 8)") && said.contains("'b' was changed concurrently"),
         "{status}\n{said}"
     );
     let rest = "alter collection b ttl none 1h\nalter collection c ttl none 1h\n";

@@ -24,7 +24,7 @@ use crate::{
     hosts::{self, Hosts},
     kafka_transactions::{self, KafkaTransactions, Numbers},
     log,
-    run::{Run, refuse_internal},
+    run::{Run, assert_soon, refuse_internal},
     streams::{self, Records, Streams},
     table::{self, Counters, Table},
     transfers,
@@ -46,6 +46,8 @@ struct Promised {
     records: Records,
     offsets: Offsets,
     transactions: Numbers,
+    /// The transactions whose commit was requested before the backup ended.
+    requested: Numbers,
     counters: Counters,
 }
 
@@ -110,11 +112,12 @@ async fn serves(host: u8) -> bool {
 /// Waits until the nodes of a restored cluster serve, and connects to the first.
 async fn await_restored(run: &Run, hosts: &[u8]) -> Client {
     for host in hosts {
-        while !serves(*host).await {
+        assert_soon("a restored node does not serve", async || {
             let end = hosts.iter().find_map(|host| run.hosts.end_of(*host));
             assert_eq!(end, None, "a node of a restored cluster has ended");
-            sleep(Duration::from_millis(100)).await;
-        }
+            serves(*host).await
+        })
+        .await;
     }
     let options = ClientOptions::at(&hosts::address(hosts[0])).unwrap();
     let client = Client::connect(ClientOptions { timeout: None, retries: u32::MAX, ..options })
@@ -162,14 +165,16 @@ impl Backups {
         let client = run.hosts.client(Some(Duration::from_secs(5))).await;
         while !run.is_ending() {
             sleep(chance::millis(1000..5000)).await;
-            let promised = Promised {
+            let mut promised = Promised {
                 records: sources.streams.acknowledged(),
                 offsets: sources.groups.committed(),
                 transactions: sources.transactions.committed(),
+                requested: Numbers::new(),
                 counters: sources.table.acknowledged(),
             };
             if let Ok(backup) = take(&client, false).await.inspect_err(refuse_internal) {
                 run.count("backups");
+                promised.requested = sources.transactions.requested();
                 if chance::one_in(run.counted("backups") as u64) {
                     log::note("this backup is kept");
                     self.drawn.replace(Some((backup, promised)));
@@ -210,7 +215,9 @@ impl Backups {
             streams::check_restored(&client, &promised.records).await;
             groups::check_restored(&client, &promised.offsets).await;
             transfers::check_counts(&client).await;
-            kafka_transactions::read_all(&client, &promised.transactions).await;
+            let found = kafka_transactions::read_all(&client, &promised.transactions).await;
+            let uncommitted = found.difference(&promised.requested).next();
+            assert_eq!(uncommitted, None, "a restored backup has an uncommitted transaction");
             table::scan(&client, Consistency::Linearizable, &promised.counters).await.unwrap();
             if let [host] = *hosts {
                 lose_beside_standby(run, &client, host).await;

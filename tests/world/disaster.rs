@@ -2,6 +2,7 @@
 //!
 //! Survivors lag or restart, the recovery is interrupted at its steps, and the lost nodes return at its steps.
 
+mod before;
 mod command;
 
 use std::{
@@ -11,8 +12,8 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use prkdb::storage::disk::{Disk as _, sim::Loss};
-use prkdb_client::{Client, latest::wire};
+use prkdb::{node::config::HttpListen, storage::disk::sim::Loss};
+use prkdb_client::{Client, ClientError, Put, latest::wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -63,9 +64,20 @@ struct Disaster<'a> {
     awaited: Cell<&'static str>,
     /// What the dry runs have reported.
     plans: RefCell<Vec<wire::RecoverReply>>,
+    /// If set, two nodes survive with different logs: the one with the lower (0) or the higher ID (1) falls behind first.
+    lags_first: Option<usize>,
+    /// The shard and the number of each acknowledged write that a survivor has synced.
+    held: RefCell<BTreeSet<(u32, u64)>>,
+    /// The last version that [`Disaster::write_late`] has written.
+    late_version: Cell<Option<u64>>,
 }
 
-pub(crate) async fn live(run: &Run) {
+/// Returns whether a seed leaves two survivors with different logs. Any four consecutive seeds have both orders of their IDs.
+pub(crate) fn has_different_logs(seed: u64) -> bool {
+    seed % 4 >= 2
+}
+
+pub(crate) async fn live(run: &Run, seed: u64) {
     let disaster = Disaster {
         run,
         ledger: Ledger::default(),
@@ -74,6 +86,9 @@ pub(crate) async fn live(run: &Run) {
         sources: RefCell::default(),
         awaited: Cell::new("the cluster is set up"),
         plans: RefCell::default(),
+        lags_first: has_different_logs(seed).then_some(usize::from(seed % 2 == 1)),
+        held: RefCell::default(),
+        late_version: Cell::default(),
     };
     let ended = timeout(TIME_MAX, Box::pin(disaster.happen())).await;
     assert!(ended.is_ok(), "waited in vain until {}", disaster.awaited.get());
@@ -109,7 +124,8 @@ impl Disaster<'_> {
     async fn lose_and_recover(&self, replicas: u32) {
         let (run, hosts) = (self.run, &self.run.hosts);
         let fates = self.work_and_lose(replicas).await;
-        let kept = self.what_survivors_have(&fates);
+        self.held.replace(self.what_survivors_have(&fates));
+        let kept: BTreeSet<u64> = self.held.borrow().iter().map(|(_, number)| *number).collect();
         let first_of_the_lost = self.ledger.next();
         self.strike(&fates).await;
 
@@ -142,6 +158,7 @@ impl Disaster<'_> {
         self.check_losses(&fates, &found, &self.transactions.lost_partitions(&client).await);
         let positions = readers::positions(&self.ledger);
         self.write_some(&client).await;
+        self.write_late(&client).await.unwrap();
         come_back();
         self.await_ends(&fates.lost).await;
         self.awaited.set("each reader has the later writes, or an error");
@@ -176,13 +193,28 @@ impl Disaster<'_> {
     /// Starts the cluster, perhaps with a standby; returns its number of replicas, or 0 if every node has every shard.
     async fn set_up(&self) -> u32 {
         let (run, hosts) = (self.run, &self.run.hosts);
-        hosts.configure(|host, config| config.kafka.listen = vec![hosts::kafka_address(host)]);
+        hosts.configure(|host, config| {
+            config.kafka.listen = vec![hosts::kafka_address(host)];
+            config.http = HttpListen::At(hosts::http_address(host));
+        });
         hosts.all().into_iter().for_each(|host| hosts.start(host, false));
         operator::create_collections(run).await;
         let client = hosts.client(None).await;
         KafkaTransactions::create(&client).await;
         operator::await_healthy(run).await;
-        let replicas = chance::one_of(&[0, 0, 0, 1, 2, 3, 3]);
+        match chance::below(6) {
+            0 => drop(
+                operator::drain_for_a_while(run, hosts.any()).await.inspect_err(refuse_internal),
+            ),
+            1 => {
+                operator::renew_in_turn(run, hosts.any(), &RefCell::default()).await;
+                run.count("replaced_disks");
+            }
+            _ => {}
+        }
+        operator::await_healthy(run).await;
+        let replicas =
+            chance::one_of(if self.lags_first.is_some() { &[0] } else { &[0, 0, 0, 1, 2, 3, 3] });
         if replicas > 0 {
             // A cluster with an archive may have three already, and none can be removed.
             let shards = chance::one_of(if run.archived.is_some() { &[3, 3] } else { &[2, 3] });
@@ -211,99 +243,17 @@ impl Disaster<'_> {
         }
     }
 
-    /// Writes, splits and moves, while the later survivors may fall behind. Returns who is to survive.
-    async fn work_and_lose(&self, replicas: u32) -> Fates {
-        let (hosts, mut fates) = (&self.run.hosts, Fates::default());
-        let mut all = hosts.all();
-        let left = chance::one_of(&[1, 1, 2, 2, all.len() - 2]).min(all.len() - 2);
-        if hosts.has_standby() && chance::one_in(2) {
-            fates.survivors.extend(all.pop());
-        }
-        while fates.survivors.len() < left {
-            fates.survivors.push(all.remove(chance::below(all.len() as u64).try_into().unwrap()));
-        }
-        (fates.emptied, fates.lost) = all.into_iter().partition(|_| chance::one_in(6));
-        fates.are_up_to_date = replicas == 0 && chance::one_in(3);
-        fates.are_lost_running =
-            !fates.lost.is_empty() && !fates.are_up_to_date && chance::one_in(3);
-        let all = hosts.all();
-        let working = async {
-            tokio::join!(
-                self.ledger.work(self.run, &all),
-                self.ledger.work(self.run, &all),
-                self.transactions.work(self.run),
-                self.reshape(),
-                self.run.write_chains(0),
-                self.fall_behind(if fates.are_up_to_date { &[] } else { &fates.survivors })
-            )
-        };
-        let _over = timeout(chance::millis(500..4000), working).await;
-        all.iter().for_each(|host| hosts.disk(*host).set_capacity(None));
-        if fates.are_up_to_date {
-            sleep(Duration::from_secs(3)).await;
-        }
-        fates
-    }
-
-    /// Stops the logs of some hosts at different moments, by a network partition or a full disk.
-    async fn fall_behind(&self, survivors: &[u8]) {
-        let (hosts, mut links) = (&self.run.hosts, Vec::new());
-        for host in survivors.iter().copied() {
-            sleep(chance::millis(0..2000)).await;
-            if chance::one_in(4) {
-                log::note(&format!("the operator fills the disk of node {host}"));
-                self.run.count("full_disks");
-                // The second time takes the reserve that the node has released.
-                for _ in 0..2 {
-                    let space = hosts.disk(host).space(&hosts::data_dir()).unwrap();
-                    hosts.disk(host).set_capacity(Some(space.total - space.free));
-                    sleep(chance::millis(0..600)).await;
-                }
-            } else {
-                log::note(&format!("node {host} falls behind"));
-                let others = hosts.all().into_iter().chain([0]);
-                links.extend(others.flat_map(|other| [(host, other), (other, host)]));
-                network::cut(links.iter().copied());
-            }
-        }
-    }
-
-    /// Splits the first range, and moves each other partition at most once.
-    async fn reshape(&self) {
-        let client = self.run.hosts.client(Some(Duration::from_secs(1))).await;
-        let Ok(list) = client.latest().list_shards().await else { return };
-        let shards: Vec<u32> = list.shards.iter().skip(1).map(|it| it.shard).collect();
-        for name in [keys::COLLECTION, streams::COLLECTION] {
-            let Ok(described) = client.latest().describe_collection(name).await else { return };
-            let places = described.partitions.iter().filter_map(|it| it.place.as_ref());
-            self.sources
-                .borrow_mut()
-                .extend((0..).zip(places).map(|(number, place)| ((name, number), place.shard)));
-        }
-        let of_parent = self.sources.borrow()[&(keys::COLLECTION, 0)];
-        self.sources.borrow_mut().insert((keys::COLLECTION, 2), of_parent);
-        let mut steps = vec![
-            (keys::COLLECTION, 0),
-            (keys::COLLECTION, 1),
-            (streams::COLLECTION, 0),
-            (streams::COLLECTION, 1),
-        ];
-        while !steps.is_empty() {
-            sleep(chance::millis(0..700)).await;
-            let done = match steps.remove(chance::below(steps.len() as u64).try_into().unwrap()) {
-                (keys::COLLECTION, 0) => {
-                    client.split_partition(keys::COLLECTION, 0, Some(b"b")).await.map(drop)
-                }
-                (name, number) => {
-                    client.move_partition(name, number, chance::one_of(&shards)).await.map(drop)
-                }
-            };
-            let _refused = done.inspect_err(refuse_internal);
-        }
+    /// Creates a collection that the survivors may never see, and writes a key. Versions must rise even across its loss.
+    async fn write_late(&self, client: &Client) -> Result<(), ClientError> {
+        client.ensure_collection("late", 1).await?;
+        let version = Some(client.put(Put::new("late", "key", "1")).await?.offset);
+        let earlier = self.late_version.replace(version);
+        assert!(version > earlier, "a collection that is created again reuses a version");
+        Ok(())
     }
 
     /// Returns the acknowledged writes that the survivors have synced. The source of a finished move has given its copies up.
-    fn what_survivors_have(&self, fates: &Fates) -> BTreeSet<u64> {
+    fn what_survivors_have(&self, fates: &Fates) -> BTreeSet<(u32, u64)> {
         let (acknowledged, lines) = (self.ledger.acknowledged.borrow(), log::lines(0));
         let has_left = |name: &'static str, number: u32, shard: u32| {
             let words = format!("the copy is complete collection={name} partition={number}");
@@ -322,7 +272,7 @@ impl Disaster<'_> {
             }
             None => false,
         });
-        held.map(|(_, number)| number).collect()
+        held.collect()
     }
 
     async fn strike(&self, fates: &Fates) {

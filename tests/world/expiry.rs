@@ -40,7 +40,7 @@ impl Session {
         run.count_up("expired", (!self.is_gone && remaining.is_none()).into());
         self.is_gone = remaining.is_none();
         // A node with an empty disk has only its clock to go by.
-        if run.hosts.has_set_clock() {
+        if run.hosts.has_guessed_time() {
             return;
         }
         let (end, left) = (&self.end, remaining.unwrap_or_default());

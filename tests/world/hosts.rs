@@ -18,14 +18,17 @@ use prkdb::{
     },
     storage::{
         clock::{Clock, SystemClock},
-        disk::sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
+        disk::{
+            Disk as _,
+            sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
+        },
     },
 };
 use prkdb_client::{Client, ClientOptions};
 use tokio::time::sleep;
 
 use crate::{
-    chance, disks, log, network,
+    chance, disks, log, membership, network,
     scheduler::{self, Process},
 };
 
@@ -56,6 +59,8 @@ struct Host {
     is_promoted: bool,
     /// Its next start has no `--node-id`, if it has `--join`.
     omits_id: bool,
+    /// It has started on an empty disk while its clock was wrong.
+    has_guessed_time: bool,
     /// Its process, and why the node has ended by itself.
     running: Option<(Process, Arc<OnceLock<String>>)>,
 }
@@ -71,6 +76,7 @@ impl Host {
             is_apart: false,
             is_promoted: false,
             omits_id: false,
+            has_guessed_time: false,
             running: None,
         }
     }
@@ -85,6 +91,10 @@ pub(crate) fn address(host: u8) -> String {
 
 pub(crate) fn kafka_address(host: u8) -> SocketAddr {
     network::address(host, 9092).into()
+}
+
+pub(crate) fn http_address(host: u8) -> SocketAddr {
+    network::address(host, 9091).into()
 }
 
 /// Returns the data directory of every node. No real machine has it.
@@ -106,7 +116,7 @@ fn draw_config() -> Config {
     }
 }
 
-fn wait_for_sync() {
+pub(crate) fn wait_for_sync() {
     scheduler::pause(chance::millis(if chance::one_in(100) { 0..200 } else { 0..4 }));
 }
 
@@ -169,6 +179,9 @@ impl Hosts {
         let number = self.next_number();
         let mut first = self.config(1);
         first.kafka.listen.iter_mut().for_each(|at| *at = kafka_address(number));
+        if first.http != HttpListen::Off {
+            first.http = HttpListen::At(http_address(number));
+        }
         let listen = network::address(number, 9090).into();
         let config = Config {
             node_id: number.into(),
@@ -238,9 +251,9 @@ impl Hosts {
         self.with(number, |host| host.disk.clone())
     }
 
-    /// Returns whether the clock of any host is wrong, or was.
-    pub(crate) fn has_set_clock(&self) -> bool {
-        self.wrong_clocks() > 0
+    /// Returns whether a node has had only a wrong clock to take its time from.
+    pub(crate) fn has_guessed_time(&self) -> bool {
+        self.0.borrow().iter().any(|host| host.has_guessed_time)
     }
 
     pub(crate) fn wrong_clocks(&self) -> usize {
@@ -284,6 +297,8 @@ impl Hosts {
                 return;
             }
             host.starts += 1;
+            host.has_guessed_time |= host.clock.ahead_ms.load(Ordering::Relaxed) != 0
+                && !host.disk.exists(&data_dir()).unwrap();
             let (process, end) = (Process { host: number, start: host.starts }, Arc::default());
             host.running = Some((process, Arc::clone(&end)));
             network::set_power(number, true);
@@ -294,8 +309,11 @@ impl Hosts {
             }
             let machine = Machine { clock: host.clock.clone(), disk: Arc::new(host.disk.clone()) };
             scheduler::spawn(process, move || {
-                let ended =
-                    prkdb::serve::run(config, node::Process::new(|_| Ok(())).on_machine(machine));
+                let process = node::Process::new(|_| Ok(())).on_machine(machine);
+                let api = prkdb_http::Settings { is_on: true, names: Vec::new() };
+                let ended = prkdb::serve::run_with_api(config, process, |port| {
+                    Some(prkdb_http::start(api, port))
+                });
                 end.set(ended.unwrap_err().to_string()).unwrap();
             });
         });
@@ -306,6 +324,7 @@ impl Hosts {
         self.with(number, |host| {
             if let Some((process, _)) = host.running.take() {
                 scheduler::kill(process);
+                membership::note_kill(number);
                 network::set_power(number, loss.is_none());
                 network::close_all(process);
             }

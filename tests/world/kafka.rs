@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     ResponseError,
-    messages::{ApiVersionsRequest, RequestHeader, ResponseHeader},
+    messages::{
+        ApiVersionsRequest, FetchRequest, RequestHeader, ResponseHeader,
+        fetch_request::{FetchPartition, FetchTopic},
+    },
     protocol::{Decodable as _, Encodable as _, HeaderVersion as _, Request, StrBytes},
 };
 use tokio::{
@@ -91,6 +94,22 @@ impl<'a> Kafka<'a> {
             None => self.unanswered += 1,
         }
         answer
+    }
+
+    /// Fetches the batches of a partition from an offset on, with `read_committed`.
+    pub(crate) async fn fetch(&mut self, topic: &'static str, partition: i32, from: i64) -> Bytes {
+        let asked = FetchPartition::default()
+            .with_partition(partition)
+            .with_fetch_offset(from)
+            .with_partition_max_bytes(i32::MAX);
+        let topic = FetchTopic::default().with_topic(text(topic)).with_partitions(vec![asked]);
+        let request = FetchRequest::default()
+            .with_isolation_level(1)
+            .with_max_bytes(i32::MAX)
+            .with_topics(vec![topic]);
+        let fetched = self
+            .ask((Some(partition), 11), &request, |it| it.responses[0].partitions[0].error_code);
+        fetched.await.unwrap().responses.remove(0).partitions.remove(0).records.unwrap_or_default()
     }
 
     /// Repeats a request until the leader of a partition, or else the coordinator, gives a final answer.

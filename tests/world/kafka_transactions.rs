@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Buf as _;
 use futures_util::future::join_all;
 use kafka_protocol::{
     ResponseError,
@@ -14,16 +15,17 @@ use kafka_protocol::{
         add_partitions_to_txn_request::AddPartitionsToTxnTopic,
         produce_request::{PartitionProduceData, TopicProduceData},
     },
+    records::RecordBatchDecoder,
 };
 use prkdb_client::{Client, Consumer, ConsumerOptions, ProducerOptions, Record, wire};
 use prkdb_types::{Batch, ProducerStamp, batch::CheckedBatch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     chance,
     kafka::{Kafka, text},
     log, network,
-    run::Run,
+    run::{Run, assert_soon},
 };
 
 /// Each transaction writes its number to every partition of this collection.
@@ -44,6 +46,10 @@ pub(crate) struct KafkaTransactions {
     asked: RefCell<Numbers>,
     /// The commits of these were acknowledged.
     committed: RefCell<Numbers>,
+    /// The transaction and the partition of each record that Kafka fetches have returned.
+    fetched: RefCell<BTreeSet<(u64, i32)>>,
+    /// The number of partitions in which those fetches have reached [`LAST`].
+    fetched_ends: Cell<usize>,
 }
 
 struct Producer<'a> {
@@ -80,12 +86,13 @@ impl Producer<'_> {
         added.await.map(drop)
     }
 
-    async fn write(&mut self, partition: i32, number: u64) -> Result<(), ResponseError> {
+    async fn write(&mut self, partition: i32, key: u64, number: u64) -> Result<(), ResponseError> {
         let sequence = self.sequences.entry(partition).or_default();
         let stamp = ProducerStamp { base_sequence: *sequence, ..self.stamp };
         *sequence += 1;
+        let (key, value) = (key.to_string(), number.to_string());
         let batch =
-            Batch::single(stamp, 1, None, Some(number.to_string().as_bytes()), &[]).unwrap();
+            Batch::single(stamp, 1, Some(key.as_bytes()), Some(value.as_bytes()), &[]).unwrap();
         let batch = CheckedBatch::check(batch.to_bytes(), None).unwrap().in_transaction().unwrap();
         let data = PartitionProduceData::default()
             .with_index(partition)
@@ -129,14 +136,15 @@ async fn read_partitions(client: &Client) -> BTreeMap<u64, Vec<i32>> {
     let producer =
         prkdb_client::Producer::open(client, TOPIC, ProducerOptions::default()).await.unwrap();
     for partition in PARTITIONS {
-        let last = Record::new(LAST).partition(partition.cast_unsigned());
+        let last = Record::new(LAST).key(LAST).partition(partition.cast_unsigned());
         producer.send(last).await.unwrap().await.unwrap();
     }
     let mut reader = Consumer::open(client, TOPIC, ConsumerOptions::default()).await.unwrap();
     let (mut found, mut ends) = (BTreeMap::<u64, Vec<i32>>::new(), 0);
     // A reader stops at an open transaction, so it gets the last records only if there is none.
     while ends < PARTITIONS.len() {
-        let batch = reader.next_batch().await.unwrap().unwrap();
+        let next = timeout(Duration::from_secs(40), reader.next_batch()).await;
+        let batch = next.expect("a Kafka transaction stays open in a partition").unwrap().unwrap();
         for value in batch.records().map(|record| record.unwrap().value.unwrap()) {
             if value == LAST {
                 ends += 1;
@@ -153,12 +161,49 @@ async fn read_partitions(client: &Client) -> BTreeMap<u64, Vec<i32>> {
 impl KafkaTransactions {
     pub(crate) async fn create(client: &Client) {
         let key_index = wire::KeyIndex::Off.into();
-        let settings = wire::CollectionSettings { partitions: 3, key_index, ..Default::default() };
+        let cleanup = chance::one_of(&[wire::Cleanup::Unspecified, wire::Cleanup::Compact]).into();
+        let settings =
+            wire::CollectionSettings { partitions: 3, key_index, cleanup, ..Default::default() };
         client.create_collection(TOPIC, settings).await.unwrap();
     }
 
     pub(crate) fn committed(&self) -> Numbers {
         self.committed.borrow().clone()
+    }
+
+    pub(crate) fn requested(&self) -> Numbers {
+        self.asked.borrow().clone()
+    }
+
+    /// Follows every partition as a Kafka consumer with `read_committed` does. Never returns.
+    pub(crate) async fn follow(&self, run: &Run) {
+        let follow = async |partition| {
+            let (mut kafka, mut next) = (Kafka::new(run, Duration::from_secs(2)), 0);
+            loop {
+                let mut batches = kafka.fetch(TOPIC, partition, next).await;
+                while !batches.is_empty() {
+                    // The base offset and the last offset delta, which a batch without records has too.
+                    let last = (&batches[..]).get_i64() + i64::from((&batches[23..]).get_i32());
+                    let records = RecordBatchDecoder::decode(&mut batches).unwrap().records;
+                    for record in records.iter().filter(|it| it.offset >= next && !it.control) {
+                        self.note_fetched(partition, record.value.as_ref().unwrap());
+                    }
+                    next = last + 1;
+                }
+                sleep(chance::millis(0..1000)).await;
+            }
+        };
+        join_all(PARTITIONS.map(follow)).await;
+    }
+
+    fn note_fetched(&self, partition: i32, value: &[u8]) {
+        if value == LAST {
+            return self.fetched_ends.update(|count| count + 1);
+        }
+        let number = str::from_utf8(value).unwrap().parse().unwrap();
+        assert!(self.asked.borrow().contains(&number), "a fetch gets an uncommitted transaction");
+        let is_new = self.fetched.borrow_mut().insert((number, partition));
+        assert!(is_new, "a fetch gets transaction {number} twice");
     }
 
     /// Runs transactions until the run ends. The last ones stay open, for the cluster to abort.
@@ -182,12 +227,15 @@ impl KafkaTransactions {
         producer.start().await?;
         loop {
             let number = self.count.replace(self.count.get() + 1);
+            let ending = chance::below(10);
+            // A transaction that will not commit overwrites a committed key, which compaction must keep all the same.
+            let overwritten = self.committed.borrow().last().copied().filter(|_| ending <= 2);
             producer.begin().await?;
             for partition in PARTITIONS {
-                producer.write(partition, number).await?;
+                producer.write(partition, overwritten.unwrap_or(number), number).await?;
                 sleep(chance::millis(0..100)).await;
             }
-            match chance::below(10) {
+            match ending {
                 _ if run.is_ending() => return Ok(()),
                 0 => return Ok(()),
                 1 | 2 => producer.end(false).await?,
@@ -215,10 +263,14 @@ impl KafkaTransactions {
     }
 
     pub(crate) async fn check(&self, client: &Client) {
-        while !client.latest().list_transactions().await.unwrap().is_empty() {
-            sleep(Duration::from_millis(300)).await;
-        }
-        let (found, asked) = (read_all(client, &self.committed()).await, self.asked.take());
+        let is_idle = async || client.latest().list_transactions().await.unwrap().is_empty();
+        assert_soon("a Kafka transaction stays open", is_idle).await;
+        let (found, asked) = (read_all(client, &self.committed()).await, self.requested());
         assert_eq!(found.difference(&asked).next(), None, "a transaction without a commit is read");
+        while self.count.get() > 0 && self.fetched_ends.get() < PARTITIONS.len() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        let wanted = found.iter().flat_map(|number| PARTITIONS.map(|it| (*number, it))).collect();
+        assert_eq!(self.fetched.take(), wanted, "Kafka fetches and a consumer disagree");
     }
 }

@@ -5,7 +5,7 @@ use std::{io, sync::Mutex};
 use tokio::sync::Notify;
 use tracing_subscriber::EnvFilter;
 
-use crate::scheduler;
+use crate::{membership, scheduler};
 
 static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static ADDED: Notify = Notify::const_new();
@@ -15,7 +15,11 @@ struct Writer;
 
 impl io::Write for Writer {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        note(String::from_utf8_lossy(line).trim());
+        let text = String::from_utf8_lossy(line);
+        if !text.starts_with("DEBUG membership") {
+            note(text.trim());
+        }
+        membership::observe(text.trim());
         Ok(line.len())
     }
 
@@ -26,7 +30,8 @@ impl io::Write for Writer {
 
 /// Collects what the nodes log. `PRKDB_LOG` sets the filter, as for a node.
 pub(crate) fn begin() {
-    let filter = prkdb::node::log_filter(std::env::var("PRKDB_LOG").ok().as_deref());
+    let filter = prkdb::node::log_filter(std::env::var("PRKDB_LOG").ok().as_deref())
+        + ",prkdb_node::membership=debug";
     let lines = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);
     lines.with_env_filter(EnvFilter::new(filter)).with_writer(|| Writer).init();
 }

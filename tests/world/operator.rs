@@ -18,6 +18,8 @@ use crate::{
 
 /// After this time in a quiet cluster, the operator does what the hint of `cut_tail` says.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// A cluster without faults must not report the same problems for this long.
+const STUCK_AFTER: Duration = Duration::from_secs(70);
 
 #[derive(Default)]
 pub(crate) struct Operator {
@@ -66,7 +68,7 @@ pub(crate) async fn are_ready(run: &Run) -> bool {
 }
 
 /// Gives a node an empty disk, and perhaps the next ones in turn. The guide allows each when every node is ready.
-async fn renew_in_turn(run: &Run, first: u8, replaced: &RefCell<BTreeSet<u8>>) {
+pub(crate) async fn renew_in_turn(run: &Run, first: u8, replaced: &RefCell<BTreeSet<u8>>) {
     let mut hosts = run.hosts.all();
     hosts.retain(|host| !run.hosts.is_standby(*host));
     hosts.sort_by_key(|host| *host < first);
@@ -112,7 +114,7 @@ async fn promote(run: &Run, standby: u8) -> Result<(), ClientError> {
 
 /// Runs `drain`, and soon undoes it. The undo is repeated until it succeeds, since a drain without a response may have
 /// taken effect.
-async fn drain_for_a_while(run: &Run, host: u8) -> Result<(), ClientError> {
+pub(crate) async fn drain_for_a_while(run: &Run, host: u8) -> Result<(), ClientError> {
     let connect = || Hosts::hasty_client_of(host, Duration::from_secs(15));
     let Some(client) = connect().await else { return Ok(()) };
     log::note(&format!("the operator runs: drain {host}"));
@@ -268,6 +270,7 @@ async fn problems(run: &Run) -> Vec<wire::Reason> {
 /// Waits until nothing is wrong with the cluster.
 pub(crate) async fn await_healthy(run: &Run) {
     let (mut last, mut since) = (String::new(), scheduler::now());
+    let mut unchanged_since = since;
     loop {
         let found = problems(run).await;
         if found.is_empty() {
@@ -278,10 +281,12 @@ pub(crate) async fn await_healthy(run: &Run) {
             .map(|it| format!("{} {:?} {} ({})", it.code, it.node, it.message, it.hint))
             .collect();
         if last != said.join("; ") {
-            last = said.join("; ");
+            (last, unchanged_since) = (said.join("; "), scheduler::now());
             log::note(&format!("status: {last}"));
             assert!(found.iter().all(|it| it.code != "duplicate_address"), "{last}");
         }
+        let is_stuck = scheduler::now() > unchanged_since + STUCK_AFTER;
+        assert!(!is_stuck, "the cluster does not heal: {last}");
         let in_doubt = found.iter().filter(|it| it.code == "cut_tail").find_map(|it| it.node);
         if let Some(host) = in_doubt.filter(|_| scheduler::now() > since + PATIENCE) {
             let host = u8::try_from(host).unwrap();

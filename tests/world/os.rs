@@ -38,8 +38,10 @@ use crate::{
 /// The time of day at which a run begins: January 2027.
 const FIRST_DAY: Duration = Duration::from_secs(1_800_000_000);
 
-/// The real time after which a run is ended: a thread that never waits would keep its turn for ever.
-const RUN_SECONDS_MAX: c_uint = 600;
+/// The CPU time after which a run fails: a thread that never waits would keep its turn for ever.
+const CPU_SECONDS_MAX: libc::time_t = 600;
+/// The real time after which a run is killed, in case it blocks in a call that is not simulated.
+const RUN_SECONDS_MAX: c_uint = 3600;
 
 /// Returns the address of a function of the C library.
 fn find(known: &AtomicPtr<c_void>, name: &CStr) -> *mut c_void {
@@ -212,9 +214,29 @@ extern "C" fn end_thread(_: *mut c_void) {
     scheduler::leave();
 }
 
+/// Fails the run, with its log, when it has used too much CPU time. A busy machine does not make it fail.
+fn limit_cpu_time() {
+    loop {
+        let usage = unsafe {
+            let mut usage: libc::rusage = mem::zeroed();
+            libc::sleep(5);
+            libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
+            usage
+        };
+        let used = usage.ru_utime.tv_sec + usage.ru_stime.tv_sec;
+        assert!(
+            used < CPU_SECONDS_MAX,
+            "{used} s of CPU time for {:?} of simulated time",
+            scheduler::now()
+        );
+    }
+}
+
 /// Prepares the process for a run. It ends with its parent, and keeps to one core: runtimes then have the same number of
 /// workers on every machine, and a turn is passed on quickly.
 pub(crate) fn prepare() {
+    // This thread is not simulated, because it starts before the run.
+    std::thread::spawn(limit_cpu_time);
     let mut key = 0;
     unsafe {
         assert_eq!(libc::pthread_key_create(&raw mut key, Some(end_thread)), 0);

@@ -14,8 +14,9 @@ fn assert_caught(kind: &str, bug: &str, clients: &str, words: &[&str]) {
     let is_caught = AtomicBool::new(false);
     for_seeds(&(1..SEEDS_MAX + 1), |seed| {
         if let Err(wrong) = simulate(kind, seed, Some(Planted { bug, clients })) {
-            // The seed must pass without the defect.
-            let is_expected = words.iter().any(|words| wrong.contains(words))
+            // A run that only times out has not found the defect, and the seed must pass without the defect.
+            let is_expected = !wrong.contains("waited in vain")
+                && words.iter().any(|words| wrong.contains(words))
                 && simulate(kind, seed, Some(Planted { bug: "", clients })).is_ok();
             let (verdict, lines) =
                 (if is_expected { "is caught" } else { "fails otherwise" }, wrong.lines().take(2));
@@ -56,8 +57,8 @@ const WRONG_DATA: [&str; 5] = [
     "world/transfers.rs",
     "world/kafka_transactions.rs",
 ];
-const UNHEALTHY: [&str; 3] =
-    ["until the cluster is healthy", "until every node is ready", "makes no progress"];
+/// The check that a cluster without faults fixes the problems that it reports.
+const STUCK: &str = "the cluster does not heal";
 
 planted! {
     planted_move_without_a_seal_is_caught: WIDE, "MoveWithoutSeal", "keys,streams,table,moves", WRONG_DATA;
@@ -65,25 +66,29 @@ planted! {
     planted_part_of_another_route_is_caught: WIDE, "PartOfAnyRoute", "table,moves", ["a scan", "world/streams.rs"];
     planted_deletion_without_the_leader_is_caught: WIDE, "DeletedUnasked", "", ["has deleted a replica that votes"];
     planted_replica_that_serves_early_is_caught: WIDE, "NewReplicaServesEarly", "table", ["a scan", "has gone back"];
-    planted_decision_that_is_not_sent_is_caught: WIDE, "DecidedTakenForComplete", "kafka_transactions", ["once and whole", "transaction is lost", "no Kafka transaction is open"];
+    planted_decision_that_is_not_sent_is_caught: WIDE, "DecidedTakenForComplete", "kafka_transactions", ["once and whole", "transaction is lost", "stays open"];
     planted_late_attempt_is_caught: WIDE, "LateAttemptApplied", "names", ["world/names.rs"];
-    planted_new_shard_that_never_begins_again_is_caught: WIDE, "NoNewBeginning", "", ["until the cluster is set up"];
-    planted_readiness_without_data_is_caught: WIDE, "ReadyWithoutData", "", UNHEALTHY;
+    planted_new_shard_that_never_begins_again_is_caught: WIDE, "NoNewBeginning", "", [STUCK];
+    planted_readiness_without_data_is_caught: WIDE, "ReadyWithoutData", "", [STUCK, "makes no progress"];
     planted_replacement_that_takes_a_majority_is_caught: WIDE, "OnlyShardZeroAsked", "", ["has taken the majority"];
     planted_votes_in_one_rack_are_caught: WIDE, "RacksOfVotesIgnored", "", ["should have a majority"];
     planted_empty_cluster_beside_a_standby_is_caught: WIDE, "CallersIgnored", "backups", ["beside a standby with data"];
-    planted_backup_of_mixed_times_is_caught: WIDE, "BackupMixesTimes", "backups,moves", ["until the backups are restored", "a scan"];
+    planted_backup_of_mixed_times_is_caught: WIDE, "BackupMixesTimes", "backups,moves", ["does not serve", "a scan"];
     planted_empty_cluster_beside_a_restored_node_is_caught: WIDE, "OpeningTakenForEmpty", "backups", ["a restored cluster"];
     planted_damage_that_is_not_read_elsewhere_is_caught: WIDE, "SilentVoterUnsound", "table", ["a voter has a sound replica"];
     planted_stale_catalogue_is_caught: WIDE, "StaleCatalog", "names", ["world/names.rs", "a scan"];
-    planted_vote_in_one_shard_is_caught: WIDE, "VoteInOneShard", "", ["until the cluster is set up"];
+    planted_vote_in_one_shard_is_caught: WIDE, "VoteInOneShard", "", [STUCK];
     planted_end_of_another_transaction_is_caught: WIDE, "EndOfAnyNumber", "kafka_transactions", ["world/kafka_transactions.rs"];
     planted_partition_with_two_owners_is_caught: WIDE, "PartitionGivenTwice", "streams", ["two members have partition"];
     planted_copy_with_a_new_time_to_live_is_caught: WIDE, "CopyRestartsTtl", "expiry,moves", ["world/expiry.rs"];
     planted_snapshot_that_replaces_a_vote_is_caught: WIDE, "InstallTakesVote", "keys", ["has forgotten a vote"];
-    planted_watch_that_follows_too_late_is_caught: WIDE, "WatchFollowsAfterInitial", "table", ["a watch has a gap", "the watch has every change"];
-    planted_shards_that_never_get_their_voters_are_caught: FAULTS, "LearnersGetNoVote", "", ["until the cluster is healthy"];
-    planted_recovery_from_the_oldest_log_is_caught: RECOVERY, "OldestLogWins", "", ["which a survivor had", "the recovery ends"];
+    planted_watch_that_follows_too_late_is_caught: WIDE, "WatchFollowsAfterInitial", "table", ["a watch has a gap", "a watch has missed"];
+    planted_shards_that_never_get_their_voters_are_caught: FAULTS, "LearnersGetNoVote", "", [STUCK];
+    planted_recovery_from_the_oldest_log_is_caught: RECOVERY, "OldestLogWins", "", ["does not choose the newest log"];
+    planted_recovery_from_the_highest_id_is_caught: RECOVERY, "HighestIdWins", "", ["does not choose the newest log"];
+    planted_recovery_that_removes_records_is_caught: RECOVERY, "GapTrimsLog", "", ["which a survivor had"];
+    planted_new_partition_without_a_gap_is_caught: RECOVERY, "NewPartitionWithoutGap", "", ["reuses a version"];
+    planted_early_promotion_of_a_learner_is_caught: FAULTS, "LearnerPromotedEarly", "", ["before it has caught up"];
     planted_reuse_of_lost_offsets_is_caught: RECOVERY, "LostOffsetsReused", "", ["two writes were acknowledged at"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];

@@ -1,15 +1,20 @@
 //! Readers that have a position from before a recovery. Each gets every later write or an error, and never skips silently.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use kafka_protocol::messages::{
-    FetchRequest,
-    fetch_request::{FetchPartition, FetchTopic},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
+
 use prkdb_client::{Client, Consumer, ConsumerOptions, StartAt, Watch};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::sleep,
+};
 
 use crate::{
-    kafka::{Kafka, text},
+    hosts,
+    kafka::Kafka,
     keys,
     ledger::{self, Ledger, Place},
     run::{Run, refuse_internal},
@@ -39,7 +44,7 @@ fn written_since(ledger: &Ledger, first: u64, filter: impl Fn(&Place) -> bool) -
 /// Checks the readers that store only an offset, such as a Kafka consumer or an SQL sink: they cannot detect the loss.
 pub(crate) async fn check_stored_offsets(run: &Run, ledger: &Ledger, from: &Offsets, first: u64) {
     let client = run.hosts.client(None).await;
-    let mut kafka = Kafka::new(run, std::time::Duration::from_secs(2));
+    let mut kafka = Kafka::new(run, Duration::from_secs(2));
     for ((partition, offset), end) in
         from.iter().zip(streams::ends(&client, streams::COLLECTION).await)
     {
@@ -48,8 +53,12 @@ pub(crate) async fn check_stored_offsets(run: &Run, ledger: &Ledger, from: &Offs
         let wanted = written_since(ledger, first, is_here);
         let consumed = consume(&client, *partition, *offset, end).await;
         assert!(consumed.is_superset(&wanted), "a consumer skips records after offset {offset}");
-        let fetched = fetch(&mut kafka, partition.cast_signed(), *offset).await;
+        let fetched =
+            kafka.fetch(streams::COLLECTION, partition.cast_signed(), offset.cast_signed());
+        let fetched = ledger::numbers_in(&fetched.await);
         assert!(fetched.is_superset(&wanted), "a Kafka fetch skips records after offset {offset}");
+        let read = read_over_http(run, *partition, *offset).await;
+        assert!(read.is_superset(&wanted), "an HTTP reader skips records after offset {offset}");
     }
 }
 
@@ -69,18 +78,21 @@ async fn consume(client: &Client, partition: u32, from: u64, end: u64) -> BTreeS
     got
 }
 
-async fn fetch(kafka: &mut Kafka<'_>, partition: i32, from: u64) -> BTreeSet<u64> {
-    let asked = FetchPartition::default()
-        .with_partition(partition)
-        .with_fetch_offset(from.cast_signed())
-        .with_partition_max_bytes(i32::MAX);
-    let topic =
-        FetchTopic::default().with_topic(text(streams::COLLECTION)).with_partitions(vec![asked]);
-    let request = FetchRequest::default().with_max_bytes(i32::MAX).with_topics(vec![topic]);
-    let fetched =
-        kafka.ask((Some(partition), 11), &request, |it| it.responses[0].partitions[0].error_code);
-    let batches = fetched.await.unwrap().responses.remove(0).partitions.remove(0).records;
-    ledger::numbers_in(&batches.unwrap_or_default())
+async fn read_over_http(run: &Run, partition: u32, from: u64) -> BTreeSet<u64> {
+    let (at, name) = (hosts::http_address(run.hosts.any()), streams::COLLECTION);
+    let path =
+        format!("/v1/collections/{name}/records?partition={partition}&after={partition}:{from}");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n");
+    loop {
+        let (mut socket, mut response) = (TcpStream::connect(at).await.unwrap(), String::new());
+        socket.write_all(request.as_bytes()).await.unwrap();
+        socket.read_to_string(&mut response).await.unwrap();
+        if !response.starts_with("HTTP/1.1 503") {
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+            return ledger::numbers_in(response.as_bytes());
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// A consumer and a watch that stay open across the recovery.

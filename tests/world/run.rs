@@ -18,7 +18,7 @@ use crate::{
     chance, disaster, disks, faults,
     hosts::Hosts,
     keys::Keys,
-    log, mistakes, network,
+    log, membership, mistakes, network,
     operator::{self, Operator},
     scenarios::Scenario,
     scheduler,
@@ -93,6 +93,15 @@ pub(crate) fn refuse_internal(error: &ClientError) {
     assert_ne!(error.code(), ErrorCode::Corrupt, "a voter has a sound replica: {error}");
 }
 
+/// Checks a promise that a healthy cluster keeps after a short time. `violation` describes the state in which it is not kept.
+pub(crate) async fn assert_soon(violation: &str, holds: impl AsyncFn() -> bool) {
+    let deadline = scheduler::now() + Duration::from_secs(40);
+    while !holds().await {
+        assert!(scheduler::now() < deadline, "{violation}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// Runs a seed on the calling thread, and returns a summary. Once in a process; a wrong result panics.
 pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
     chance::seed(seed);
@@ -104,6 +113,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let (archived, archive) = has_archive.then(Archived::draw).unzip();
         let counts: &[u8] = match story {
             Story::Faults => &[3, 3, 3, 4, 5, 5, 7],
+            Story::Disaster if disaster::has_different_logs(seed) => &[4, 4, 5],
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes => &[1, 1, 3],
@@ -114,7 +124,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let story = match story {
             Story::Faults => live(&run).boxed_local(),
-            Story::Disaster => disaster::live(&run).boxed_local(),
+            Story::Disaster => disaster::live(&run, seed).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),
@@ -128,6 +138,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             let checked = timeout(HEALING_TIME_MAX, Box::pin(archived.check(&run))).await;
             assert!(checked.is_ok(), "waited in vain until the archive is restored");
         });
+        run.count_up("promoted_learners", membership::promotions());
         let lines = log::lines(0);
         let is_reached = |step: &&str| lines.iter().any(|line| line.contains(step));
         let reached: String =
@@ -178,6 +189,10 @@ async fn live(run: &Run) {
         tokio::join!(faults, work);
         awaited.set("the cluster is healthy after the operator's last step");
         operator::await_healthy(run).await;
+        if run.archived.is_none() && chance::one_in(2) {
+            awaited.set("the cluster is healthy after a slow learner");
+            membership::write_beside_slow_learner(run).await;
+        }
         awaited.set("the readers have everything");
         let client = run.hosts.client(None).await;
         keys.check(&client).await;

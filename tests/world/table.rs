@@ -13,7 +13,7 @@ use crate::{
     hosts::Hosts,
     keys::LETTERS,
     log,
-    run::{Run, refuse_internal},
+    run::{Run, assert_soon, refuse_internal},
 };
 
 pub(crate) const COLLECTION: &str = "table";
@@ -190,8 +190,9 @@ impl Table {
     pub(crate) async fn check(&self, client: &Client) {
         let wanted = self.acknowledged();
         scan(client, Consistency::Linearizable, &wanted).await.unwrap();
-        while wanted.iter().any(|(key, value)| self.watched.borrow().get(key) < Some(value)) {
-            sleep(Duration::from_millis(100)).await;
-        }
+        let has_all = async || {
+            wanted.iter().all(|(key, value)| self.watched.borrow().get(key) >= Some(value))
+        };
+        assert_soon("a watch has missed a change", has_all).await;
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     keys::Keys,
     log, names, network,
     operator::{self, Operator},
-    outage,
+    outage, retention,
     run::{HEALING_TIME_MAX, Run, refuse_internal},
     scheduler,
     streams::Streams,
@@ -31,7 +31,7 @@ use crate::{
 const FAULTS_TIME_MAX: Duration = Duration::from_mins(5);
 
 /// The kinds of clients, each with the counts that must rise during an outage that leaves every shard its majority.
-const CLIENTS: [(&str, &[&str]); 10] = [
+const CLIENTS: [(&str, &[&str]); 11] = [
     ("keys", &["calls"]),
     ("streams", &["records", "commits"]),
     ("transfers", &["transfers"]),
@@ -39,6 +39,7 @@ const CLIENTS: [(&str, &[&str]); 10] = [
     ("kafka_transactions", &["kafka_transactions"]),
     ("table", &["scans", "watched"]),
     ("expiry", &[]),
+    ("retention", &[]),
     ("names", &[]),
     ("backups", &[]),
     ("moves", &[]),
@@ -50,6 +51,7 @@ const MOVED: &[&str] = &[
     table::COLLECTION,
     table::COLLECTION,
     expiry::COLLECTION,
+    retention::COLLECTION,
 ];
 
 #[derive(Default)]
@@ -163,6 +165,7 @@ impl Wide {
         KafkaTransactions::create(&client).await;
         Table::create(&client).await;
         expiry::create(&client).await;
+        retention::create(&client).await;
         if !chance::one_in(if run.hosts.all().len() > 3 { 5 } else { 2 }) {
             log::note("the operator runs: rebalance --replicas 3 --shards 2");
             let tail = log::Tail::new();
@@ -220,6 +223,7 @@ impl Wide {
             ("kafka_transactions", self.kafka_transactions.work(run).boxed_local()),
             ("table", self.table.work(run).boxed_local()),
             ("expiry", expiry::work(run).boxed_local()),
+            ("retention", retention::work(run).boxed_local()),
             ("names", names::work(run).boxed_local()),
             ("backups", self.backups.work(run, sources).boxed_local()),
         ]);
@@ -232,6 +236,7 @@ impl Wide {
             ("streams", self.streams.follow(run).boxed_local()),
             ("streams", self.groups.follow(run).boxed_local()),
             ("transfers", Transfers::follow(run).boxed_local()),
+            ("kafka_transactions", self.kafka_transactions.follow(run).boxed_local()),
             ("table", self.table.follow(run).boxed_local()),
         ]);
         tokio::join!(self.operator.supervise(run), disks::watch(run), clients);
@@ -253,5 +258,6 @@ impl Wide {
         self.kafka_transactions.check(&client).await;
         self.awaited.set("the watch has every change");
         self.table.check(&client).await;
+        retention::check(&client).await;
     }
 }

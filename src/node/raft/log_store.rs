@@ -48,6 +48,9 @@ const DAMAGE_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of entries that are read one by one to find the end of a damaged stretch.
 const DAMAGED_ENTRIES_MAX: usize = 1024;
 
+/// The target of the log lines from which the simulation checks each change of members.
+const MEMBERSHIP: &str = "prkdb_node::membership";
+
 /// The log of one shard. A clone is another handle.
 #[derive(Clone, Debug)]
 pub(super) struct LogStore {
@@ -60,6 +63,8 @@ pub(super) struct LogStore {
     damage: Arc<Damage>,
     /// The replica that takes the place of all members of another cluster.
     own: Option<Arc<OwnReplica>>,
+    /// The number of the shard.
+    number: u32,
 }
 
 /// The leader lacks entries that this replica has applied.
@@ -90,12 +95,20 @@ impl LogStore {
     /// Returns a view of the shard that `flusher` flushes.
     pub(super) fn new(shard: Arc<Shard>, flusher: Flusher, damage: Arc<Damage>) -> Self {
         let is_starting = Arc::new(AtomicBool::new(true));
-        Self { shard, flusher, is_starting, contradiction: Arc::default(), damage, own: None }
+        Self {
+            shard,
+            flusher,
+            is_starting,
+            contradiction: Arc::default(),
+            damage,
+            own: None,
+            number: 0,
+        }
     }
 
     /// Names the replica that has the log.
-    pub(super) fn of_replica(self, own: OwnReplica) -> Self {
-        Self { own: Some(Arc::new(own)), ..self }
+    pub(super) fn of_replica(self, number: u32, own: OwnReplica) -> Self {
+        Self { own: Some(Arc::new(own)), number, ..self }
     }
 
     /// Returns an entry as this replica is to act on it. A backup can have memberships after its checkpoint, and the
@@ -291,13 +304,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let cluster_id = self.shard.cluster_id();
         let entries: Vec<Entry> =
             entries.into_iter().map(|entry| from_entry(entry, cluster_id)).collect();
-        let changes_members = entries.iter().any(|it| matches!(it.payload, Payload::Membership(_)));
+        let (shard, mut changes_members) = (self.number, false);
+        let replica = self.own.as_ref().map(|own| own.id);
+        for entry in &entries {
+            if let Payload::Membership(bytes) = &entry.payload {
+                changes_members = true;
+                tracing::debug!(target: MEMBERSHIP, shard, replica, record = %format!("{bytes:x}"), "membership appended");
+            }
+        }
         let mut lsn = self.shard.append(entries).map_err(storage)?;
         if changes_members {
             lsn = self.shard.mark().map_err(storage)?;
         }
         let executor = Executor::current().filter(|_| !changes_members);
-        let report = move || callback.io_completed(Ok(()));
+        let report = move || {
+            if changes_members {
+                tracing::debug!(target: MEMBERSHIP, shard, replica, "membership synced");
+            }
+            callback.io_completed(Ok(()));
+        };
         let when_synced = move || match executor {
             Some(executor) => executor.run_here(report),
             None => report(),

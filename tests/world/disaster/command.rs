@@ -7,8 +7,13 @@ use tokio::time::sleep;
 
 use super::{Disaster, Fates, STEPS, await_step};
 use crate::{
-    chance, faults, hosts::Hosts, kafka_transactions, keys, ledger::Place, log,
-    run::refuse_internal, streams,
+    chance, faults,
+    hosts::{self, Hosts},
+    kafka_transactions, keys,
+    ledger::{self, Place},
+    log,
+    run::refuse_internal,
+    streams,
 };
 
 /// Returns whether a warning of a recovery reports the loss of records that are older than the last write of their shard.
@@ -65,6 +70,7 @@ impl Disaster<'_> {
             match client.latest().recover(asks.clone()).await {
                 Ok(plan) if asks.dry_run => {
                     (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id.clone());
+                    self.check_sources(&plan);
                     self.plans.borrow_mut().push(plan);
                 }
                 Ok(done) => {
@@ -92,6 +98,20 @@ impl Disaster<'_> {
                     sleep(Duration::from_millis(200)).await;
                 }
             }
+        }
+    }
+
+    /// Checks that the first plan continues each shard from a survivor that has all writes that any survivor has.
+    fn check_sources(&self, plan: &wire::RecoverReply) {
+        if self.lags_first.is_none() || !self.plans.borrow().is_empty() {
+            return;
+        }
+        let held = self.held.borrow();
+        for shard in plan.shards.iter().filter(|it| !it.is_given_up) {
+            let disk = self.run.hosts.disk(shard.from.try_into().unwrap()).clone_image();
+            let present = ledger::writes_on(&disk, &hosts::data_dir());
+            let missing = held.difference(&present).find(|(of, _)| *of == shard.shard);
+            assert_eq!(missing, None, "the plan does not choose the newest log: {shard:?}");
         }
     }
 

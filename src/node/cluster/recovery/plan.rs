@@ -177,6 +177,9 @@ impl Survivors {
     /// Returns the replica with the newest log, which has every acknowledged write that any of them has.
     pub(super) fn best(&self, shard: u32) -> Option<(&Survivor, &Replica)> {
         let all = self.replicas(shard).into_iter().rev();
+        if bug!(HighestIdWins) {
+            return all.filter(|(_, it)| it.counts()).max_by_key(|(node, _)| node.member.node_id);
+        }
         if bug!(OldestLogWins) {
             return all.filter(|(_, it)| it.counts()).min_by_key(|(_, it)| it.end());
         }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use openraft_rt::{Instant as _, WatchReceiver as _};
+use prkdb_storage::bug::bug;
 
 use super::Group;
 use crate::{
@@ -84,6 +85,9 @@ impl Group {
     /// The rule for every new vote: returns whether a replica is near, and soon gets the entry that is the last one now.
     /// One that cannot be sent some entry never does.
     pub(crate) async fn catches_up(&self, replica: &Replica) -> bool {
+        if bug!(LearnerPromotedEarly) {
+            return true;
+        }
         if !self.is_near(replica) {
             return false;
         }

@@ -1,0 +1,124 @@
+//! Checks the invariants of a shard's membership whenever a replica appends a change of it, and not only after the cluster has healed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        LazyLock, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use prkdb_client::Put;
+use prkdb_proto::membership::MembershipRecord;
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
+
+use crate::{chance, hosts, log, operator, run::Run, scheduler};
+
+/// The number of a shard, and the ID of one of its replicas.
+type ReplicaId = (u64, u64);
+
+#[derive(Default)]
+struct Observed {
+    /// The node of each replica that a membership has listed.
+    nodes: BTreeMap<ReplicaId, u64>,
+    /// The replicas that have appended a membership which lists them, with their hosts.
+    appended: BTreeMap<ReplicaId, u8>,
+    /// The replicas that have such a membership on their disks.
+    stored: BTreeSet<ReplicaId>,
+    promoted: BTreeSet<ReplicaId>,
+}
+
+static OBSERVED: LazyLock<Mutex<Observed>> = LazyLock::new(Mutex::default);
+
+impl Observed {
+    fn check(&mut self, shard: u64, record: &MembershipRecord) {
+        for replica in record.replicas.iter().filter(|it| it.node_id != 0) {
+            let node = *self.nodes.entry((shard, replica.id)).or_insert(replica.node_id);
+            assert_eq!(node, replica.node_id, "the ID of a replica is used again: {record:?}");
+            let mut neighbours = record.replicas.iter().filter(|it| it.address == replica.address);
+            assert!(
+                neighbours.all(|it| it.node_id == node),
+                "two nodes share an address: {record:?}"
+            );
+        }
+        for config in &record.configs {
+            let mut nodes = BTreeSet::new();
+            for voter in record.replicas.iter().filter(|it| config.replicas.contains(&it.id)) {
+                assert!(nodes.insert(voter.node_id), "a node has two votes: {record:?}");
+                assert!(!voter.is_standby, "a standby votes: {record:?}");
+            }
+        }
+        let [old, new] = record.configs.as_slice() else { return };
+        for id in new.replicas.iter().filter(|id| !old.replicas.contains(id)) {
+            assert!(
+                self.stored.contains(&(shard, *id)),
+                "replica {id} of shard {shard} becomes a voter before it has caught up: {record:?}"
+            );
+            self.promoted.insert((shard, *id));
+        }
+    }
+}
+
+/// Reads a line that the calling node logs.
+pub(crate) fn observe(line: &str) {
+    let field = |name: &str| line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap();
+    let number = |name: &str| field(name).parse::<u64>().unwrap();
+    let (host, observed) = (scheduler::process().host, &mut *OBSERVED.lock().unwrap());
+    if line.contains("membership appended") {
+        let (own, hex) = ((number("shard="), number("replica=")), field("record="));
+        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        let record = MembershipRecord::decode(bytes.as_slice()).unwrap();
+        observed.check(own.0, &record);
+        if record.replicas.iter().any(|it| it.id == own.1) {
+            observed.appended.insert(own, host);
+        }
+    } else if line.contains("membership synced") {
+        let own = (number("shard="), number("replica="));
+        observed.stored.extend(observed.appended.contains_key(&own).then_some(own));
+    } else if line.contains("a snapshot of the leader is installed") {
+        let own = observed.nodes.iter().filter(|(_, node)| **node == u64::from(host));
+        observed.stored.extend(own.map(|(id, _)| *id).filter(|id| id.0 == number("shard=")));
+    }
+}
+
+/// Records that a node was killed. Its next start may find and sync the entries that it has only appended.
+pub(crate) fn note_kill(host: u8) {
+    let observed = &mut *OBSERVED.lock().unwrap();
+    let own = observed.appended.iter().filter(|(_, at)| **at == host);
+    observed.stored.extend(own.map(|(id, _)| *id));
+}
+
+/// Returns how many promotions of learners were checked.
+pub(crate) fn promotions() -> usize {
+    OBSERVED.lock().unwrap().promoted.len()
+}
+
+/// Gives a node an empty disk, which becomes slow or hangs while a shard is copied to it. Writes must succeed meanwhile.
+pub(crate) async fn write_beside_slow_learner(run: &Run) {
+    static HANGS: AtomicBool = AtomicBool::new(false);
+    let (host, mut tail) = (run.hosts.any(), log::Tail::new());
+    HANGS.store(chance::one_in(2), Ordering::Relaxed);
+    log::note(&format!("node {host} gets an empty disk that is slow; it hangs: {HANGS:?}"));
+    run.hosts.renew(host);
+    tail.next(&["a new replica is filled", "replicas are added"]).await;
+    run.hosts.disk(host).before_each_sync(|| {
+        scheduler::pause(Duration::from_millis(500));
+        while HANGS.load(Ordering::Relaxed) {
+            scheduler::pause(Duration::from_millis(100));
+        }
+    });
+    let client = run.hosts.client(None).await;
+    for key in 0..10 {
+        let put = client.put(Put::new("default", key.to_string(), "1"));
+        let written = timeout(Duration::from_secs(15), put).await;
+        written.expect("a slow learner blocks writes").unwrap();
+        sleep(Duration::from_millis(300)).await;
+    }
+    HANGS.store(false, Ordering::Relaxed);
+    run.hosts.disk(host).before_each_sync(hosts::wait_for_sync);
+    run.count("slow_learners");
+    operator::await_healthy(run).await;
+}
