@@ -310,7 +310,7 @@ impl Hosts {
             let machine = Machine { clock: host.clock.clone(), disk: Arc::new(host.disk.clone()) };
             scheduler::spawn(process, move || {
                 let process = node::Process::new(|_| Ok(())).on_machine(machine);
-                let api = prkdb_http::Settings { is_on: true, names: Vec::new() };
+                let api = prkdb_http::Settings { is_on: Some(true), names: Vec::new() };
                 let ended = prkdb::serve::run_with_api(config, process, |port| {
                     Some(prkdb_http::start(api, port))
                 });
