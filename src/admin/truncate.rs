@@ -85,8 +85,8 @@ pub(super) async fn serve(
             .await
             .map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
     }
-    if !done.is_empty() && !is_forwarded && route.collection.has_ranges() {
-        // The child of a split keeps its first offset unless it loses a record of a user.
+    if !done.is_empty() && !is_forwarded {
+        // The first offset of a split's child, and the gap of a recovery, stay until a user's record after them is removed.
         let after = forward::figures::resolve_all(&context.node, &asked).await;
         let after = after.map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
         for (cut, found) in partitions.iter_mut().zip(after) {

@@ -103,6 +103,12 @@ fn positions_and_versions_of_lost_writes_match_no_new_write() {
         cluster.rows(2, "collection describe events")[0]["log_start"] != 0
     });
     assert_eq!(cluster.consumed(2, "events --from 3"), "new,");
+    // A new partition starts after the gap too, and a truncation that removes no record keeps the gap.
+    cluster.must(2, "collection create later --no-index --partitions 1");
+    cluster.append(2, "later", "first\n");
+    let cut = cluster.rows(2, "collection truncate later --before @2013-06-01T00:00:00Z --yes");
+    assert_eq!(cut[0]["trimmed"], 0);
+    assert_eq!(cluster.consumed(2, "later --from 3"), "first,");
     assert!(cluster.says(2, 7, &format!("{load} --resume")).contains("the cluster was recovered"));
     cluster.must(2, "put k new");
     let stale = cluster.line(2, &format!("put k stale --if-version {version}")).output().unwrap();
