@@ -289,6 +289,18 @@ impl Archived {
         }
     }
 
+    /// Checks that the time in a recovery's advice selects the restore point of that time, and not the one before it.
+    pub(crate) async fn check_advice(&self, lines: &[String]) {
+        let Some((_, rest)) = lines.iter().find_map(|line| line.split_once("--at ")) else {
+            return;
+        };
+        let time = chrono::DateTime::parse_from_rfc3339(rest.split(' ').next().unwrap());
+        let at_ms = time.unwrap().timestamp_millis();
+        let (folder, newest) = opened(self.bucket.objects()).await.unwrap();
+        let found = folder.point_at(&newest, at_ms, now_ms()).await.unwrap();
+        assert_eq!(found.point.clock_ms(), at_ms, "the advised restore gives an older point");
+    }
+
     /// Checks that a restore to any moment has the state of that moment, or warns.
     async fn check_moments(&self, run: &Run, folder: &Folder, newest: &Page) {
         let delay_ms = i64::try_from((self.interval + DELAY_WITHOUT_WARNING).as_millis()).unwrap();

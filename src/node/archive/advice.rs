@@ -16,16 +16,17 @@ const TIME_MAX: Duration = Duration::from_secs(3);
 pub(crate) async fn advice_for_recovery(node: &Node) -> Option<String> {
     let (own, stored) = (Settings::own(node), Settings::stored(node));
     let url = own.url().or(stored.url())?;
+    let cluster = ClusterId(node.cluster_id());
     let newest = async {
-        let folder = node.config().archive.archive()?.folder(ClusterId(node.cluster_id()));
+        let folder = node.config().archive.archive()?.folder(cluster);
         let point = timeout(TIME_MAX, folder.newest_page()).await.ok()?.ok()?.newest?;
-        let time = DateTime::from_timestamp_millis(point.time_ms)?;
+        let time = DateTime::from_timestamp_millis(point.clock_ms())?;
         Some(time.to_rfc3339_opts(SecondsFormat::Millis, true))
     };
     Some(match newest.await {
         Some(time) => format!(
             "the newest restore point of the archive is from {time}, and may have writes that this recovery loses. \
-             To restore it: prkdb archive restore {url} --at {time} --data-dir DIR"
+             To restore it: prkdb archive restore {url} --cluster {cluster} --at {time} --data-dir DIR"
         ),
         None => format!(
             "the archive may have writes that this recovery loses. To see its restore points: prkdb archive list {url}"

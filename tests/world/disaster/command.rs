@@ -71,6 +71,9 @@ impl Disaster<'_> {
                 Ok(plan) if asks.dry_run => {
                     (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id.clone());
                     self.check_sources(&plan);
+                    if let Some(archived) = &self.run.archived {
+                        archived.check_advice(&plan.changes).await;
+                    }
                     self.plans.borrow_mut().push(plan);
                 }
                 Ok(done) => {
