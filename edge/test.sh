@@ -3,7 +3,7 @@
 #
 #   edge/test.sh [PRKDB-BINARY [PART...]]     PART: lints, build, guide, storages, sqlite, postgres, pgbouncer, mysql; default: all
 #
-# PRKDB_KILLS sets how often programs and servers are killed.
+# PRKDB_KILLS sets how often programs and servers are killed, and PRKDB_SEEDS how many random histories run on each storage.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -29,7 +29,7 @@ until [ -s "$work/ready" ]; do
   sleep 0.1
 done
 PRKDB_SERVER=$(sed 's/.*"grpc":"\([^"]*\)".*/\1/' "$work/ready")
-export PRKDB_SERVER PRKDB_SQL_URL PRKDB_SQL_DIR=$work
+export PRKDB_SERVER PRKDB_SQL_URL PRKDB_SQL_DIR=$work PRKDB_BIN=$binary
 
 all=(--locked --workspace --all-features --quiet)
 for part in "${parts[@]}"; do
@@ -41,7 +41,7 @@ for part in "${parts[@]}"; do
       ;;
     build) cargo test "${all[@]}" --no-run ;;
     guide) cargo test "${all[@]}" --doc ;;
-    storages) cargo test "${all[@]}" --test storages ;;
+    storages) cargo test "${all[@]}" --lib --test storages ;;
     pgbouncer)
       PRKDB_SQL_URL=$(./servers.sh start "$work" postgres)
       pooler=$(./servers.sh start "$work" pgbouncer)

@@ -54,7 +54,7 @@ impl<T: Target> Outbox<T> {
         self.deliver(&mut Outage::default()).await
     }
 
-    /// Delivers until an error occurs that waiting does not mend, or until the future is dropped.
+    /// Delivers until an error occurs that a retry cannot fix, or until the future is dropped.
     pub async fn run(&mut self) -> Result<()> {
         let mut outage = Outage::default();
         loop {

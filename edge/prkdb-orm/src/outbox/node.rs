@@ -2,6 +2,9 @@
 //!
 //! Before a group of rows is sent, everything that determines its batches is committed in SQL. After a crash, and in a
 //! second outbox, the same bytes are sent by the same producer, and the node recognises them.
+//!
+//! A node checks for a duplicate before it checks the keys of a batch, and ranges only shrink. So a batch that is refused
+//! after a split was never stored, and no outbox has sent a later round. The records that remain get a new plan.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,8 +44,12 @@ struct Group {
     timestamp_ms: i64,
     rows: Vec<i64>,
     /// The partition of each record. A collection may get more partitions before the group is sent again.
-    partitions: Vec<u32>,
+    /// `None` if the record was delivered under an earlier plan.
+    partitions: Vec<Option<u32>>,
 }
+
+/// The undelivered records of each partition, with their positions in the group.
+type Queues<'a> = BTreeMap<u32, VecDeque<(usize, &'a Record)>>;
 
 struct Record {
     collection: String,
@@ -120,13 +127,16 @@ impl Courier for Node {
             let rows = transaction.get_many::<OutboxTable>(&group.rows).await?;
             transaction.commit().await?;
 
-            self.send(&group, rows.into_iter().flatten().collect()).await?;
+            let rest = self.send(&group, rows.into_iter().flatten().collect()).await?;
 
             let (transaction, now) = OutboxState::lock(sql).await?;
             let mut delivered = 0;
             if now.sending == state.sending {
-                delivered = transaction.delete_keys::<OutboxTable>(&group.rows).await?;
-                transaction.put(&OutboxState { sending: None, ..now }).await?;
+                if rest.is_none() {
+                    delivered = transaction.delete_keys::<OutboxTable>(&group.rows).await?;
+                }
+                let sending = rest.map(|group| serde_json::json!(group).to_string());
+                transaction.put(&OutboxState { sending, ..now }).await?;
             }
             transaction.commit().await.map(|()| Some(delivered))
         })
@@ -150,7 +160,7 @@ impl Node {
                         Some(table) => table,
                         None => self.0.partitions(&record.collection).await?,
                     };
-                    partitions.push(table.of(record.key.as_bytes()));
+                    partitions.push(Some(table.of(record.key.as_bytes())));
                     tables.insert(record.collection, table);
                 }
                 Ok(partitions)
@@ -165,7 +175,8 @@ impl Node {
         Ok(group)
     }
 
-    async fn send(&self, group: &Group, rows: Vec<OutboxTable>) -> Result<()> {
+    /// Sends a group. If the node refuses a partition, returns a new plan for the records that are not delivered.
+    async fn send(&self, group: &Group, rows: Vec<OutboxTable>) -> Result<Option<Group>> {
         let mut all = Vec::new();
         for row in &rows {
             all.extend(records(row).map_err(|error| row.named(error))?);
@@ -175,42 +186,67 @@ impl Node {
                 "rows of prkdb_outbox changed while they were sent; set prkdb_outbox_state.sending to NULL to send the rest, which may repeat some",
             ));
         }
-        let mut collections = BTreeMap::<&str, BTreeMap<u32, VecDeque<&Record>>>::new();
-        for (record, partition) in all.iter().zip(&group.partitions) {
-            collections
-                .entry(&record.collection)
-                .or_default()
-                .entry(*partition)
-                .or_default()
-                .push_back(record);
+        let mut collections = BTreeMap::<&str, Queues<'_>>::new();
+        for (position, (record, partition)) in all.iter().zip(&group.partitions).enumerate() {
+            let Some(partition) = partition else { continue };
+            let queues = collections.entry(&record.collection).or_default();
+            queues.entry(*partition).or_default().push_back((position, record));
         }
-        for (collection, mut queues) in collections {
+        while let Some((collection, mut queues)) = collections.pop_first() {
             // A node remembers only the last batches of a producer, so each round has a producer of its own.
             let mut producer = group.producer;
             while !queues.is_empty() {
-                self.send_round(collection, producer, group.timestamp_ms, &mut queues).await?;
+                let round = self.send_round(collection, producer, group.timestamp_ms, &mut queues);
+                if let Some(refusal) = round.await? {
+                    collections.insert(collection, queues);
+                    let rest = self.plan_again(group, &collections).await?;
+                    return if rest.partitions == group.partitions {
+                        Err(refusal)
+                    } else {
+                        Ok(Some(rest))
+                    };
+                }
                 queues.retain(|_, queue| !queue.is_empty());
                 producer += 1;
             }
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Sends the next batch of each partition.
+    /// Assigns the undelivered records of a group to the current partitions.
+    async fn plan_again(&self, group: &Group, rest: &BTreeMap<&str, Queues<'_>>) -> Result<Group> {
+        let mut planned = BTreeMap::new();
+        for (collection, queues) in rest {
+            let table = self.0.partitions_to_write(collection).await?;
+            for (position, record) in queues.values().flatten() {
+                planned.insert(*position, table.of(record.key.as_bytes()));
+            }
+        }
+        Ok(Group {
+            producer: random_id(),
+            timestamp_ms: group.timestamp_ms,
+            rows: group.rows.clone(),
+            partitions: (0..group.partitions.len()).map(|at| planned.remove(&at)).collect(),
+        })
+    }
+
+    /// Sends the next batch of each partition, and removes the stored records from the queues. Returns the node's refusal
+    /// of a partition, if any, but only when the outcome of every batch is known.
     async fn send_round(
         &self,
         collection: &str,
         producer: i64,
         timestamp_ms: i64,
-        queues: &mut BTreeMap<u32, VecDeque<&Record>>,
-    ) -> Result<()> {
+        queues: &mut Queues<'_>,
+    ) -> Result<Option<SqlError>> {
+        use ErrorCode::{PartitionNotFound, WrongPartition};
         let producer_id = Some(producer.unsigned_abs());
         let options =
             WriterOptions { purpose: Purpose::Events, producer_id, ..WriterOptions::default() };
         let (writer, mut answers) = BatchWriter::open(&self.0, collection, options).await?;
         let count = queues.len();
         let send = async {
-            for (partition, queue) in queues {
+            for (partition, queue) in &*queues {
                 let slot = writer.slot(*partition).await?;
                 let batch = next_batch(slot.stamp(), timestamp_ms, queue)?;
                 let records = batch.count();
@@ -218,10 +254,17 @@ impl Node {
             }
             Ok(())
         };
+        let mut stored = Vec::new();
+        let mut refusal = None;
         let confirm = async {
             for _ in 0..count {
                 match answers.next_ack().await {
-                    Some(BatchAnswer::Acked(_)) => {}
+                    Some(BatchAnswer::Acked(acked)) => stored.push(acked),
+                    Some(BatchAnswer::Failed(failed))
+                        if matches!(failed.error.code(), WrongPartition | PartitionNotFound) =>
+                    {
+                        refusal = Some(failed.error.into());
+                    }
                     Some(BatchAnswer::Failed(failed)) => return Err(failed.error.into()),
                     _ => {
                         return Err(SqlError::new(
@@ -233,18 +276,25 @@ impl Node {
             }
             Ok(())
         };
-        tokio::try_join!(send, confirm).map(drop)
+        tokio::try_join!(send, confirm)?;
+        for acked in stored {
+            if let Some(queue) = queues.get_mut(&acked.partition) {
+                queue.drain(..queue.len().min(acked.records as usize));
+            }
+        }
+        Ok(refusal)
     }
 }
 
 fn next_batch(
     stamp: ProducerStamp,
     timestamp_ms: i64,
-    queue: &mut VecDeque<&Record>,
+    queue: &VecDeque<(usize, &Record)>,
 ) -> Result<BatchBuilder> {
     let mut batch = BatchBuilder::new(stamp, Compression::None);
+    let mut records = queue.iter();
     while batch.count() < MAX_KEYED_BATCH_RECORDS && batch.len_bytes() < BATCH_BYTES {
-        let Some(Record { key, value, .. }) = queue.pop_front() else { break };
+        let Some((_, Record { key, value, .. })) = records.next() else { break };
         let value = value.as_deref().map(str::as_bytes);
         batch.push(timestamp_ms, Some(key.as_bytes()), value, &[]).map_err(SqlError::invalid)?;
     }

@@ -35,6 +35,9 @@ impl Diff<'_> {
             steps.tables.push(self.create()?);
         } else {
             self.check_key()?;
+            if table.columns.iter().any(|column| self.live.column(column.name).is_none()) {
+                steps.widened_tables.push(table.name);
+            }
             for column in table.columns {
                 steps.tables.extend(match self.live.column(column.name) {
                     Some(live) => self.change_column(column, live).await?,

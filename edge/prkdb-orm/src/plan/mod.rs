@@ -58,6 +58,7 @@ pub struct Plan {
 #[derive(Clone, Debug, Default)]
 struct Steps {
     new_tables: Vec<&'static str>,
+    widened_tables: Vec<&'static str>,
     tables: Vec<Statement>,
     foreign_keys: Vec<Statement>,
     drops: Vec<Statement>,
@@ -114,6 +115,11 @@ impl Plan {
     /// Returns the names of the tables that the plan creates.
     pub(crate) fn new_tables(&self) -> &[&'static str] {
         &self.steps.new_tables
+    }
+
+    /// Returns the names of the existing tables to which the plan adds a column.
+    pub(crate) fn widened_tables(&self) -> &[&'static str] {
+        &self.steps.widened_tables
     }
 
     fn statements(&self) -> Vec<Statement> {

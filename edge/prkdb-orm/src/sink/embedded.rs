@@ -23,7 +23,7 @@ use super::{
     source::{Follower, STEP_BYTES, STEP_CHANGES, Source, Step},
 };
 use crate::{
-    Kind, SqlTransaction, Table, Value,
+    Kind, Plan, SqlTransaction, Table, Value,
     error::{Result, SqlError},
     model::TableInfo,
     sql::Dialect,
@@ -93,8 +93,9 @@ impl Follower for Embedded {
         Box::pin(async { Ok(self.db.id()) })
     }
 
-    fn without(&self, position: &str, tables: &[&str]) -> String {
-        if tables.is_empty() { position.to_owned() } else { String::new() }
+    fn before_plan(&self, position: &str, plan: &Plan) -> String {
+        let is_filled = plan.new_tables().is_empty() && plan.widened_tables().is_empty();
+        if is_filled { position.to_owned() } else { String::new() }
     }
 
     fn set_goal(&mut self) -> BoxFuture<'_, Result<()>> {

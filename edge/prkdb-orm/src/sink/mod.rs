@@ -8,6 +8,8 @@ mod changes;
 mod embedded;
 #[cfg(feature = "client")]
 mod node;
+#[cfg(feature = "client")]
+mod offsets;
 mod source;
 
 use std::time::Duration;
@@ -24,6 +26,9 @@ use crate::{
 
 /// How often an idle sink compares its position with the one in SQL.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The remedy for tables that can no longer be kept equal to their collections.
+const COPY_AGAIN: &str = "to replace all rows of its tables with a new copy, delete the sink's row in prkdb_sinks and restart the sink";
 
 /// Keeps tables equal to the collections of a `PrkDb`, or fills them from the collections of a `Client`.
 ///
@@ -90,12 +95,13 @@ impl<S: Source> Sink<S> {
     /// Returns when everything that was committed before the call is in the tables. It can be repeated after an error.
     ///
     /// Fails with `conflict_detected` if another sink with this name has started since, and with `identity_mismatch` if
-    /// the tables follow another database.
+    /// the tables were copied from another database or collection, or before a recovery. Fails with `offset_out_of_range`
+    /// if a node has removed records that the sink has not read.
     pub async fn catch_up(&mut self) -> Result<CaughtUp> {
         self.follow(&mut Outage::default()).await.map_err(|error| self.named(error))
     }
 
-    /// Follows the collections until an error occurs that waiting does not mend, or until the future is dropped.
+    /// Follows the collections until an error occurs that a retry cannot fix, or until the future is dropped.
     pub async fn run(&mut self) -> Result<()> {
         let mut outage = Outage::default();
         loop {
@@ -157,7 +163,8 @@ impl<S: Source> Sink<S> {
         let row = transaction.lock::<SinkRow>(&self.name).await?;
         row.filter(|row| row.owner == self.owner).ok_or_else(|| {
             self.role = Role::Replaced;
-            SqlError::new(ErrorCode::ConflictDetected, "another sink with this name has taken over")
+            let message = "another sink with this name has taken over, or the sink's row in prkdb_sinks was deleted";
+            SqlError::new(ErrorCode::ConflictDetected, message)
         })
     }
 
@@ -177,7 +184,7 @@ impl<S: Source> Sink<S> {
         let known = sql.get_or_insert(new).await?.source;
         if known != source {
             let message = format!(
-                "its tables follow the database {known}, and this is {source}; to replace their rows, delete the sink's row in prkdb_sinks"
+                "its tables were copied from database {known}, but the source is database {source}; {COPY_AGAIN}"
             );
             return Err(SqlError::new(ErrorCode::IdentityMismatch, message));
         }
@@ -186,7 +193,7 @@ impl<S: Source> Sink<S> {
         let follower = &self.follower;
         let claim = |row: &mut SinkRow| {
             row.owner = owner;
-            row.position = follower.without(&row.position, plan.new_tables());
+            row.position = follower.before_plan(&row.position, &plan);
         };
         sql.update(&self.name, claim).await?;
         sql.apply(&plan).await?;

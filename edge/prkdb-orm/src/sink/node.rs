@@ -3,25 +3,26 @@
 use std::{collections::BTreeMap, error::Error};
 
 use prkdb_client::{
-    Client, ConsumedRecord, Consumer, ConsumerOptions, StartAt,
+    Client, ConsumedRecord, Consumer,
     wire::{self, list_offsets_request::Item},
 };
 use prkdb_types::{ErrorCode, adapter::BoxFuture};
-use serde::{Deserialize, Serialize};
 
 use super::{
-    RowChange, Sink,
+    COPY_AGAIN, RowChange, Sink,
     changes::{Change, Writes, clear},
+    offsets::{Bounds, Goal, Offsets, Rows, TableOffsets, resume},
     source::{Follower, STEP_BYTES, STEP_CHANGES, Source, Step},
 };
 use crate::{
-    SqlTransaction, Table,
+    Plan, SqlTransaction, Table,
     error::{Result, SqlError},
     model::TableInfo,
     retry::POLL_INTERVAL,
 };
 
-const START_AGAIN: &str = "to fill the tables again, delete the sink's row in prkdb_sinks";
+/// How long a node keeps tombstones if the collection has no setting.
+const DEFAULT_TOMBSTONE_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl Sink<Client> {
     /// Adds a table whose rows a closure makes of a collection's records. A deleted key is a record without a value.
@@ -39,7 +40,7 @@ impl Sink<Client> {
             collection: collection.to_owned(),
             table: T::table_info(),
             decode: Box::new(move |record| change(record).map_err(SqlError::invalid)?.encode()),
-            goal: Offsets::default(),
+            goal: Goal::default(),
         });
         self
     }
@@ -62,26 +63,48 @@ struct Route {
     collection: String,
     table: &'static TableInfo,
     decode: Box<dyn Fn(&ConsumedRecord) -> Result<Option<Change>> + Send + Sync>,
-    goal: Offsets,
+    goal: Goal,
 }
 
-/// Offsets by table and collection.
-type Position = BTreeMap<String, BTreeMap<String, Offsets>>;
-
-#[derive(Default, Serialize, Deserialize)]
-struct Offsets {
-    collection_id: u32,
-    /// The next offset of each partition that has had a record.
-    next: BTreeMap<u32, u64>,
-}
+/// Offsets by table.
+type Position = BTreeMap<String, TableOffsets>;
 
 fn parse(position: &str) -> Result<Position> {
     if position.is_empty() {
         return Ok(Position::new());
     }
     serde_json::from_str(position).map_err(|error| {
-        SqlError::mismatch(format!("its position is damaged: {error}; {START_AGAIN}"))
+        SqlError::mismatch(format!("its position is damaged: {error}; {COPY_AGAIN}"))
     })
+}
+
+/// Adds the remedy to an error that only a new copy resolves.
+fn with_remedy(error: SqlError) -> SqlError {
+    match error.code() {
+        code @ (ErrorCode::OffsetOutOfRange | ErrorCode::IdentityMismatch) => {
+            SqlError::new(code, format!("{error}; {COPY_AGAIN}"))
+        }
+        _ => error,
+    }
+}
+
+impl Node {
+    /// Adapts a stored position to the current goals. Returns the tables whose rows must be deleted first.
+    fn resume(&self, position: &mut Position) -> Result<Vec<&'static TableInfo>> {
+        let tables: BTreeMap<_, _> = self.tables().into_iter().map(|it| (it.name, it)).collect();
+        let mut outdated = Vec::new();
+        for (name, table) in tables {
+            let routes = self.routes.iter().filter(|route| route.table.name == name);
+            let goals = routes.map(|route| (route.collection.as_str(), &route.goal)).collect();
+            let columns = table.all_names().map(str::to_owned).collect();
+            let stored = position.entry(name.to_owned()).or_default();
+            if resume(stored, &goals, &columns).map_err(|error| error.about(table))? == Rows::Delete
+            {
+                outdated.push(table);
+            }
+        }
+        Ok(outdated)
+    }
 }
 
 impl Follower for Node {
@@ -93,39 +116,41 @@ impl Follower for Node {
         Box::pin(async { Ok(hex::encode(self.client.metadata(&[]).await?.cluster_id)) })
     }
 
-    fn without(&self, position: &str, tables: &[&str]) -> String {
+    fn before_plan(&self, position: &str, plan: &Plan) -> String {
         let Ok(mut position) = parse(position) else { return position.to_owned() };
-        position.retain(|table, _| !tables.contains(&table.as_str()));
+        position.retain(|table, _| !plan.new_tables().contains(&table.as_str()));
+        for table in plan.widened_tables() {
+            if let Some(offsets) = position.get_mut(*table) {
+                offsets.values_mut().for_each(Offsets::forget_columns);
+            }
+        }
         serde_json::json!(position).to_string()
     }
 
     fn set_goal(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
+            // Read before the offsets, so that a recovery in between is detected with the next goal.
+            let metadata = self.client.latest().metadata(&[]).await;
+            let recovery = metadata.map_err(|error| with_remedy(error.into()))?.last_recovery;
             for route in &mut self.routes {
-                let state = self.client.describe_collection(&route.collection).await?;
-                // The ends of a description may be old. Children come first: the end of a parent is then past its split.
-                let position =
-                    Some(wire::Position { place: Some(wire::position::Place::Latest(true)) });
-                let places = state.partitions.iter().rev().filter_map(|it| it.place.as_ref());
-                let items = places.map(|place| Item { partition: place.number, position });
-                let found = self.client.list_offsets(&route.collection, items.collect()).await?;
-                let ends = found.iter().map(|item| (item.partition, item.log_end));
-                let collection_id = state.collection.map_or(0, |collection| collection.id);
-                route.goal =
-                    Offsets { collection_id, next: ends.filter(|(_, end)| *end > 0).collect() };
+                route.goal = read_goal(&self.client, &route.collection, recovery)
+                    .await
+                    .map_err(with_remedy)?;
             }
             Ok(())
         })
     }
 
     fn is_done(&self, position: &str) -> bool {
-        let position = parse(position).unwrap_or_default();
-        self.routes.iter().all(|route| {
-            let offsets = position.get(route.table.name).and_then(|it| it.get(&route.collection));
-            offsets.is_some_and(|it| {
-                it.collection_id == route.goal.collection_id && route.rest(it).until.is_empty()
-            })
-        })
+        let stored = parse(position).unwrap_or_default();
+        let mut position = stored.clone();
+        let has_reached = |route: &Route| {
+            let offsets = stored.get(route.table.name).and_then(|it| it.get(&route.collection));
+            offsets.is_some_and(|it| it.has_reached(&route.goal))
+        };
+        self.resume(&mut position).is_ok()
+            && position == stored
+            && self.routes.iter().all(has_reached)
     }
 
     fn step<'a>(
@@ -135,23 +160,13 @@ impl Follower for Node {
     ) -> BoxFuture<'a, Result<Step>> {
         Box::pin(async {
             let (mut position, mut writes) = (parse(position)?, Writes::default());
+            for table in self.resume(&mut position).map_err(with_remedy)? {
+                clear(sql, table).await?;
+            }
             for route in &self.routes {
                 let of_table = position.entry(route.table.name.to_owned()).or_default();
-                if of_table.is_empty() {
-                    clear(sql, route.table).await?;
-                }
-                let start =
-                    Offsets { collection_id: route.goal.collection_id, next: BTreeMap::new() };
-                let offsets = of_table.entry(route.collection.clone()).or_insert(start);
-                let changes =
-                    route.read(&self.client, offsets).await.map_err(|error| {
-                        match error.code() {
-                            code @ (ErrorCode::OffsetOutOfRange | ErrorCode::IdentityMismatch) => {
-                                SqlError::new(code, format!("{error}; {START_AGAIN}"))
-                            }
-                            _ => error,
-                        }
-                    })?;
+                let offsets = of_table.entry(route.collection.clone()).or_default();
+                let changes = route.read(&self.client, offsets).await.map_err(with_remedy)?;
                 writes.replace(sql.dialect(), route.table, changes)?;
             }
             Ok(Step {
@@ -169,49 +184,72 @@ impl Follower for Node {
     }
 }
 
-impl Route {
-    /// Returns the records between some offsets and the goal.
-    fn rest(&self, offsets: &Offsets) -> ConsumerOptions {
-        let mut options = ConsumerOptions::default();
-        for (&partition, &end) in &self.goal.next {
-            let next = offsets.next.get(&partition).copied();
-            if next < Some(end) {
-                options
-                    .partitions
-                    .insert(partition, next.map_or(StartAt::Earliest, StartAt::Offset));
-                options.until.insert(partition, end);
-            }
-        }
-        options
+/// Reads the current state of a collection.
+async fn read_goal(client: &Client, name: &str, recovery: u64) -> Result<Goal> {
+    let state = client.latest().describe_collection(name).await?;
+    let collection = state.collection.unwrap_or_default();
+    // Older nodes report neither their time nor their recoveries.
+    let is_current_node = state.log_time_ms.is_some();
+    let is_splitting = state
+        .partitions
+        .iter()
+        .any(|it| it.activity == i32::from(wire::PartitionActivity::Splitting));
+
+    // The ends of a description may be old. Children come first: the end of a parent is then past its split.
+    let position = Some(wire::Position { place: Some(wire::position::Place::Latest(true)) });
+    let places = state.partitions.iter().rev().filter_map(|it| it.place.as_ref());
+    let items = places.map(|place| Item { partition: place.number, position }).collect();
+    let mut partitions = BTreeMap::new();
+    for item in client.list_offsets(name, items).await? {
+        let child = collection.ranges.get(item.partition as usize).filter(|it| it.parent.is_some());
+        let first = match child.map(|range| range.first_offset) {
+            // The node does not report the first offset yet.
+            Some(0) if is_splitting || !is_current_node => item.log_start,
+            first => first.unwrap_or(0),
+        };
+        let bounds =
+            Bounds { first, start: item.log_start, end: item.log_end, is_child: child.is_some() };
+        partitions.insert(item.partition, bounds);
     }
 
+    let is_compacted =
+        collection.settings.is_some_and(|it| it.cleanup == i32::from(wire::Cleanup::Compact));
+    let retention_ms = collection.compaction.and_then(|it| it.tombstone_retention_ms);
+    Ok(Goal {
+        collection_id: collection.id,
+        recovery: is_current_node.then_some(recovery),
+        time_ms: state.log_time_ms,
+        tombstone_retention_ms: is_compacted
+            .then_some(retention_ms.unwrap_or(DEFAULT_TOMBSTONE_RETENTION_MS)),
+        partitions,
+    })
+}
+
+impl Route {
     /// Reads the next records, and advances the offsets.
     async fn read(&self, client: &Client, offsets: &mut Offsets) -> Result<Vec<Change>> {
-        let (name, options, mut changes) = (&self.collection, self.rest(offsets), Vec::new());
-        if offsets.collection_id != self.goal.collection_id {
-            let message = format!("collection '{name}' was dropped and created again");
-            return Err(SqlError::new(ErrorCode::IdentityMismatch, message));
+        let name = &self.collection;
+        let named = |error: SqlError| error.about(format_args!("collection '{name}'"));
+        let options = offsets.rest(&self.goal);
+        let mut changes = Vec::new();
+        if !options.until.is_empty() {
+            let mut bytes = 0;
+            let mut consumer = Consumer::open(client, name, options).await?;
+            while let Some(record) = consumer.next().await.transpose()? {
+                let ConsumedRecord { partition, offset, .. } = record;
+                offsets.pass(&self.goal, partition, offset..offset + 1).map_err(named)?;
+                changes.extend((self.decode)(&record).map_err(|error| {
+                    error.about(format_args!(
+                        "collection '{name}', partition {partition}, offset {offset}"
+                    ))
+                })?);
+                bytes += record.value.map_or(0, |value| value.len());
+                if changes.len() >= STEP_CHANGES || bytes >= STEP_BYTES {
+                    return Ok(changes);
+                }
+            }
         }
-        if options.until.is_empty() {
-            return Ok(changes);
-        }
-        let (ends, mut bytes) = (options.until.clone(), 0);
-        let mut consumer = Consumer::open(client, name, options).await?;
-        while changes.len() < STEP_CHANGES && bytes < STEP_BYTES {
-            let Some(record) = consumer.next().await.transpose()? else {
-                // Compaction may have removed the last records.
-                offsets.next.extend(ends);
-                break;
-            };
-            let ConsumedRecord { partition, offset, .. } = record;
-            changes.extend((self.decode)(&record).map_err(|error| {
-                error.about(format_args!(
-                    "collection '{name}', partition {partition}, offset {offset}"
-                ))
-            })?);
-            offsets.next.insert(partition, offset + 1);
-            bytes += record.value.map_or(0, |value| value.len());
-        }
+        offsets.finish(&self.goal).map_err(named)?;
         Ok(changes)
     }
 }

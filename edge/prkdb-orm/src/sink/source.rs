@@ -2,7 +2,7 @@
 
 use prkdb_types::adapter::BoxFuture;
 
-use crate::{SqlTransaction, error::Result, model::TableInfo};
+use crate::{Plan, SqlTransaction, error::Result, model::TableInfo};
 
 /// One step takes about so many changes or bytes.
 pub(super) const STEP_CHANGES: usize = 20_000;
@@ -30,8 +30,8 @@ pub trait Follower: Send + Sync {
     /// Returns the id of the database or cluster.
     fn identity(&self) -> BoxFuture<'_, Result<String>>;
 
-    /// Returns a position at which some tables have to be filled from the start.
-    fn without(&self, position: &str, tables: &[&str]) -> String;
+    /// Returns a position at which the tables and columns that a plan creates still have to be filled.
+    fn before_plan(&self, position: &str, plan: &Plan) -> String;
 
     /// Notes the current end of the collections.
     fn set_goal(&mut self) -> BoxFuture<'_, Result<()>>;

@@ -4,6 +4,7 @@
 mod clone_to;
 mod conformance;
 mod each;
+mod history;
 mod killed;
 mod readers;
 mod reopen;

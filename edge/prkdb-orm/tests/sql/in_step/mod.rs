@@ -1,8 +1,10 @@
 //! Sink and outbox.
 
+mod history;
 mod kills;
 mod node;
 mod outbox;
 mod repairs;
+mod reshaped;
 mod sink;
 mod sink_goes_on;
