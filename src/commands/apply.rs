@@ -42,26 +42,28 @@ Examples:
   prkdb apply shop.toml
   prkdb export | prkdb apply - --check
 
-The file is TOML, as prkdb export prints it. A table [collections.\"NAME\"] takes the options of collection create, with _ for -, \
-and kafka = { \"SETTING\" = \"VALUE\" }. A table [users.NAME] takes roles, the whole list, write_rate and read_rate. [space] takes \
-\"PATTERN\" = \"SIZE\". \"none\" clears a setting.
+The file is TOML, in the format of prkdb export. A table [collections.\"NAME\"] accepts the options of collection \
+create, with _ instead of -, and kafka = { \"SETTING\" = \"VALUE\" }. A table [users.NAME] accepts roles (the \
+complete list), write_rate and read_rate. The table [space] accepts \"PATTERN\" = \"SIZE\". The value \"none\" \
+clears a setting.
 
-Collections, users and settings that the file does not name stay as they are. A change that removes data or rights, or cannot be \
-undone, asks first, or needs --yes.
+Collections, users and settings that are not in the file are left unchanged. A change that removes data or \
+permissions, or that cannot be undone, requires a confirmation or --yes.
 
-The whole file is checked before the first change: exit code 2 for a wrong file, 6 for a missing right, 7 for an impossible change, \
-9 without a confirmation. After a failure halfway the exit code is 8, and a second run finishes.";
+The whole file is checked before the first change. The exit code is 2 for an invalid file, 6 for a missing \
+permission, 7 for an impossible change, and 9 if the changes were not confirmed. If only some changes were applied, \
+the exit code is 8; run the command again to apply the rest.";
 
 /// Arguments of `apply`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// File of settings, or - for standard input
+    /// Settings file, or - for standard input
     file: PathBuf,
-    /// Print the plan, and change nothing
+    /// Print the plan without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// As --dry-run, and exit with 7 if the plan has changes
+    /// Like --dry-run, but exit with code 7 if the plan contains changes
     #[arg(long)]
     check: bool,
 }
@@ -140,7 +142,7 @@ async fn carry_out(session: &Session, client: &Client, steps: &[Step]) -> Result
         };
         if let Err(error) = session.writing(sent).await {
             let failure = session::failure(&error).context(format!("apply {}", step.name));
-            ended = Err(failure.hint("run the command again: it plans the remaining changes"));
+            ended = Err(failure.hint("run the command again to apply the remaining changes"));
             break;
         }
         done += 1;

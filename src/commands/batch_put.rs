@@ -24,7 +24,7 @@ Examples:
   prkdb batch-put data.csv --key-column id --checkpoint c.json --resume
   prkdb scan -o ndjson | prkdb batch-put --format jsonl -c copy
 
-Each batch is applied whole or not at all; the command as a whole is not atomic.";
+Each batch is applied atomically, but the command as a whole is not atomic.";
 
 /// Time to wait for more records of a pipe before an incomplete batch is sent.
 const LINGER: Duration = Duration::from_millis(100);
@@ -36,29 +36,30 @@ pub struct Args {
     /// Target collection.
     #[command(flatten)]
     collection: CollectionArg,
-    /// Format of the file [default: by its first bytes and its extension, else delimited]
+    /// Format of the file [default: detected from its content and extension, otherwise delimited]
     #[arg(long, value_name = "FMT", value_enum, default_value = "auto")]
     format: FormatArg,
     /// Input options.
     #[command(flatten)]
     input: InputArgs,
-    /// Column of the value [default: 2; with a named key column, the row as a JSON object]
+    /// Column that contains the value [default: 2; if the key column is selected by name, the whole row as a JSON
+    /// object]
     #[arg(long, value_name = "C")]
     value_column: Option<String>,
-    /// jsonl: the line is the value, and this field of it is the key; a.b is a field inside a field
+    /// For jsonl: use this field as the key, and the whole line as the value; a.b selects a nested field
     #[arg(long, value_name = "F")]
     key_field: Option<String>,
-    /// Time to live of the values, such as 30s or 1h, or 'never' [default: that of the collection]
+    /// Time to live of the values, such as 30s or 1h, or 'never' [default: the collection's setting]
     #[arg(long, value_name = "DUR", value_parser = values::ttl)]
     ttl: Option<Ttl>,
-    /// Put only keys that have no value, and reject deletions; sends one request for each record
+    /// Write only keys that do not exist, and reject deletions; sends one request per record
     #[arg(long, conflicts_with_all = ["checkpoint", "resume"])]
     if_absent: bool,
     /// Maximum number of records in a batch, up to 4096
     #[arg(long, value_name = "N", default_value_t = 1000,
         value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_RECORDS_MAX)))]
     batch_size: u32,
-    /// Unacknowledged batches for each partition, up to 16; records stay in order
+    /// Maximum unacknowledged batches per partition, up to 16; records stay in order
     #[arg(long, value_name = "N", default_value_t = 4,
         value_parser = clap::value_parser!(u16).range(1..=16))]
     concurrency: u16,
@@ -72,17 +73,17 @@ pub struct Args {
 /// `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum FormatArg {
-    /// Detect it by the first bytes and the extension of the file, else delimited.
+    /// Detect the format from the content and the extension; otherwise use delimited.
     Auto,
-    /// Key, separator, value.
+    /// Each line has a key, a separator and a value.
     Delimited,
-    /// RFC 4180.
+    /// Comma-separated values, as in RFC 4180.
     Csv,
     /// Tabs between the fields; quotes are ordinary characters.
     Tsv,
-    /// JSON objects.
+    /// One JSON object per line.
     Jsonl,
-    /// Keys and values after their lengths.
+    /// Length-prefixed keys and values.
     Frames,
 }
 

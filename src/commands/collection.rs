@@ -52,7 +52,7 @@ enum Command {
     Create(CreateArgs),
     /// Describe a collection and its partitions
     Describe(DescribeArgs),
-    /// Change the cleanup, the retention, the time to live or the number of partitions
+    /// Change the cleanup policy, retention, time to live or partition count
     Alter(AlterArgs),
     /// Rename a collection
     Rename(RenameArgs),
@@ -78,33 +78,33 @@ struct ListArgs {
     after_help = "Examples:\n  prkdb collection create flights --partitions 3\n  prkdb collection create events --no-index --retention 7d --if-not-exists\n  prkdb collection create accounts --cleanup compact\n  prkdb collection create users --partitioner range --split-keys g,p"
 )]
 pub(crate) struct CreateArgs {
-    /// Name: letters, digits, '.', '_' and '-', at most 249
+    /// Name of the collection: up to 249 letters, digits, '.', '_' and '-'
     pub(crate) name: String,
     /// Number of partitions [default: 3]
     #[arg(long, value_name = "N")]
     pub(crate) partitions: Option<u32>,
-    /// Partitioner: how a key is mapped to a partition [default: ring, above 1,024 partitions kafka]
+    /// How keys are mapped to partitions [default: ring, or kafka for more than 1,024 partitions]
     #[arg(long, value_enum)]
     pub(crate) partitioner: Option<MappingArg>,
-    /// Keys at which further ranges begin, with --partitioner range [default: one range has all keys]
+    /// With --partitioner range: the first key of each additional range [default: one range for all keys]
     #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
     pub(crate) split_keys: Vec<OsString>,
     /// Encoding of the split keys
     #[arg(long, value_enum, requires = "split_keys")]
     pub(crate) key_encoding: Option<Encoding>,
-    /// Let partitions move to other shards, which ends transactions over keys of different shards
+    /// Allow partitions to move to other shards. A transaction cannot span keys in different shards
     #[arg(long)]
     pub(crate) movable: bool,
     /// Place all partitions in one shard
     #[arg(long)]
     pub(crate) colocate: bool,
-    /// Guarantee of an acknowledgement
+    /// Durability of an acknowledged write
     #[arg(long, value_enum, default_value = "sync")]
     pub(crate) durability: DurabilityArg,
-    /// Cleanup policy for old records [default: keep; with --retention expire]
+    /// Cleanup policy for old records [default: keep, or expire if --retention is given]
     #[arg(long, value_enum)]
     pub(crate) cleanup: Option<CleanupArg>,
-    /// Retention of each partition: an age such as 7d, or a size such as 10GiB; may be given twice for both
+    /// Retention of each partition: an age such as 7d, or a size such as 10GiB; repeat the option to set both
     #[arg(long, value_name = "DUR|SIZE", value_parser = retention)]
     pub(crate) retention: Vec<RetentionArg>,
     #[command(flatten)]
@@ -112,10 +112,10 @@ pub(crate) struct CreateArgs {
     /// Default time to live of values, such as 30s or 1h
     #[arg(long, value_name = "DUR", value_parser = ttl)]
     pub(crate) ttl: Option<Ttl>,
-    /// Create no key index: for events, which are only read in order
+    /// Do not create a key index. Use this for events that are only read in order
     #[arg(long)]
     pub(crate) no_index: bool,
-    /// Succeed if the collection exists, whatever its settings
+    /// Succeed if the collection already exists, even with different settings
     #[arg(long)]
     pub(crate) if_not_exists: bool,
 }
@@ -132,7 +132,7 @@ struct DescribeArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb collection rename flights flights-2013\n\nRecords, settings and the offsets of consumer groups stay. Programs that use the old name get an error."
+    after_help = "Examples:\n  prkdb collection rename flights flights-2013\n\nRecords, settings and the offsets of consumer groups are preserved. Programs that use the old name get an error."
 )]
 struct RenameArgs {
     /// Name of the collection
@@ -150,7 +150,7 @@ struct DropArgs {
     /// Name of the collection
     #[arg(add = complete::collections())]
     name: String,
-    /// Name again, to confirm without a terminal
+    /// Repeat the name of the collection to confirm without a prompt
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
     /// Succeed if the collection does not exist
@@ -167,25 +167,27 @@ struct AlterArgs {
     /// Name of the collection
     #[arg(add = complete::collections())]
     name: String,
-    /// Let producers choose the partition of each key, as Kafka clients expect; cannot be undone
+    /// Allow producers to choose the partition of each key, as Kafka clients expect. This cannot be undone
     #[arg(long, value_parser = ["client"], conflicts_with_all = ["partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
     partitioner: Option<String>,
-    /// Let partitions move to other shards, which ends transactions over keys of different shards; cannot be undone
+    /// Allow partitions to move to other shards. A transaction cannot span keys in different shards. This cannot be
+    /// undone
     #[arg(long, conflicts_with_all = ["partitioner", "partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
     movable: bool,
-    /// Keep all partitions in shard 1, where they must be already, so that transactions can append events
+    /// Pin all partitions to shard 1, so that transactions can append events. The partitions must already be in shard 1
     #[arg(long, conflicts_with_all = ["movable", "partitioner", "partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
     colocate: bool,
-    /// New number of partitions: more than now; with a key index, only if the partitioner is client
+    /// New partition count, which can only increase. A collection with a key index requires the client partitioner
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
     /// Default time to live of values written from now on, such as 1h, or none
     #[arg(long, value_name = "DUR", value_parser = ttl_or_none)]
     ttl: Option<Ttl>,
-    /// Retention of each partition: an age such as 7d, a size such as 10GiB, or none; may be given twice for both
+    /// Retention of each partition: an age such as 7d, a size such as 10GiB, or none; repeat the option to set both an
+    /// age and a size
     #[arg(long, value_name = "DUR|SIZE", value_parser = retention_or_none)]
     retention: Vec<RetentionArg>,
-    /// Cleanup policy for old records [default: --retention decides]
+    /// Cleanup policy for old records [default: derived from --retention]
     #[arg(long, value_enum)]
     cleanup: Option<CleanupArg>,
     #[command(flatten)]
@@ -253,7 +255,7 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
         session.stderr.warning("once partitions have moved, a transaction over keys of two shards fails with cross_shard");
         session
             .confirmation
-            .destructive(&format!("make collection '{}' movable for good", args.name))?;
+            .destructive(&format!("permanently make collection '{}' movable", args.name))?;
     }
     let client = session.client().await?;
     let mut changes =

@@ -12,16 +12,16 @@ Examples:
   source <(prkdb completions bash --dynamic)
   prkdb completions fish > ~/.config/fish/completions/prkdb.fish
 
-With --dynamic the shell calls prkdb for each completion, and prkdb asks the server for the names of collections. \
-Load this script whenever a shell starts, instead of saving it: then it always fits the installed version.";
+With --dynamic, the shell runs prkdb for each completion, and prkdb requests the collection names from the server. \
+Load the script at each shell startup instead of saving it, so that it always matches the installed version.";
 
 /// Arguments of `completions`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Shell
+    /// Shell for which to print the script
     shell: clap_complete::Shell,
-    /// Also complete the names of collections and groups, which the server knows
+    /// Also complete collection and group names by querying the server
     #[arg(long)]
     dynamic: bool,
 }

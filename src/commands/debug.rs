@@ -48,28 +48,28 @@ pub struct Args {
 enum Command {
     /// Write the state, logs, metrics and options of all nodes to one file
     #[command(
-        after_help = "Examples:\n  prkdb debug bundle incident.tar.gz\n  prkdb debug bundle - | tar -tz\n\nThe file has names and addresses, and no record, key, token or password. All nodes are asked at once, and each question has five seconds. If parts are missing, the file is written, its errors.txt names them, and the exit code is 8."
+        after_help = "Examples:\n  prkdb debug bundle incident.tar.gz\n  prkdb debug bundle - | tar -tz\n\nThe file contains names and addresses, but no records, keys, tokens or passwords. All nodes are contacted in parallel, with a timeout of five seconds per request. If parts are missing, the file is still written, its errors.txt lists them, and the exit code is 8."
     )]
     Bundle {
-        /// New file for the archive (tar and gzip), or - for standard output
+        /// File to create (tar and gzip), or - for standard output
         file: PathBuf,
     },
-    /// Change the log level of the nodes for a time
+    /// Temporarily change the log level of the nodes
     LogLevel(LevelArgs),
 }
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb debug log-level debug --for 10m\n  prkdb debug log-level default --node 1\n\nA node returns to its configured level after that time, and when it restarts or reloads its file. If some nodes do not answer, the exit code is 8."
+    after_help = "Examples:\n  prkdb debug log-level debug --for 10m\n  prkdb debug log-level default --node 1\n\nA node returns to its configured level after that time, and when it restarts or reloads its configuration. If some nodes do not respond, the exit code is 8."
 )]
 struct LevelArgs {
-    /// Level of PrkDB's own lines, or default for the configured one
+    /// Log level of PrkDB's own messages, or default to restore the configured level
     #[arg(value_parser = ["info", "debug", "trace", DEFAULT])]
     level: String,
-    /// Time for which the level holds, 24h at most
+    /// How long the level applies, up to 24h
     #[arg(long = "for", value_name = "DUR", default_value = "10m", value_parser = level_time)]
     duration: Duration,
-    /// Only the node with this id [default: all nodes]
+    /// Only the node with this ID [default: all nodes]
     #[arg(long, value_name = "NODE")]
     node: Option<u64>,
 }
@@ -77,7 +77,7 @@ struct LevelArgs {
 fn level_time(text: &str) -> std::result::Result<Duration, String> {
     let time = values::duration(text)?;
     if !(Duration::from_millis(1)..=LEVEL_TIME_MAX).contains(&time) {
-        return Err("a level holds from 1ms to 24h".to_owned());
+        return Err("the duration must be from 1ms to 24h".to_owned());
     }
     Ok(time)
 }
@@ -113,8 +113,8 @@ async fn set_level(session: &mut Session, args: &LevelArgs) -> Result {
             if !is_too_old(&error) {
                 return session::failure(&error);
             }
-            Failure::of(ErrorCode::Unsupported, "its release cannot change the log level this way")
-                .hint("set log_level in the node's configuration file, and reload that")
+            Failure::of(ErrorCode::Unsupported, "its version does not support this command")
+                .hint("set log_level in the node's configuration file, and reload the node")
         })
     });
     let (mut rows, mut failures) = (Vec::new(), Vec::new());

@@ -47,23 +47,23 @@ const LISTING: Listing = Listing {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Keys
+    /// Keys to delete
     #[arg(required_unless_present = "prefix", value_name = "KEY", conflicts_with = "prefix")]
     keys: Vec<OsString>,
     #[command(flatten)]
     collection: CollectionArg,
-    /// Encoding of KEY and PREFIX [default: their bytes as they are]
+    /// Encoding of KEY and PREFIX [default: raw bytes]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
-    /// Delete all keys with this prefix, or with --limit the first N of them; asks first
+    /// Delete all keys with this prefix, or the first N with --limit; requires a confirmation
     #[arg(long, value_name = "PREFIX", allow_hyphen_values = true)]
     prefix: Option<OsString>,
-    /// Print the keys that would be deleted, and delete nothing
+    /// Print the keys that would be deleted without deleting them
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     restore_point: RestorePointArg,
-    /// Fail with exit code 3 if a key has no value
+    /// Exit with code 3 if a key does not exist
     #[arg(long, conflicts_with = "prefix")]
     must_exist: bool,
     /// Delete only if the value has this version
@@ -79,7 +79,7 @@ pub struct Args {
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     if args.if_version.is_some() && args.keys.len() > 1 {
-        return Err(Failure::usage("delete --if-version: takes one KEY").into());
+        return Err(Failure::usage("delete --if-version: accepts only one KEY").into());
     }
     if args.restore_point.is_set() && args.prefix.is_none() {
         return Err(Failure::usage("delete --restore-point: needs --prefix").into());
@@ -175,7 +175,7 @@ pub(crate) fn midway(failure: Failure, deleted: u64) -> Failure {
     }
     let mut details = Object::default();
     details.add("deleted", deleted);
-    failure.into_partial(format!("{deleted} deleted before it")).details(details.into())
+    failure.into_partial(format!("{deleted} deleted before the error")).details(details.into())
 }
 
 /// Returns whether the key had a value.

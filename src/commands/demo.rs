@@ -102,7 +102,10 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
         let path = dir.keep();
         step(
             session,
-            &format!("it stays: prkdb -s {} scan -c {COLLECTION} --limit 3", node.address),
+            &format!(
+                "the node keeps running: prkdb -s {} scan -c {COLLECTION} --limit 3",
+                node.address
+            ),
         )?;
         step(
             session,
@@ -162,7 +165,7 @@ async fn load(session: &mut Session, client: &Client, report: &mut Object) -> Re
 /// Returns the flights as CSV.
 fn flights() -> Result<Vec<u8>> {
     let all =
-        zstd::decode_all(FLIGHTS).map_err(|error| Failure::io("unpack the flights", &error))?;
+        zstd::decode_all(FLIGHTS).map_err(|error| Failure::io("decompress the flights", &error))?;
     if IS_OPTIMISED {
         return Ok(all);
     }

@@ -41,10 +41,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Number of nodes; with more than three, each shard is on three of them
+    /// Number of nodes; with more than three nodes, each shard has three replicas
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// Port of the first node, the others follow [default: free ones]
+    /// Port of the first node; the other nodes use the following ports [default: any free ports]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65527))]
     port: Option<u16>,
 }
@@ -207,11 +207,11 @@ impl Node {
             return None;
         }
         self.has_ended = true;
-        Some(format!("node {} has ended: {}", self.id, self.last_words()))
+        Some(format!("node {} has exited: {}", self.id, self.last_words()))
     }
 
     fn last_words(&self) -> String {
         let said = std::fs::read_to_string(&self.log).unwrap_or_default();
-        said.lines().last().unwrap_or("it said nothing").to_owned()
+        said.lines().last().unwrap_or("it printed no message").to_owned()
     }
 }

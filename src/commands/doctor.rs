@@ -164,7 +164,9 @@ fn cluster(session: &Session) -> Result<Vec<Check>> {
         Ok(examined) => examined,
         Err(error) if error.code() == ErrorCode::Unreachable => {
             let found = "no node answers";
-            return Ok(vec![Check::unknown(NAME, found).hint("name one with --server HOST:PORT")]);
+            return Ok(vec![
+                Check::unknown(NAME, found).hint("specify a node with --server HOST:PORT"),
+            ]);
         }
         Err(error) => return Ok(vec![Check::failed(NAME, &session::failure(&error))]),
     };
@@ -208,7 +210,7 @@ fn files() -> Check {
         _ => return Check::new("open-files", Status::Ok, format!("up to {found}")),
     };
     Check::new("open-files", status, format!("up to {found}, a node wants {FILES_WANTED}"))
-        .hint("ulimit -n 65536, or LimitNOFILE= of the service")
+        .hint("run ulimit -n 65536, or set LimitNOFILE= in the service")
 }
 
 fn maps() -> Check {
@@ -233,7 +235,7 @@ fn huge_pages() -> Check {
     let chosen = text.split(['[', ']']).nth(1).unwrap_or_default();
     if chosen == "always" {
         return Check::new(NAME, Status::Warn, "transparent huge pages: always")
-            .hint(format!("echo madvise > {path}: memory is then given back sooner"));
+            .hint(format!("echo madvise > {path}, so that memory is released sooner"));
     }
     Check::new(NAME, Status::Ok, format!("transparent huge pages: {chosen}"))
 }
@@ -260,7 +262,7 @@ fn directory(dir: &Path, server: &Server) -> Vec<Check> {
             return vec![Check::new(
                 NAME,
                 Status::Fail,
-                format!("{} is no directory", dir.display()),
+                format!("{} is not a directory", dir.display()),
             )];
         }
         Ok(metadata) => metadata,
@@ -320,8 +322,10 @@ fn permissions(dir: &Path, metadata: &fs::Metadata) -> Check {
             .hint(format!("chmod 700 {}", quoted(dir.as_os_str())));
     }
     if mode & 0o077 != 0 {
-        return Check::new(NAME, Status::Warn, format!("{found}: open to others"))
-            .hint(format!("chmod 700 {}; the next start does it too", quoted(dir.as_os_str())));
+        return Check::new(NAME, Status::Warn, format!("{found}: open to others")).hint(format!(
+            "chmod 700 {}; the node also does this at its next start",
+            quoted(dir.as_os_str())
+        ));
     }
     Check::new(NAME, Status::Ok, found)
 }
@@ -338,7 +342,7 @@ fn lock(dir: &Path) -> Check {
     let pid = holder.pid.map_or_else(|| "unknown".to_owned(), |pid| pid.to_string());
     if holder.is_ending() {
         return Check::new(NAME, Status::Warn, format!("held by process {pid}, which is ending"))
-            .hint("wait until it is gone");
+            .hint("wait until the process has exited");
     }
     Check::new(NAME, Status::Ok, format!("held by process {pid}, which runs"))
 }
@@ -373,7 +377,8 @@ fn space(dir: &Path) -> Check {
         BALLAST_BYTES..FREE_BYTES => Status::Warn,
         _ => return Check::new(NAME, Status::Ok, found),
     };
-    Check::new(NAME, status, found).hint("writes are refused when the disk is full: make room")
+    Check::new(NAME, status, found)
+        .hint("writes are refused when the disk is full: free some disk space")
 }
 
 /// Measures writes and syncs like those of a log, in a file without a name.

@@ -15,10 +15,10 @@ use crate::support::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb drain 2\n  prkdb drain 2 --undo")]
 pub struct Args {
-    /// Id of the node
+    /// ID of the node
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Allow the node to lead again
+    /// Allow the node to become a leader again
     #[arg(long)]
     undo: bool,
 }
@@ -40,7 +40,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let address = address.ok_or_else(|| {
         let failure = Failure::of(
             ErrorCode::NodeNotFound,
-            format!("node {node} is no member of the cluster"),
+            format!("node {node} is not a member of the cluster"),
         );
         failure.hint("prkdb member list")
     })?;

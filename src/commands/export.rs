@@ -23,14 +23,15 @@ Examples:
   prkdb export > cluster.toml
   prkdb export --defaults
 
-The output is TOML, sorted by name, and prkdb apply reads it. It has the collections and space quotas that the caller may see, and for \
-an admin the users with their roles and rates. It has no records, tokens or passwords: prkdb backup saves those.";
+The output is TOML, sorted by name, which prkdb apply can read. It contains the collections and space quotas that \
+you are permitted to see. For an admin, it also contains the users with their roles and rate limits. It does not \
+contain records, tokens or passwords; use prkdb backup to save them.";
 
 /// Arguments of `export`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Also print settings that have their default, so that apply --check notices when one is set
+    /// Also print settings that have their default value, so that apply --check detects changes to them
     #[arg(long)]
     defaults: bool,
 }

@@ -33,16 +33,16 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Check only that the process answers
+    /// Check only that the process responds
     #[arg(long, conflicts_with = "ready")]
     live: bool,
     /// Check that the node serves a linearizable read, and has caught up since its start (default)
     #[arg(long)]
     ready: bool,
-    /// Ask this node: HOST:PORT
+    /// Address of the node to check, as HOST:PORT
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Keep trying for this time, then exit with 5
+    /// Retry for this long, and then exit with code 5
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     wait: Option<Duration>,
 }
@@ -55,7 +55,8 @@ enum Answer {
     Unexplained,
 }
 
-pub(crate) const UNEXPLAINED: &str = "the node does not serve; its /readyz says why";
+pub(crate) const UNEXPLAINED: &str =
+    "the node is not serving requests; see its /readyz for the reason";
 
 /// Runs `health`.
 ///
@@ -64,7 +65,7 @@ pub(crate) const UNEXPLAINED: &str = "the node does not serve; its /readyz says 
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     if let Err(Stop::Failed(failure)) = session.read_credentials() {
-        session.stderr.warning(&format!("asking without credentials: {}", failure.message()));
+        session.stderr.warning(&format!("connecting without credentials: {}", failure.message()));
     }
     let mut options = session.options.clone();
     if let Some(node) = &args.node {
@@ -140,7 +141,7 @@ async fn ask(
             Ok(Answer::Unexplained)
         }
         Ok(Answer::Yes) if probe.latest().is_catching_up().await? => Ok(Answer::No(
-            "the node is catching up with its shards: do not stop another one".to_owned(),
+            "the node is catching up with its shards: do not stop another node".to_owned(),
         )),
         answer => answer,
     }

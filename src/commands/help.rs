@@ -9,7 +9,7 @@ use prkdb_documents::{
 
 use crate::{
     support::{config::nearest, session::Session},
-    tree::{cli, cli_for_help},
+    tree::cli,
 };
 
 const EXAMPLES: &str = "\
@@ -47,7 +47,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 }
 
 fn command_help(session: &mut Session, words: &[&str]) -> Result {
-    let mut root = cli_for_help();
+    let mut root = cli();
     root.build();
     let mut command = &mut root;
     for word in words {
@@ -64,7 +64,7 @@ fn command_help(session: &mut Session, words: &[&str]) -> Result {
         };
         command = found;
     }
-    // Without a command, print the short form: the list of commands fits on a screen.
+    // Without a command, print the short form, which omits most global options.
     let help = if words.is_empty() { command.render_help() } else { command.render_long_help() };
     let text =
         if session.output.options.is_coloured { help.ansi().to_string() } else { help.to_string() };
@@ -73,19 +73,19 @@ fn command_help(session: &mut Session, words: &[&str]) -> Result {
 
 /// Variables that do not replace an option.
 pub const OTHER_VARIABLES: &[(&str, &str)] = &[
-    ("PRKDB_LOG", "filter of the logs on stderr, such as info or prkdb_client=debug"),
+    ("PRKDB_LOG", "filter for the logs on stderr, such as info or prkdb_client=debug"),
     ("PRKDB_TOKEN", "your token"),
-    ("PRKDB_TOKEN_FILE", "as --token-file"),
+    ("PRKDB_TOKEN_FILE", "same as --token-file"),
     ("PRKDB_CLUSTER_KEY", "other commands: act as the admin with this key, if there is no token"),
-    ("PRKDB_SERVER_CONFIG", "serve: as --config"),
-    ("COMPLETE", "name of the shell that asks for completions; set by completions --dynamic"),
-    ("NO_COLOR", "no colours, if not empty"),
-    ("CLICOLOR_FORCE", "colours even without a terminal, if not 0"),
+    ("PRKDB_SERVER_CONFIG", "serve: same as --config"),
+    ("COMPLETE", "shell that requests completions; set by completions --dynamic"),
+    ("NO_COLOR", "disables colours, if not empty"),
+    ("CLICOLOR_FORCE", "enables colours even without a terminal, if not 0"),
     ("TERM", "'dumb' turns colours and progress off"),
     ("CI", "turns progress off, if set"),
     ("COLUMNS", "width of tables"),
     ("TZ", "time zone of --time local"),
-    ("XDG_CONFIG_HOME", "directory of prkdb/config.toml; else ~/.config"),
+    ("XDG_CONFIG_HOME", "directory that contains prkdb/config.toml; default: ~/.config"),
     ("NOTIFY_SOCKET", "serve: socket for notifying the service manager"),
 ];
 
@@ -95,8 +95,9 @@ pub fn environment() -> String {
     collect_variables(&cli(), &mut rows);
     rows.sort();
     rows.dedup();
-    let mut text =
-        String::from("A flag wins over its variable, a variable over the configuration file.\n\n");
+    let mut text = String::from(
+        "An option overrides its variable, and a variable overrides the configuration file.\n\n",
+    );
     let others =
         OTHER_VARIABLES.iter().map(|(name, what)| ((*name).to_owned(), (*what).to_owned()));
     for (name, what) in rows.into_iter().chain(others) {
@@ -119,7 +120,7 @@ fn collect_variables(command: &clap::Command, rows: &mut Vec<(String, String)>) 
                 } else {
                     scope
                 };
-                rows.push((name, format!("{scope}as --{long}")));
+                rows.push((name, format!("{scope}same as --{long}")));
             }
         }
     }
@@ -146,8 +147,8 @@ JSON names are in snake_case; sizes end in _bytes, durations in _ms, times are R
 are UTF-8 appear under their name, others as base64 under name_b64. Integers are JSON numbers of up to
 64 bits: a reader that keeps numbers as doubles is exact up to 2^53.
 
-Results are on stdout, everything else on stderr. An error is one line 'prkdb: what: why', then
-perhaps 'hint: ...'; with json and ndjson there is also one line with the schema prkdb.error/1.
+Results go to stdout, and everything else to stderr. An error is one line, 'prkdb: what: why', which
+may be followed by 'hint: ...'. With json and ndjson, a line with the schema prkdb.error/1 is added.
 ";
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ struct ShowArgs {}
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb leader transfer\n  prkdb leader transfer --to 2")]
 struct TransferArgs {
-    /// Id of the new leader [default: the most up-to-date follower]
+    /// ID of the new leader [default: the most up-to-date follower]
     #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
 }
@@ -56,7 +56,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let members = client.list_members().await.map_err(|error| session::failure(&error))?;
             let leader = members.into_iter().find(|member| member.is_leader);
             let leader = leader
-                .ok_or_else(|| Failure::of(ErrorCode::NoLeader, "no node leads the cluster"))?;
+                .ok_or_else(|| Failure::of(ErrorCode::NoLeader, "the cluster has no leader"))?;
             if session.output.options.format.is_json() {
                 let mut document = Object::document("prkdb.leader-show/1");
                 document.add("node", leader.node).add("address", leader.address);

@@ -43,6 +43,7 @@ pub mod lock;
 pub mod man;
 pub mod member;
 pub mod metrics;
+mod overview;
 pub mod partition;
 pub mod produce;
 pub mod put;

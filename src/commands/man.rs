@@ -19,7 +19,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Page, such as put or collection-create; without it, the page of prkdb
+    /// Page to print, such as put or collection-create [default: the page of prkdb]
     #[arg(conflicts_with = "dir")]
     page: Option<String>,
     /// Write all pages into a directory
@@ -42,7 +42,7 @@ pub struct Page {
 /// 2 if there is no such page, 13 if a file cannot be written.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
-    let pages = pages().map_err(|error| Failure::io("make the manual", &error))?;
+    let pages = pages().map_err(|error| Failure::io("generate the manual", &error))?;
     let Some(dir) = &args.dir else {
         let name = args.page.as_deref().unwrap_or_default();
         let short = name.strip_prefix("prkdb").unwrap_or(name).trim_start_matches('-');

@@ -59,13 +59,13 @@ pub struct Args {
 enum Command {
     /// List the nodes of the cluster
     List(ListArgs),
-    /// Add a node that was started with --standby, with a vote; or keep one that is leaving
+    /// Add a node that was started with --standby as a voter, or cancel the removal of a node
     Add(AddArgs),
-    /// Give a standby a vote
+    /// Promote a standby to voter
     Promote(PromoteArgs),
-    /// Remove a node permanently; other nodes get its replicas first
+    /// Remove a node permanently, after moving its replicas to other nodes
     Remove(RemoveArgs),
-    /// Replace the data of a node that lost its directory: it joins again with an empty one
+    /// Allow a node that lost its data to rejoin with an empty data directory
     Replace(ReplaceArgs),
 }
 
@@ -78,13 +78,13 @@ struct ListArgs {}
     after_help = "Examples:\n  prkdb member add 127.0.0.1:50054 --wait\n  prkdb member add 4=127.0.0.1:50054"
 )]
 struct AddArgs {
-    /// Address of the node, with its id [default id: the cluster chooses one]
+    /// Address of the node, optionally with its ID [default ID: assigned by the cluster]
     #[arg(value_name = "[ID=]ADDR", value_parser = address)]
     node: (u64, String),
-    /// Wait until the node has all entries and votes, at most for this time [default: 1h]
+    /// Wait up to this long until the node has caught up and is a voter [default: 1h]
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
-    /// Check everything, print which nodes would vote, and change nothing
+    /// Run all checks and print the resulting voters without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -92,10 +92,10 @@ struct AddArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb member promote 4\n  prkdb member promote 4 --dry-run")]
 struct PromoteArgs {
-    /// Id of the node
+    /// ID of the node
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Check everything, print which nodes would vote, and change nothing
+    /// Run all checks and print the resulting voters without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -105,16 +105,16 @@ struct PromoteArgs {
     after_help = "Examples:\n  prkdb member remove 4 --dry-run\n  prkdb member remove 4 --wait --yes\n  prkdb member remove --above 3 --wait --yes"
 )]
 struct RemoveArgs {
-    /// Id of the node, which may run
+    /// ID of the node, which may still be running
     #[arg(value_name = "NODE", required_unless_present = "above", value_parser = clap::value_parser!(u64).range(1..))]
     node: Option<u64>,
-    /// Remove every node with a higher id than this, except standbys; succeeds if there is none
+    /// Remove all nodes with a higher ID, except standbys; succeeds if there are none
     #[arg(long, value_name = "N", conflicts_with = "node", value_parser = clap::value_parser!(u64).range(1..))]
     above: Option<u64>,
-    /// Wait until its replicas have moved and it is removed, at most for this time [default: 1h]
+    /// Wait up to this long until the replicas have moved and the node is removed [default: 1h]
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
-    /// Check everything, print which nodes would vote, and change nothing
+    /// Run all checks and print the resulting voters without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -124,13 +124,13 @@ struct RemoveArgs {
     after_help = "Examples:\n  prkdb member replace 3 --yes\n  prkdb member replace 3 --yes --wait 10m"
 )]
 struct ReplaceArgs {
-    /// Id of the node, which must be stopped
+    /// ID of the node, which must be stopped
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Wait until the node runs again and has all entries, at most for this time [default: 1h]
+    /// Wait up to this long until the node has rejoined and caught up [default: 1h]
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
-    /// Check everything, print which nodes would vote meanwhile, and change nothing
+    /// Run all checks and print the voters during the replacement, without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -228,13 +228,13 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
     let node = match (node, above) {
         (Some(node), _) => node,
         (None, Some(last)) => return above::remove(session, last, wait, dry_run).await,
-        (None, None) => return Err(Failure::usage("name a node, or pass --above N").into()),
+        (None, None) => return Err(Failure::usage("specify a node, or pass --above N").into()),
     };
     let client = session.client().await?;
     if !dry_run {
         session
             .confirmation
-            .destructive(&format!("remove node {node} from the cluster for good"))?;
+            .destructive(&format!("permanently remove node {node} from the cluster"))?;
     }
     let removed = session.writing(client.latest().remove_member(node, dry_run)).await;
     let removed = removed.map_err(|error| session::failure(&error))?;
@@ -266,9 +266,9 @@ async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
     let ReplaceArgs { node, wait, dry_run } = args;
     let client = session.client().await?;
     if !dry_run {
-        session.confirmation.destructive(&format!(
-            "remove the replicas of node {node}, with all that they store"
-        ))?;
+        session
+            .confirmation
+            .destructive(&format!("remove the replicas of node {node} and all their data"))?;
     }
     let replaced = session.writing(client.replace_member(node, dry_run)).await;
     let voters = replaced.map_err(|error| session::failure(&error))?;
@@ -291,7 +291,7 @@ async fn wait_for_vote(
     session.output.flush()?;
     let began = Instant::now();
     if timeout(limit, votes(&client.with_deadline(None), node)).await.is_err() {
-        let message = format!("node {node} does not have everything after {limit:?}");
+        let message = format!("node {node} has not caught up after {limit:?}");
         return Err(Failure::of(ErrorCode::Deadline, message).hint("prkdb member list").into());
     }
     if session.output.options.format.is_json() {

@@ -49,7 +49,7 @@ const NAMES: Listing = Listing {
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Ask this node: HOST:PORT
+    /// Address of the node to check, as HOST:PORT
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     /// Only metrics whose name matches this regular expression

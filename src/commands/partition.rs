@@ -37,7 +37,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Give the upper part of a partition's range to a new partition
+    /// Split a partition's key range, creating a new partition for the upper part
     Split(SplitArgs),
     /// Move a partition to another shard, or cancel its move
     Move(MoveArgs),
@@ -61,23 +61,23 @@ struct SplitArgs {
     /// Encoding of the key
     #[arg(long, value_enum, requires = "at")]
     key_encoding: Option<Encoding>,
-    /// Wait until the new partition has all its keys and its shard, at most for this time
+    /// Wait up to this long until the split has finished and the new partition is in its target shard
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb partition move users:3 --to-shard 2 --wait\n\nA move to the partition's present shard cancels a move."
+    after_help = "Examples:\n  prkdb partition move users:3 --to-shard 2 --wait\n\nTo cancel a move, move the partition to its current shard."
 )]
 struct MoveArgs {
     /// Collection and number of the partition
     #[arg(value_name = "COLLECTION:N", value_parser = Partition::parse)]
     partition: Partition,
-    /// Shard that gets the partition
+    /// Destination shard
     #[arg(long, value_name = "SHARD")]
     to_shard: u32,
-    /// Wait until that shard serves the partition, at most for this time
+    /// Wait up to this long until the destination shard serves the partition
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
 }
@@ -93,7 +93,7 @@ impl Partition {
         let parts =
             text.rsplit_once(':').and_then(|(name, number)| Some((name, number.parse().ok()?)));
         let (name, number) =
-            parts.ok_or("write a collection and the number of a partition, such as users:1")?;
+            parts.ok_or("expected a collection and a partition number, such as users:1")?;
         Ok(Self { collection: name.to_owned(), number })
     }
 }
@@ -120,7 +120,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 async fn split(session: &mut Session, args: SplitArgs) -> Result {
     let SplitArgs { partition: parent, at, key_encoding, wait, .. } = args;
     let at = at.map(|at| input::key(&at, key_encoding.unwrap_or_default())).transpose()?;
-    session.confirmation.destructive(&format!("split partition {parent} for good"))?;
+    session.confirmation.destructive(&format!("permanently split partition {parent}"))?;
     let client = session.client().await?;
     let number = session
         .writing(client.split_partition(&parent.collection, parent.number, at.as_deref()))
@@ -204,7 +204,7 @@ async fn await_state(
             );
             return Err(failure
                 .hint(format!(
-                    "it goes on by itself: prkdb collection describe {}",
+                    "the operation continues in the background; to see its progress, run: prkdb collection describe {}",
                     partition.collection
                 ))
                 .into());

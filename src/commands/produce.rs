@@ -46,22 +46,22 @@ pub struct Args {
     /// Input options.
     #[command(flatten)]
     input: InputArgs,
-    /// Format of the file [default: by its first bytes and its extension, else lines]
+    /// Format of the file [default: detected from its content and extension, otherwise lines]
     #[arg(long, value_name = "FMT", value_enum, default_value = "auto")]
     format: FormatArg,
-    /// Column of the value [default: the row as a JSON object, named by the first row]
+    /// Column that contains the value [default: the whole row as a JSON object, with field names from the first row]
     #[arg(long, value_name = "C")]
     value_column: Option<String>,
-    /// Column of the time
+    /// Column that contains the timestamp
     #[arg(long, value_name = "C")]
     timestamp_column: Option<String>,
     /// Field of the key.
     #[arg(long, value_name = "F", help = KEY_FIELD)]
     key_field: Option<String>,
-    /// jsonl: the line is the value, and this field of it is the time
+    /// For jsonl: use this field as the timestamp, and the whole line as the value
     #[arg(long, value_name = "F")]
     timestamp_field: Option<String>,
-    /// Format of times, as in strftime [default: RFC 3339, or a number of 10, 13 or 16 digits since 1970]
+    /// Timestamp format, as in strftime [default: RFC 3339, or a Unix timestamp of 10, 13 or 16 digits]
     #[arg(long, value_name = "STRFTIME", value_parser = TimestampFormat::parse)]
     timestamp_format: Option<TimestampFormat>,
     /// Key of every record
@@ -72,35 +72,35 @@ pub struct Args {
         conflicts_with_all = ["key_column", "key_field"]
     )]
     key: Option<OsString>,
-    /// Partition of every record; in a collection with a key index only the one of its key is allowed
+    /// Write every record to this partition. If the collection has a key index, each key must belong to that partition
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
     /// Ignore the field "partition" of JSON lines, so that the key of a record decides its partition
     #[arg(long, conflicts_with = "partition")]
     repartition: bool,
-    /// Time of every record [default: when it is read; with --checkpoint, the start of the run]
+    /// Timestamp of every record [default: the time when it is read; with --checkpoint, the start of the run]
     #[arg(long, value_name = "T", conflicts_with_all = ["timestamp_column", "timestamp_field"])]
     timestamp: Option<String>,
     /// Header of every record; may be repeated
     #[arg(long = "header", value_name = "K=V")]
     headers: Vec<OsString>,
-    /// Text that means: this record has no key
+    /// Text that represents a null key
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     null_key: Option<OsString>,
-    /// Text that means: this record has no value
+    /// Text that represents a null value (a tombstone)
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     tombstone: Option<OsString>,
-    /// Compression of batches
+    /// Compression format of the batches
     #[arg(long, value_name = "CODEC", value_enum, default_value = "none")]
     compression: CompressionArg,
-    /// Maximum number of records in a batch; 4096 with a key index
+    /// Maximum number of records in a batch; limited to 4096 if the collection has a key index
     #[arg(long, value_name = "N", default_value_t = 10_000,
         value_parser = clap::value_parser!(u32).range(1..=BATCH_SIZE_MAX))]
     batch_size: u32,
-    /// Time to wait for more records of a pipe before a batch is sent
+    /// How long to wait for more records from a pipe before sending a batch
     #[arg(long, value_name = "DUR", default_value = "0ms", value_parser = values::duration)]
     linger: Duration,
-    /// Unacknowledged batches for each partition, up to 16; records stay in order
+    /// Maximum unacknowledged batches per partition, up to 16; records stay in order
     #[arg(long, value_name = "N", default_value_t = 4,
         value_parser = clap::value_parser!(u16).range(1..=16))]
     in_flight: u16,
@@ -119,19 +119,19 @@ pub struct Args {
 /// `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum FormatArg {
-    /// Detect it by the first bytes and the extension of the file, else lines.
+    /// Detect the format from the content and the extension; otherwise use lines.
     Auto,
     /// Each line is a value.
     Lines,
-    /// Key, separator, value.
+    /// Each line has a key, a separator and a value.
     Delimited,
-    /// RFC 4180.
+    /// Comma-separated values, as in RFC 4180.
     Csv,
     /// Tabs between the fields; quotes are ordinary characters.
     Tsv,
-    /// JSON objects.
+    /// One JSON object per line.
     Jsonl,
-    /// Keys and values after their lengths.
+    /// Length-prefixed keys and values.
     Frames,
 }
 

@@ -40,19 +40,20 @@ const MOVES: Listing = Listing {
 /// Arguments of `rebalance`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb rebalance --dry-run\n  prkdb rebalance --wait\n  prkdb rebalance --replicas 3 --wait\n\nTo let one node lead everything again: prkdb leader transfer"
+    after_help = "Examples:\n  prkdb rebalance --dry-run\n  prkdb rebalance --wait\n  prkdb rebalance --replicas 3 --wait\n\nTo make one node the leader of all shards again, run: prkdb leader transfer"
 )]
 pub struct Args {
-    /// Keep each shard on this many nodes from now on, and spread movable collections [default: as the last time; at first on every node]
+    /// Set the replication factor of the shards, and distribute movable collections [default: the previous setting;
+    /// initially a replica on every node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     replicas: Option<u32>,
-    /// Number of data shards from now on; it cannot fall [default: as the last time; at first one for each node]
+    /// Set the number of data shards, which cannot decrease [default: the previous setting; initially one per node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     shards: Option<u32>,
-    /// Print the plan, and change nothing
+    /// Print the plan without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Wait until everything is in its place, at most for this time [default: 1m; with replicas 1h]
+    /// Wait up to this long until the rebalance has finished [default: 1m, or 1h if it places replicas]
     #[arg(long, value_name = "DUR", num_args = 0..=1, value_parser = values::duration, conflicts_with = "dry_run")]
     #[expect(clippy::option_option, reason = "clap reads an option with an optional value so")]
     wait: Option<Option<Duration>>,

@@ -30,16 +30,17 @@ Each shard without a majority continues from its best replica. Writes that only 
 nodes instead if you can. If the command is interrupted, run it again."
 )]
 pub struct Args {
-    /// Ids of the nodes that are permanently lost; one that runs with an empty disk need not be named
+    /// IDs of the permanently lost nodes. You can omit a node that is running with an empty disk
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
     lost: Vec<u64>,
-    /// Let these shards begin empty if no replica of them is left, and serve their incomplete partitions
+    /// Accept the loss of data in these shards: recreate them empty if no replica remains, and serve their incomplete
+    /// partitions
     #[arg(long, value_name = "SHARD,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     give_up: Vec<u32>,
-    /// Print the plan, and change nothing
+    /// Print the plan without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// The id of the cluster, as --dry-run prints it
+    /// Confirm the recovery with the cluster ID that --dry-run prints
     #[arg(long, value_name = "CLUSTER_ID", conflicts_with = "dry_run")]
     confirm: Option<String>,
 }
@@ -61,20 +62,20 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let id = hex::encode(&plan.cluster_id);
     if !plan.shards.is_empty() {
-        session.stderr.warning("writes that only the lost nodes have are lost, and the offsets of these partitions continue after a gap");
+        session.stderr.warning("writes that were stored only on the lost nodes are lost, and the offsets of these partitions continue after a gap");
     }
     plan.changes.iter().for_each(|change| session.stderr.warning(change));
     if plan.shards.iter().any(|shard| shard.shard == 0) {
-        session.stderr.warning("the last changes of collections, users and tokens may be undone: revoke again what you have revoked");
+        session.stderr.warning("the most recent changes to collections, users and tokens may be undone: repeat any recent revocations");
     }
     if !plan.removed.is_empty() {
         let nodes = listed(&plan.removed);
         session.stderr.warning(&format!(
-            "switch {nodes} off first: lost nodes that reach no other node can go on serving"
+            "shut down {nodes} first: lost nodes that cannot reach a remaining node may continue to serve clients"
         ));
     }
     if dry_run {
-        session.stderr.hint(&format!("to recover, replace --dry-run by: --confirm {id}"));
+        session.stderr.hint(&format!("to recover, replace --dry-run with: --confirm {id}"));
         return Ok(());
     }
     session.confirmation.severe(&format!("recover cluster {id}"), &id, confirm.as_deref())?;
@@ -84,9 +85,9 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         session.writing(client.latest().recover(asks)).await.map_err(|error| unfinished(&error))?;
     let unplanned = done.changes.iter().filter(|change| !plan.changes.contains(change));
     unplanned.for_each(|change| session.stderr.warning(change));
-    session.stderr.notice(&format!("the cluster goes on with {}", listed(&done.survivors)));
+    session.stderr.notice(&format!("the cluster continues with {}", listed(&done.survivors)));
     if done.survivors.len() < 3 {
-        session.stderr.hint("to survive the next loss, add nodes with an empty directory and: prkdb serve --join HOST:PORT");
+        session.stderr.hint("to tolerate another failure, add nodes that have an empty data directory: prkdb serve --join HOST:PORT");
     }
     Ok(())
 }
@@ -117,7 +118,7 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
         }
     }
     Err(failure
-        .map_or_else(|| Failure::usage("no server is named"), |error| session::failure(&error))
+        .map_or_else(|| Failure::usage("no server is specified"), |error| session::failure(&error))
         .into())
 }
 

@@ -51,13 +51,13 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Add a standby: a node that was started with --standby
+    /// Add a node that was started with --standby as a standby
     Add(AddArgs),
     /// Remove a standby
     Remove(RemoveArgs),
     /// List the standbys and their lag
     List(ListArgs),
-    /// Wait until standbys have all entries
+    /// Wait until the standbys have caught up
     Wait(WaitArgs),
 }
 
@@ -69,10 +69,10 @@ struct AddArgs {
     /// Address of the standby
     #[arg(value_name = "ADDR")]
     target: String,
-    /// Wait until the standby has all entries, at most for this time
+    /// Wait up to this long until the standby has caught up
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
-    /// Check everything and change nothing
+    /// Run all checks without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -82,7 +82,7 @@ struct AddArgs {
     after_help = "Examples:\n  prkdb replication remove 4\n  prkdb replication remove 127.0.0.1:50054"
 )]
 struct RemoveArgs {
-    /// Id or address of the standby
+    /// ID or address of the standby
     #[arg(value_name = "ID|ADDR")]
     target: String,
     /// Succeed if there is no such standby
@@ -99,10 +99,10 @@ struct ListArgs {}
     after_help = "Examples:\n  prkdb replication wait\n  prkdb replication wait 4 --lag 100 --timeout 5m"
 )]
 struct WaitArgs {
-    /// Id of the standby [default: all of them]
+    /// ID of the standby [default: all of them]
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
-    /// Number of entries that may still be missing
+    /// Maximum lag, in log entries, that counts as caught up
     #[arg(long, value_name = "N", default_value_t = 0)]
     lag: u64,
 }
@@ -123,7 +123,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let (id, text) = match session.writing(client.stop_replication(&target)).await {
                 Ok(id) => (Some(id), format!("removed standby {id}")),
                 Err(error) if if_exists && error.code() == ErrorCode::NodeNotFound => {
-                    (None, format!("{target} is no standby"))
+                    (None, format!("{target} is not a standby"))
                 }
                 Err(error) => return Err(session::failure(&error).into()),
             };
@@ -190,7 +190,7 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
                 standbys.iter().filter(|(member, _)| id.is_none_or(|id| member.node == id));
             if asked.clone().next().is_none() {
                 let message = id.map_or("there is no standby".to_owned(), |id| {
-                    format!("node {id} is no standby")
+                    format!("node {id} is not a standby")
                 });
                 let failure = Failure::of(ErrorCode::NodeNotFound, message);
                 return Err(failure.hint("prkdb replication list").into());

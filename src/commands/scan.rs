@@ -33,16 +33,16 @@ pub struct Args {
     prefix: Option<OsString>,
     #[command(flatten)]
     collection: CollectionArg,
-    /// Encoding of PREFIX and of the keys in --from and --to [default: their bytes as they are]
+    /// Encoding of PREFIX, --from and --to [default: raw bytes]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
     /// First key, inclusive
     #[arg(long, value_name = "KEY")]
     from: Option<OsString>,
-    /// Last key, exclusive
+    /// End of the key range, exclusive
     #[arg(long, value_name = "KEY")]
     to: Option<OsString>,
-    /// From the last key to the first
+    /// Print the keys in descending order
     #[arg(long)]
     reverse: bool,
     /// Print keys without values
@@ -51,7 +51,7 @@ pub struct Args {
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "reverse"])]
     count: bool,
-    /// How fresh the read must be
+    /// Consistency level of the read
     #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
     consistency: Level,
 }
@@ -108,9 +108,9 @@ async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStre
     }
     rows.end(&mut session.output, &session.stderr)?;
     if stream.revisions().len() > 1 {
-        session
-            .stderr
-            .hint("read at one revision per shard; a collection in one shard is read at one");
+        session.stderr.hint(
+            "each shard was read at its own revision, so the result is not a single snapshot",
+        );
     }
     Ok(())
 }

@@ -68,19 +68,19 @@ struct DescribeArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb shard move 1 --from 2 --to 5 --wait\n\nA move back cancels a move."
+    after_help = "Examples:\n  prkdb shard move 1 --from 2 --to 5 --wait\n\nTo cancel a move, move the replica back."
 )]
 struct MoveArgs {
     /// Number of the shard
     #[arg(value_name = "SHARD")]
     shard: u32,
-    /// Id of a node that has the shard
+    /// ID of the node that currently has the replica
     #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     from: u64,
-    /// Id of the node that gets it
+    /// ID of the destination node
     #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     to: u64,
-    /// Wait until the replica has moved, at most for this time [default: 1h]
+    /// Wait up to this long until the replica has moved [default: 1h]
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
 }
@@ -171,7 +171,7 @@ pub(crate) async fn await_shards(
         }
     };
     let waited = timeout(limit, waiting).await;
-    let hint = "the work goes on: prkdb shard list shows it, and prkdb status says if it is stuck";
+    let hint = "the operation continues in the background: prkdb shard list shows its progress, and prkdb status reports if it is stuck";
     waited.unwrap_or_else(|_| Err(Failure::of(ErrorCode::Deadline, last).hint(hint).into()))
 }
 

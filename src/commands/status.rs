@@ -27,10 +27,10 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Least severe state at which the exit code is not 0
+    /// Lowest severity that causes a non-zero exit code
     #[arg(long, value_name = "STATE", value_enum, default_value = "degraded")]
     fail_on: FailOn,
-    /// Only this node: its id, or HOST:PORT
+    /// Show only this node, given as an ID or HOST:PORT
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     #[command(flatten)]
@@ -39,9 +39,9 @@ pub struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum FailOn {
-    /// Degraded or critical: exit code 11 or 10.
+    /// Exit with code 11 if degraded, and with code 10 if critical.
     Degraded,
-    /// Only critical: exit code 10.
+    /// Exit with code 10 if critical.
     Critical,
     /// Never.
     Never,

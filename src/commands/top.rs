@@ -42,7 +42,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Time between two refreshes, over which rates are computed; at least 100ms
+    /// Refresh interval, over which rates are computed; at least 100ms
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     interval: Duration,
 }

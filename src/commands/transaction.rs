@@ -28,11 +28,11 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the transactions that readers may be waiting for
+    /// List the transactions that may be blocking consumers
     List(ListArgs),
     /// Abort an open transaction, and fence its producer
     Abort(AbortArgs),
-    /// Remove the owner of a transactional id, so that another user can take it
+    /// Release a transactional ID from its owner, so that another user can use it
     Release(ReleaseArgs),
 }
 

@@ -26,7 +26,7 @@ pub struct KeyArgs {
     key: OsString,
     #[command(flatten)]
     collection: CollectionArg,
-    /// Encoding of KEY [default: its bytes as they are]
+    /// Encoding of KEY [default: raw bytes]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
 }

@@ -34,7 +34,7 @@ pub fn target() -> String {
 
 /// Arguments of `version`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES, about = "Print the version, with --server also that of a server")]
+#[command(after_help = EXAMPLES, about = "Print the version; with --server, also that server's version")]
 pub struct Args {}
 
 /// Runs `version`.

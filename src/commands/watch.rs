@@ -49,23 +49,23 @@ enum RowType {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Only keys that begin with it
+    /// Watch only keys with this prefix
     prefix: Option<OsString>,
     #[command(flatten)]
     collection: CollectionArg,
-    /// Encoding of PREFIX [default: its bytes as they are]
+    /// Encoding of PREFIX [default: raw bytes]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
     /// Print the current keys first, as puts
     #[arg(long, conflicts_with = "from")]
     initial: bool,
-    /// Continue after the token of an earlier event
+    /// Resume after the event with this token
     #[arg(long, value_name = "TOKEN", value_parser = NonEmptyStringValueParser::new())]
     from: Option<String>,
     /// Print the value that each change replaced
     #[arg(long, alias = "prev")]
     prev_value: bool,
-    /// Types to print; progress is a fresh token after each idle second
+    /// Event types to print; a progress event provides a new token after each idle second
     #[arg(long, value_name = "TYPES", value_delimiter = ',', default_value = "put,delete,expired")]
     events: Vec<RowType>,
     /// Stop after N events
@@ -74,10 +74,10 @@ pub struct Args {
     /// Stop after this time
     #[arg(long = "for", value_name = "DUR", value_parser = values::duration)]
     duration: Option<Duration>,
-    /// Stop after the changes that were written before the start
+    /// Stop after the changes that were written before the command started
     #[arg(long)]
     exit_at_end: bool,
-    /// Keep trying to reconnect for this time; if given, it also applies to the first connection [default: 5m]
+    /// How long to keep trying to reconnect. If given, it also applies to the first connection [default: 5m]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     reconnect_timeout: Option<Duration>,
 }

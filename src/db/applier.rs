@@ -143,7 +143,7 @@ impl Applier {
                 true
             }
             Err(error) => {
-                error!(%error, "apply failed: the database ends");
+                error!(%error, "cannot apply an entry; closing the database");
                 self.fail(Arc::new(error));
                 false
             }

@@ -173,7 +173,7 @@ impl Engine {
             let message = format!("{WAITING_MAX} writes are waiting (waiting-writes)");
             Some(refused(ErrorCode::Overloaded, message))
         } else if self.shard.disk_is_full() && !matches!(request, WriteRequest::Control { .. }) {
-            let message = "the disk has no room for more of the log: free some, and writes go on";
+            let message = "the disk is full: free some disk space, and writes resume automatically";
             Some(refused(ErrorCode::DiskFull, message.to_owned()))
         } else {
             None

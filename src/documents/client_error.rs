@@ -52,14 +52,14 @@ pub fn code_of(code: tonic::Code) -> ErrorCode {
 pub fn hint(error: &ClientError) -> Option<String> {
     match error {
         ClientError::Unreachable { .. } => {
-            Some("start a node with: prkdb serve, or name one with: --server HOST:PORT; to wait for a node that is starting: prkdb health --ready --wait 30s".to_owned())
+            Some("start a node with: prkdb serve, or specify one with: --server HOST:PORT; to wait for a node that is starting: prkdb health --ready --wait 30s".to_owned())
         }
         ClientError::Refused(refusal) if !refusal.hint.is_empty() => Some(refusal.hint.clone()),
         ClientError::UnknownOutcome { .. } => {
             Some("read the key to see whether it was applied".to_owned())
         }
         _ if error.outcome() == Some(prkdb_client::Outcome::Unknown) => {
-            Some("the request may have been applied: check that before you repeat it".to_owned())
+            Some("the request may have been applied: check that before you retry it".to_owned())
         }
         _ => None,
     }

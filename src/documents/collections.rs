@@ -128,7 +128,7 @@ pub enum RetentionArg {
 /// Parses an age or a size.
 pub fn retention(text: &str) -> Result<RetentionArg, String> {
     let above_0 = |number: u64| match number {
-        0 => Err("a retention is above 0".to_owned()),
+        0 => Err("a retention must be greater than 0".to_owned()),
         number => Ok(number),
     };
     if let Ok(age) = values::duration(text) {
@@ -144,7 +144,7 @@ pub fn retention(text: &str) -> Result<RetentionArg, String> {
 /// Parses a time to live; 0 is refused.
 pub fn ttl(text: &str) -> Result<Ttl, String> {
     match Ttl::of(values::duration(text)?) {
-        Ttl::Ms(0) => Err("a collection's time to live is above 0".to_owned()),
+        Ttl::Ms(0) => Err("a collection's time to live must be greater than 0".to_owned()),
         ttl => Ok(ttl),
     }
 }

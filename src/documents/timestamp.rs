@@ -22,7 +22,7 @@ impl TimestampFormat {
     /// A message that names the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() || StrftimeItems::new(text).any(|item| item == Item::Error) {
-            return Err("not a format of strftime, such as '%Y-%m-%d %H:%M'".to_owned());
+            return Err("not a strftime format, such as '%Y-%m-%d %H:%M'".to_owned());
         }
         // In other tools `%f` is the fraction of a second; in this library it would be a number of nanoseconds.
         let text = text.replace(".%f", "%.f");
@@ -42,7 +42,7 @@ impl TimestampFormat {
         let read = match self {
             Self::Auto if is_number(text) => {
                 return digits(text).ok_or_else(|| {
-                    format!("{}: 10, 13 or 16 digits are a time since 1970", wrong())
+                    format!("{}: a Unix timestamp must have 10, 13 or 16 digits", wrong())
                 });
             }
             Self::Auto => fractional_seconds(text).or_else(|| moment(text)),
@@ -51,9 +51,9 @@ impl TimestampFormat {
         read.ok_or_else(|| match self {
             Self::Auto => format!("{} is not RFC 3339", wrong()),
             Self::Strftime(format) if format.contains("%Z") => {
-                format!("{} is not as '{format}', with UTC, GMT or Z for the zone", wrong())
+                format!("{} does not match '{format}', with UTC, GMT or Z for the zone", wrong())
             }
-            Self::Strftime(format) => format!("{} is not as '{format}'", wrong()),
+            Self::Strftime(format) => format!("{} does not match '{format}'", wrong()),
         })
     }
 }
@@ -175,6 +175,6 @@ mod tests {
         assert!(TimestampFormat::parse("%Q").is_err());
         assert!(TimestampFormat::parse("").is_err());
         let format = TimestampFormat::parse("%Y").unwrap();
-        assert_eq!(format.read(b"x").unwrap_err(), "timestamp 'x' is not as '%Y'");
+        assert_eq!(format.read(b"x").unwrap_err(), "timestamp 'x' does not match '%Y'");
     }
 }

@@ -36,7 +36,7 @@ pub fn ttl(text: &str) -> Result<Ttl, String> {
 /// A message that names the problem.
 pub fn size(text: &str) -> Result<u64, String> {
     if text.trim_start().starts_with(['-', '+']) {
-        return Err("a size has no sign".to_owned());
+        return Err("a size cannot have a sign".to_owned());
     }
     bytesize::ByteSize::from_str(text).map(|size| size.as_u64()).map_err(|_| {
         "not a size; write bytes, or a number with KiB, MiB, GiB, KB, MB or GB".to_owned()

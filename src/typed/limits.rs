@@ -17,7 +17,7 @@ pub(super) const COMMIT_BYTES_MAX: usize = 64 << 20;
 pub(super) fn check_commit(changes: &[Change]) -> Result<(), DbError> {
     if changes.len() > MAX_TRANSACTION_WRITES {
         let message = format!(
-            "a call writes at most {MAX_TRANSACTION_WRITES} keys, a record and each of its index entries being one, and this one writes {}: write fewer records at a time",
+            "a call can write at most {MAX_TRANSACTION_WRITES} keys, counting each record and each index entry, but this one writes {}: write fewer records at a time",
             changes.len()
         );
         return Err(refused(ErrorCode::MessageTooLarge, message));
@@ -26,7 +26,7 @@ pub(super) fn check_commit(changes: &[Change]) -> Result<(), DbError> {
     let sum: usize = changes.iter().map(bytes).sum();
     if sum > COMMIT_BYTES_MAX {
         let message = format!(
-            "a call writes at most {COMMIT_BYTES_MAX} bytes, and this one writes {sum}: write fewer records at a time"
+            "a call can write at most {COMMIT_BYTES_MAX} bytes, but this one writes {sum}: write fewer records at a time"
         );
         return Err(refused(ErrorCode::MessageTooLarge, message));
     }

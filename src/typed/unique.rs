@@ -23,10 +23,7 @@ impl Store {
     ) -> Reply<Option<T>> {
         let found = declared::<T>(index).and_then(|(position, index)| {
             if !index.is_unique {
-                return Err(mismatch::<T>(
-                    index,
-                    ", and two records may have the same: use query_by",
-                ));
+                return Err(mismatch::<T>(index, ", and is not unique: use query_by"));
             }
             // The number of the index will come before the value.
             let mut entry = Vec::with_capacity(128);

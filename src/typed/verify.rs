@@ -67,7 +67,7 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.what {
             ProblemKind::UnreadableRecord => "a record cannot be read",
-            ProblemKind::MissingEntry => "a record lacks an entry of an index",
+            ProblemKind::MissingEntry => "a record is missing from an index",
             ProblemKind::StaleEntry => "an entry of an index has no record",
         };
         write!(f, "collection '{}': {what}: {}", self.collection, self.detail)

@@ -142,7 +142,7 @@ fn problem_of<T: Collection>(written: &[u8], notes: &Notes<'_>, new: &[Place]) -
             let help = if new.iter().any(|place| place.doubt == Doubt::Binary) {
                 "serde's `flatten`, `untagged` and `tag` cannot read bytes and integers of 128 bits"
             } else {
-                "give a field that `skip_serializing_if` leaves out #[serde(default)]"
+                "add #[serde(default)] to each field that has `skip_serializing_if`"
             };
             return Some(format!("its type could not read it: {error}. Hint: {help}"));
         }
@@ -165,7 +165,7 @@ fn problem_of<T: Collection>(written: &[u8], notes: &Notes<'_>, new: &[Place]) -
                 "`{fields}` is left out by `skip_serializing_if`, and its default is another value"
             ),
             Doubt::Binary | Doubt::Flattened => format!(
-                "`{fields}` is read as another value: serde's `flatten`, `untagged` and `tag` have no place for bytes and integers of 128 bits"
+                "`{fields}` is read as another value: serde's `flatten`, `untagged` and `tag` do not support bytes and integers of 128 bits"
             ),
         })
     })

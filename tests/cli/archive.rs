@@ -214,7 +214,11 @@ fn a_store_that_is_away_stops_no_write_and_costs_a_base_beyond_the_backlog() {
     fs::write(vault.dir(), "no directory").unwrap();
     (0..4).for_each(|round| load(&node, "prices", round));
     let said = node.run("archive sync --timeout 2s");
-    assert!(said.code == 4 && said.stderr.contains("archive has no new point"), "{}", said.stderr);
+    assert!(
+        said.code == 4 && said.stderr.contains("archive has no new restore point"),
+        "{}",
+        said.stderr
+    );
     wait_until("the log is cleaned", || {
         let segments = files(&node.home.dir.path().join("d/shard-0000000001"));
         segments.iter().map(|(bytes, _)| bytes).sum::<u64>() < 1 << 20

@@ -224,7 +224,7 @@ fn an_empty_directory_that_is_there_stays_and_is_filled() {
     let restored = serve_restored(home);
     assert_eq!(content(&restored), before);
     let said = restored.run("backup restore b.prkdb --data-dir d");
-    assert_eq!((said.code, said.stderr.contains("it holds ")), (9, true), "{}", said.stderr);
+    assert_eq!((said.code, said.stderr.contains("it contains ")), (9, true), "{}", said.stderr);
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_backup_that_is_cut_short_leaves_no_file() {
     let fake = Fake::new();
     let said = fake.run("backup create b.prkdb --retries 0");
     assert_eq!(said.code, 4, "{}", said.stderr);
-    assert!(said.stderr.contains("cut short"), "{}", said.stderr);
+    assert!(said.stderr.contains("truncated"), "{}", said.stderr);
     let said = fake.run("backup verify b.prkdb");
     assert_eq!(said.code, 13, "there is no such file: {}", said.stderr);
 }

@@ -104,7 +104,7 @@ fn a_limit_beyond_counting_means_all_and_says_so() {
         let said = node.run(&format!("{line} --limit 99999999999999999999999"));
         assert_eq!(said.code, 0, "{}", said.stderr);
         assert_eq!(said.text().lines().count(), 1, "{}", said.text());
-        assert!(said.stderr.starts_with("--limit is more than can be counted"), "{}", said.stderr);
+        assert!(said.stderr.starts_with("--limit is too large"), "{}", said.stderr);
     }
 }
 

@@ -235,7 +235,7 @@ fn it_goes_on_behind_its_last_record_when_the_node_is_back() {
     assert_eq!(child.wait().unwrap().code(), Some(130));
     let mut talk = String::new();
     child.stderr.take().unwrap().read_to_string(&mut talk).unwrap();
-    assert_eq!(talk.matches("looking for the node").count(), 1, "{talk}");
+    assert_eq!(talk.matches("trying to reconnect").count(), 1, "{talk}");
     assert!(talk.contains("the node is back"), "{talk}");
 }
 

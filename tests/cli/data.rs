@@ -188,7 +188,7 @@ fn settings_are_integers_for_programs() {
 #[test]
 fn no_partitions_are_refused_by_their_bounds() {
     let said = Fake::new().run("collection create none --partitions 0");
-    let is_told = said.stderr.contains("0 partitions: a collection has from 1 to ");
+    let is_told = said.stderr.contains("0 partitions: the partition count must be from 1 to ");
     assert_eq!((said.code, is_told), (1, true), "{}", said.stderr);
 }
 
@@ -201,7 +201,7 @@ fn two_retentions_of_one_kind_are_refused() {
         "alter default --retention none --retention 7d",
     ] {
         let said = node.run(&format!("collection {line}"));
-        let is_told = said.stderr.contains("one age and one size at most");
+        let is_told = said.stderr.contains("at most one age and one size");
         assert_eq!((said.code, is_told), (2, true), "{line}: {}", said.stderr);
     }
 }
@@ -266,7 +266,7 @@ fn a_delete_that_fails_midway_says_how_many_are_gone() {
     for (line, begin) in [
         (
             "delete a:1 a:2 a:3 -o json",
-            "prkdb: delete a:2: scripted disk_full; 1 deleted before it",
+            "prkdb: delete a:2: scripted disk_full; 1 deleted before the error",
         ),
         ("delete --prefix a: --yes -o json", "prkdb: scripted disk_full; "),
     ] {
@@ -279,7 +279,7 @@ fn a_delete_that_fails_midway_says_how_many_are_gone() {
         let json: serde_json::Value = serde_json::from_str(json).unwrap();
         let deleted = before - keys().len();
         assert_eq!(json["error"]["details"], serde_json::json!({"deleted": deleted}), "{json}");
-        assert!(said.contains(&format!("; {deleted} deleted before it")), "{said}");
+        assert!(said.contains(&format!("; {deleted} deleted before the error")), "{said}");
         assert!(midway.stdout.is_empty());
         assert!(deleted > 0 && keys().contains(&b"a:2".to_vec()), "{said}");
     }

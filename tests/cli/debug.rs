@@ -158,7 +158,7 @@ fn of_an_earlier_release_the_bundle_has_status_and_metrics_and_names_the_rest() 
     wait_until("the node answers in time", || {
         let said = node.run("debug bundle -");
         node.write("bundle", &said.stdout);
-        said.code == 8 && said.stderr.contains("node-1: its release gives no log")
+        said.code == 8 && said.stderr.contains("node-1: its version does not provide logs")
     });
     assert!(part(&node.home, "node-1/metrics.txt").contains("prkdb_keys"));
     assert!(part(&node.home, "status.json").contains("0.1.0"));

@@ -140,6 +140,6 @@ fn what_is_wrong_with_the_cluster_is_found_too() {
     });
     standby.kill();
     let found = node.run("doctor -o json").text();
-    let is_named = |line: &str| line.contains(&free) && line.contains("does not answer");
+    let is_named = |line: &str| line.contains(&free) && line.contains("does not respond");
     assert!(found.lines().any(is_named), "{found}");
 }

@@ -81,7 +81,7 @@ fn a_reset_knows_that_a_group_reads_the_child_of_a_split_from_its_start() {
     assert_eq!(read("app"), "second");
 
     let from_file = node.run("reset-offset app --from-file saved.csv --yes");
-    assert!(from_file.stderr.contains("the file lacks users:1"), "{}", from_file.stderr);
+    assert!(from_file.stderr.contains("the file does not include users:1"), "{}", from_file.stderr);
     node.done("reset-offset app --topic users --to-group idle --yes");
     assert_eq!(read("app"), "second");
     node.done("reset-offset idle --topic users --shift-by -1 --dry-run");

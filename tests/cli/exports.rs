@@ -66,7 +66,7 @@ fn a_packed_file_is_read_by_its_inner_name_and_resumed() {
     assert_eq!(said(node.prepare("batch-put --format jsonl").write_stdin(packed.clone())).code, 0);
     node.write("cut.jsonl.zst", &packed[..packed.len() - 9]);
     let cut = node.run("batch-put cut.jsonl.zst");
-    assert!(cut.code == 13 && cut.stderr.contains("cut short"), "{}", cut.stderr);
+    assert!(cut.code == 13 && cut.stderr.contains("truncated"), "{}", cut.stderr);
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn the_first_row_of_a_table_without_names_does_not_vanish() {
     assert_eq!(named.code, 0, "{}", named.stderr);
     node.write("unclear.csv", "alice,admin\nbob,user\n");
     let said = node.run("produce in unclear.csv");
-    assert!(said.stderr.contains("the first row is taken for the names"), "{}", said.stderr);
+    assert!(said.stderr.contains("the first row is used as the names"), "{}", said.stderr);
     node.write("quoted.tsv", "\"id\"\t\"name\"\n\"1\"\t\"Ann\"\n");
     let said = node.run("produce in quoted.tsv");
     assert!(said.stderr.contains("--format csv --separator '\\t'"), "{}", said.stderr);

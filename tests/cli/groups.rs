@@ -76,7 +76,7 @@ fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
     node.done("collection truncate t --before 10 --yes");
     let said = node.run(&format!("{READ} --exit-at-end"));
     assert_eq!(said.code, 1, "{}", said.stderr);
-    assert!(said.stderr.contains("there are 10 to 20"), "{}", said.stderr);
+    assert!(said.stderr.contains("valid offsets are 10 to 20"), "{}", said.stderr);
     assert!(said.stderr.contains("prkdb reset-offset g --topic t:"), "{}", said.stderr);
     // It goes on by itself if it is told to, and says what it has missed.
     node.done("consumer delete g --yes");

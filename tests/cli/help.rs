@@ -66,11 +66,16 @@ fn words(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn short_help_of_the_root_fits_a_screen() {
+fn short_help_of_the_root_lists_each_command_once_under_a_heading() {
     let home = Home::new();
     let said = crate::support::said(home.command(["-h"]).env("COLUMNS", "80"));
     let text = said.text();
-    assert!(text.lines().count() <= 55, "{text}");
+    assert!(text.contains("\n\nKeys and values:\n  put "), "{text}");
+    for command in prkdb::cli().get_subcommands() {
+        let start = format!("  {} ", command.get_name());
+        assert_eq!(text.lines().filter(|line| line.starts_with(&start)).count(), 1, "{start}");
+    }
+    assert!(text.lines().count() <= 80 && text.lines().all(|line| line.len() <= 80), "{text}");
 }
 
 #[test]

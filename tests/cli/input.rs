@@ -10,7 +10,7 @@ fn wrong_encodings_and_empty_keys_are_usage_errors() {
     for (line, part) in [
         ("put --key-encoding hex abc v", "odd number"),
         ("put --encoding base64 a v", "base64"),
-        ("put --value-encoding escape k \\q", "wrong escape"),
+        ("put --value-encoding escape k \\q", "invalid escape"),
         ("get --key-encoding hex zz", "key:"),
         ("put k v --if-version x", "x"),
         ("put k v --if-absent --if-version 1", "cannot be used with"),

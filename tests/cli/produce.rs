@@ -134,7 +134,13 @@ fn a_bad_time_or_partition_is_a_rejected_line() {
     assert_eq!(fs::read_to_string(node.home.dir.path().join("r.csv")).unwrap(), "k,at\nb,NA\n");
     node.write("e.jsonl", "{\"value\":1,\"partition\":7}\n");
     let said = node.run("produce default e.jsonl");
-    assert_eq!((said.code, said.stderr.contains("e.jsonl:1: partition 7: there are 3")), (1, true));
+    assert_eq!(
+        (
+            said.code,
+            said.stderr.contains("e.jsonl:1: partition 7 does not exist: the partition count is 3")
+        ),
+        (1, true)
+    );
 }
 
 #[test]

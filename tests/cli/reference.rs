@@ -74,9 +74,10 @@ fn without_global_options(help: &str) -> String {
 /// Returns `docs/reference/errors.md`.
 pub(crate) fn errors_page() -> String {
     let mut text = format!(
-        "{MADE}# Errors\n\nThe name is `error.code` of the JSON form and `code` on the wire; the kind says what to do. \
-         *Repeated* errors are sent again by the client itself, within its deadline and under the same sequence.\n\n\
-         | code | gRPC | HTTP | kind | exit | repeated | what happened |\n|---|---|---|---|---|---|---|\n"
+        "{MADE}# Errors\n\nThe code of an error appears as `error.code` in JSON, and as `code` in the gRPC error details. \
+         The kind tells a program how to handle the error. The client automatically retries the errors that are marked \
+         *retried* until its deadline. A retry has the same sequence number, so a write is applied only once.\n\n\
+         | code | gRPC | HTTP | kind | exit code | retried | meaning |\n|---|---|---|---|---|---|---|\n"
     );
     for code in ErrorCode::ALL {
         let grpc = code.grpc_code().map_or("-".to_owned(), |number| number.to_string());
@@ -99,8 +100,9 @@ pub(crate) fn errors_page() -> String {
 /// Returns `docs/reference/server-file.md`.
 pub(crate) fn server_file_page() -> String {
     let mut text = format!(
-        "{MADE}# Server configuration\n\n`prkdb serve --config FILE` takes its flags from a file as well, with `_` for `-`. A \
-         flag or variable wins over the file. Texts, sizes and durations are quoted.\n\n\
+        "{MADE}# Server configuration\n\n`prkdb serve --config FILE` reads its options from a TOML file. The keys are \
+         the names of the options, with `_` instead of `-`. Command-line options and environment variables override the \
+         file. Strings, sizes and durations are quoted.\n\n\
          | key | value | meaning |\n|---|---|---|\n"
     );
     let mut root = cli();

@@ -277,7 +277,7 @@ fn a_running_node_keeps_the_lock_and_can_be_looked_at() {
     for line in ["verify", "info", "dump --shard 1"] {
         let said = wal(&node.home, &format!("{line} --allow-live"));
         assert_eq!(said.code, 0, "{line}\n{}", said.stderr);
-        assert!(said.stderr.starts_with("warning: a node runs on the directory"), "{line}");
+        assert!(said.stderr.starts_with("warning: a node is using the directory"), "{line}");
     }
     for line in ["repair --to r", "truncate --shard 1 --after 1 --in-place"] {
         assert_eq!(wal(&node.home, &format!("{line} --allow-live")).code, 2, "{line}");

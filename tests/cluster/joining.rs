@@ -136,7 +136,7 @@ async fn a_standby_follows_without_a_vote_until_it_is_promoted() {
     done(&cluster, other, &["member", "promote", "4"]);
     assert!(!done(&cluster, other, &["member", "list"]).contains("standby"));
     let said = refused(&cluster, other, &["replication", "remove", "4"], 3);
-    assert!(said.contains("4 is no standby"), "{said}");
+    assert!(said.contains("4 is not a standby"), "{said}");
     done(&cluster, other, &["member", "remove", "4", "--yes"]);
     assert_eq!(cluster.ended(3), Some(7));
 }

@@ -44,7 +44,10 @@ fn a_nodes_directory_is_refused_with_what_helps_and_left_as_it_is() {
     let error = PrkDb::builder().with_data_dir(&path).build().unwrap_err();
     assert_eq!(error.code(), ErrorCode::WrongDirectory);
     let message = error.to_string();
-    assert!(message.contains("is of kind node, not embedded (it belongs to a node"), "{message}");
+    assert!(
+        message.contains("is of kind node, not embedded (the directory belongs to a node"),
+        "{message}"
+    );
     assert!(error.hint().contains("prkdb serve"), "{}", error.hint());
     // Programs print the sources of an error as well: nothing is said twice.
     assert!(std::error::Error::source(&error).is_none_or(|it| !message.contains(&it.to_string())));

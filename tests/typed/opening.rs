@@ -281,7 +281,7 @@ fn a_collection_of_keys_becomes_no_typed_one() {
     db.kv_in(&users).put("key", "value").wait().unwrap();
     let error = db.insert(&plain::User { id: 1, role: String::new() }).wait().unwrap_err();
     assert_eq!(error.code().name(), "collection_exists");
-    assert!(error.to_string().contains("no records"), "{error}");
+    assert!(error.to_string().contains("not typed records"), "{error}");
     db.kv_in(&users).put("key", "next").wait().unwrap();
 }
 

@@ -121,12 +121,14 @@ impl Endpoint {
     /// Refuses a scheme that contradicts the credentials.
     pub(crate) fn check_scheme(&self) -> Result<(), ClientError> {
         let (scheme, reason) = match (self.scheme, &self.credentials) {
-            (Some(Scheme::Https), None) => {
-                ("https", "TLS needs a token or a certificate, which names the cluster to trust")
-            }
-            (Some(Scheme::Http), Some(own)) if !(own.is_token() && self.is_loopback()) => {
-                ("http", "credentials are not sent unencrypted; leave 'http://' out")
-            }
+            (Some(Scheme::Https), None) => (
+                "https",
+                "TLS requires a token or a certificate, which identifies the cluster to trust",
+            ),
+            (Some(Scheme::Http), Some(own)) if !(own.is_token() && self.is_loopback()) => (
+                "http",
+                "credentials cannot be sent unencrypted; remove 'http://' from the address",
+            ),
             _ => return Ok(()),
         };
         Err(ClientError::Address {

@@ -299,7 +299,7 @@ impl Attempts {
             return Err(last);
         }
         if is_away && self.is_patient() {
-            tracing::debug!(operation = self.operation, reason = %last, "waits for a server");
+            tracing::debug!(operation = self.operation, reason = %last, "waiting for a server");
             self.pause = self.pause.min(ELECTION_PAUSE_MAX);
             self.not_reached = is_unreachable.then(|| Box::new(last));
             return match self.rest().await {
@@ -313,7 +313,7 @@ impl Attempts {
         }
         self.retries_left -= 1;
         let (operation, retries_left) = (self.operation, self.retries_left);
-        tracing::debug!(operation, retries_left, reason = %last, "operation is tried again");
+        tracing::debug!(operation, retries_left, reason = %last, "retrying the operation");
         self.rest().await?;
         Ok(Next::Again)
     }
@@ -400,7 +400,7 @@ impl Attempts {
 
     fn expired(&self) -> ClientError {
         if self.in_doubt {
-            return self.unknown(format!("no answer within {:?}", self.timeout));
+            return self.unknown(format!("no response within {:?}", self.timeout));
         }
         ClientError::Deadline { operation: self.operation, timeout: self.timeout }
     }

@@ -62,7 +62,10 @@ impl BackupStream {
                 self.is_over = matches!(reply.message, Some(Message::End(_)));
                 Ok(reply.message)
             }
-            Ok(None) => Err(self.broken(Status::unavailable("the backup was cut short"))),
+            Ok(None) => {
+                Err(self
+                    .broken(Status::unavailable("the backup stream ended before it was complete")))
+            }
             Err(status) if detail::is_transport(&status) => Err(self.broken(status)),
             Err(status) => Err(ClientError::from_status(&status)),
         }

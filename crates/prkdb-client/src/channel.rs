@@ -166,8 +166,8 @@ impl NotOpened {
         }
         let detail = prkdb_proto::v1::ErrorDetail {
             code: ErrorCode::IdentityMismatch.name().to_owned(),
-            message: format!("another cluster answers at {} than the one that this client has used", self.attempt.address),
-            hint: "a restored backup and an empty data directory are other clusters: start again to use that one".to_owned(),
+            message: format!("the node at {} belongs to another cluster than the one that this client connected to first", self.attempt.address),
+            hint: "a restore or an empty data directory creates a new cluster; restart the client to use the new cluster".to_owned(),
             outcome: prkdb_proto::v1::Outcome::NotApplied.into(),
             ..Default::default()
         };
@@ -215,7 +215,7 @@ fn mismatch(endpoint: &Endpoint, error: &ConnectError) -> Option<ClientError> {
     let (code, message) = match error {
         ConnectError::OtherAuthority => (
             ErrorCode::Unauthenticated,
-            format!("{endpoint} is not of the cluster that this {kind} is for"),
+            format!("{endpoint} does not belong to the cluster that issued this {kind}"),
         ),
         ConnectError::NotEncrypted => (
             ErrorCode::Unreachable,

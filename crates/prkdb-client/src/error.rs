@@ -113,7 +113,7 @@ pub enum ClientError {
         source: Arc<tonic::Status>,
     },
     /// The deadline passed; nothing was or will be written.
-    #[error("{operation}: no answer within {timeout:?}")]
+    #[error("{operation}: no response within {timeout:?}")]
     Deadline {
         /// The operation in progress.
         operation: &'static str,
@@ -129,7 +129,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The partition of a batch writer stopped after a failure and waits for `resume`.
-    #[error("partition {partition} stopped after a batch that failed")]
+    #[error("writes to partition {partition} are halted because an earlier batch failed")]
     Halted {
         /// The number of the partition in its collection.
         partition: u32,
@@ -138,7 +138,7 @@ pub enum ClientError {
     #[error("the batch writer is closed")]
     Closed,
     /// The system returned no random bytes for a producer id.
-    #[error("draw a producer id")]
+    #[error("generate a producer ID")]
     Random {
         /// The operating system's error.
         #[source]
@@ -161,7 +161,7 @@ pub enum ClientError {
         source: Arc<BatchError>,
     },
     /// A blocking call was made inside of an async runtime, which it would have blocked.
-    #[error("a blocking call inside of an async runtime")]
+    #[error("the blocking client cannot be used inside an async runtime")]
     InsideRuntime,
     /// The thread for the runtime of a blocking client could not be started.
     #[error("start the client's runtime")]
@@ -171,7 +171,7 @@ pub enum ClientError {
         source: Arc<io::Error>,
     },
     /// A server answered with something that no server of this version sends.
-    #[error("{address} broke the protocol: {reason}")]
+    #[error("{address} violated the protocol: {reason}")]
     Protocol {
         /// The server.
         address: String,

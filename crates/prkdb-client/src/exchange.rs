@@ -158,7 +158,7 @@ async fn read(
             Some(Ok(Some(reply))) => deliver(reply, &waiting),
             Some(Ok(None)) => break Status::unavailable("the server ended the stream"),
             Some(Err(status)) => break status,
-            None => break Status::unavailable("the server says nothing any more"),
+            None => break Status::unavailable("the server has stopped responding"),
         }
     };
     tracing::debug!(

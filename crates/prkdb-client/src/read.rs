@@ -146,6 +146,6 @@ async fn unary(
 fn wrong_answer() -> ClientError {
     ClientError::Protocol {
         address: "the server".to_owned(),
-        reason: "the answer does not fit the keys asked for".to_owned(),
+        reason: "the response does not match the requested keys".to_owned(),
     }
 }

@@ -189,7 +189,11 @@ impl ScanStream {
             match self.pages.message().await {
                 Ok(Some(page)) => self.take(page),
                 // The count comes last: without it rows may be missing.
-                Ok(None) => return Err(self.broken(Status::unavailable("the scan was cut short"))),
+                Ok(None) => {
+                    return Err(
+                        self.broken(Status::unavailable("the scan ended before it was complete"))
+                    );
+                }
                 Err(status) if detail::is_transport(&status) => return Err(self.broken(status)),
                 Err(status) => return Err(ClientError::from_status(&status)),
             }

@@ -211,7 +211,7 @@ impl Shared {
         };
         let is_it = |found: &v1::Collection| found.name.eq_ignore_ascii_case(collection);
         let found = reply.collections.into_iter().find(is_it);
-        let found = found.ok_or_else(|| link.wrong_answer("about the collection asked for"))?;
+        let found = found.ok_or_else(|| link.wrong_answer("about the requested collection"))?;
         let partitions = Partitions::new(&found).map_err(|reason| {
             Fault::Final(ClientError::Protocol { address: link.address().to_owned(), reason })
         })?;

@@ -382,7 +382,7 @@ pub(crate) fn check_message(link: &Link, operation: &Operation) -> Result<(), Fa
     if u64::try_from(bytes).is_ok_and(|bytes| bytes <= limit) {
         return Ok(());
     }
-    let message = format!("a message of {bytes} bytes is above the server's limit of {limit}");
+    let message = format!("a message of {bytes} bytes exceeds the server's limit of {limit}");
     Err(Fault::Final(ClientError::Request { code: ErrorCode::MessageTooLarge, message }))
 }
 

@@ -42,7 +42,10 @@ impl IndexOptions {
         } else if meta.path.is_ident("name") {
             let name = meta.value()?.parse::<LitStr>()?;
             if name.value().is_empty() {
-                return Err(syn::Error::new_spanned(name, "an index has a name"));
+                return Err(syn::Error::new_spanned(
+                    name,
+                    "the name of an index must not be empty",
+                ));
             }
             self.name = Some(name);
         } else {
@@ -93,7 +96,7 @@ impl CollectionOptions {
                 Ok(())
             })?;
             if index.fields.is_empty() {
-                return Err(meta.error("an index has fields: `index(fields(role, age))`"));
+                return Err(meta.error("an index must list its fields: `index(fields(role, age))`"));
             }
             self.indexes.push(index);
             Ok(())
@@ -110,7 +113,7 @@ fn field_list(meta: &ParseNestedMeta<'_>) -> Result<Vec<Ident>> {
     parenthesized!(content in meta.input);
     let fields = Punctuated::<Ident, Token![,]>::parse_terminated(&content)?;
     if fields.is_empty() || fields.len() > 6 {
-        return Err(meta.error("from one to six fields are possible"));
+        return Err(meta.error("expected one to six fields"));
     }
     Ok(fields.into_iter().collect())
 }
@@ -118,11 +121,11 @@ fn field_list(meta: &ParseNestedMeta<'_>) -> Result<Vec<Ident>> {
 fn check_name(name: &str, at: &impl quote::ToTokens) -> Result<()> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let message = if name.is_empty() || name.len() > NAME_BYTES_MAX {
-        format!("the name of a collection has from 1 to {NAME_BYTES_MAX} characters")
+        format!("a collection name must have 1 to {NAME_BYTES_MAX} characters")
     } else if name.starts_with("__") {
-        "names that begin with two underscores belong to PrkDB".to_owned()
+        "names that begin with two underscores are reserved for PrkDB".to_owned()
     } else if matches!(name, "." | "..") || !name.chars().all(is_allowed) {
-        "the name of a collection is made of A-Z, a-z, 0-9, dot, underscore and hyphen".to_owned()
+        "a collection name may contain only A-Z, a-z, 0-9, dot, underscore and hyphen".to_owned()
     } else {
         return Ok(());
     };

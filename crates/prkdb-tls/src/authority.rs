@@ -107,8 +107,8 @@ impl ClusterKey {
             parsed.is_ca().then(|| (der, parsed.subject() == parsed.issuer()))
         });
         let root = authorities.filter(|(_, is_root)| *is_root).map(|(der, _)| der.clone()).next();
-        let root =
-            root.ok_or_else(|| Invalid::new("not a cluster key: prkdb auth init makes one"))?;
+        let root = root
+            .ok_or_else(|| Invalid::new("not a cluster key; create one with: prkdb auth init"))?;
         Ok(Self { pem, chain, root })
     }
 
@@ -172,7 +172,7 @@ impl ClusterKey {
             Holder::Node => (NODE, [hosts, &[CLUSTER_NAME.to_owned()]].concat()),
             Holder::Admin => (ADMIN, Vec::new()),
             Holder::User(name) if name.contains(' ') => {
-                return Err(Invalid::new("a user's name has no space"));
+                return Err(Invalid::new("a user name cannot contain a space"));
             }
             Holder::User(name) => (name.as_str(), Vec::new()),
         };

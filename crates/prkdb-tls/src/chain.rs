@@ -54,7 +54,7 @@ pub fn flaws(chain: &[Certificate], hosts: &[String]) -> Vec<String> {
         verify_server_name(&ParsedCertificate::try_from(der).ok()?, &name).ok()
     };
     let missing = hosts.iter().filter(|host| names(host).is_none());
-    flaws.extend(missing.map(|host| format!("it lacks the name {host}")));
+    flaws.extend(missing.map(|host| format!("it does not include the name {host}")));
     if own.subject_alternative_name().is_ok_and(|names| names.is_none()) {
         flaws.push("it has no subjectAltName, and clients ignore the common name".to_owned());
     }
@@ -63,7 +63,10 @@ pub fn flaws(chain: &[Certificate], hosts: &[String]) -> Vec<String> {
         flaws.push("its extendedKeyUsage lacks serverAuth".to_owned());
     }
     if path.len() == 1 && all.len() > 1 && own.subject() != own.issuer() {
-        flaws.push(format!("the other certificates in the file lack its issuer, {}", own.issuer()));
+        flaws.push(format!(
+            "the file does not contain the certificate of its issuer, {}",
+            own.issuer()
+        ));
     }
     // Nobody checks the signature of a root.
     let signed = path.iter().filter(|it| it.subject() != it.issuer());

@@ -62,7 +62,7 @@ pub(crate) fn wrong_time(problem: &CertificateError) -> Option<String> {
     let [bound, now] = [bound, now].map(|time| {
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
     });
-    Some(format!("{verb} at {bound}, and this machine's clock says {now}"))
+    Some(format!("{verb} at {bound}, and this machine's clock shows {now}"))
 }
 
 /// Opens an unencrypted connection to `HOST:PORT`.
@@ -123,7 +123,7 @@ impl Connector {
             AlertDescription::UnknownCA => {
                 "its issuer is neither the cluster key nor in the node's --tls-client-ca"
             }
-            _ => "the log of the node says why",
+            _ => "see the node's log for the reason",
         })
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn check_not_encrypted(key_section: &str) -> Result<(), Invalid> {
 }
 
 pub(crate) fn unsupported_key() -> Invalid {
-    Invalid::new("the private key is none of RSA with 2048 to 4096 bits, P-256, P-384 and Ed25519")
+    Invalid::new("the private key must be RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")
         .with_remedy(
             "have a certificate issued for a new key: \
              openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout new.key -out new.csr",

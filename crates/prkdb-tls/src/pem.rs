@@ -120,7 +120,7 @@ pub fn certificates(pem: &str) -> Result<Vec<Certificate>, Invalid> {
     formats::check_certificate_labels(pem)?;
     let parse = |(number, section): (u32, String)| {
         Certificate::from_pem_slice(section.as_bytes()).map_err(|_| {
-            Invalid::new(format!("certificate {number} is cut short, or its base64 is damaged"))
+            Invalid::new(format!("certificate {number} is truncated, or its base64 is damaged"))
         })
     };
     let found: Vec<_> =
@@ -136,7 +136,7 @@ pub(crate) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, Invalid> 
     let section = section.ok_or_else(|| Invalid::new("no private key in PEM form"))?;
     formats::check_not_encrypted(&section)?;
     PrivateKeyDer::from_pem_slice(section.as_bytes())
-        .map_err(|_| Invalid::new("the private key is cut short, or its base64 is damaged"))
+        .map_err(|_| Invalid::new("the private key is truncated, or its base64 is damaged"))
 }
 
 fn signing_key(pem: &str) -> Result<Arc<dyn SigningKey>, Invalid> {

@@ -59,7 +59,7 @@ impl Witness {
                 format!("is issued by '{issuer}', which is neither the cluster key nor in --tls-client-ca")
             }
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                "lacks clientAuth in its extendedKeyUsage".to_owned()
+                "does not have clientAuth in its extendedKeyUsage".to_owned()
             }
             _ if is_version_1(error) => {
                 "has version 1 of X.509: issue it again with extendedKeyUsage=clientAuth".to_owned()

@@ -90,7 +90,7 @@ async fn a_wrong_clock_is_named() {
         let pem = key.issue(&Holder::Node, &[], now_ms() + days * DAY_MS, HOUR).unwrap();
         let server = Acceptor::new(&key, Identity::parse(&pem).unwrap(), None, &[]).unwrap();
         let said = meet(&server, key.fingerprints(), None).await.unwrap_err();
-        assert!(said.contains(words) && said.contains("this machine's clock says"), "{said}");
+        assert!(said.contains(words) && said.contains("this machine's clock shows"), "{said}");
     }
 }
 
@@ -126,7 +126,7 @@ fn no_section_of_a_pem_text_is_passed_over() {
         assert_eq!(certificates(&text).unwrap().len(), 2);
     }
     let cut = format!("{}\n{second}", &first[..100]);
-    assert!(certificates(&cut).unwrap_err().to_string().starts_with("certificate 1 is cut short"));
+    assert!(certificates(&cut).unwrap_err().to_string().starts_with("certificate 1 is truncated"));
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl Token {
             let authority = Fingerprint(hex::decode(authority).ok()?.try_into().ok()?);
             is_id(id).then(|| Self { id: id.to_owned(), secret, authority })
         };
-        read().ok_or_else(|| Invalid::new("not a whole token: the form is prk_ID_SECRET_CA"))
+        read().ok_or_else(|| Invalid::new("not a complete token: the format is prk_ID_SECRET_CA"))
     }
 
     /// Returns the public id.

@@ -21,10 +21,12 @@ pub struct CollectionChanges {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AlterError {
     /// The collection has a key index, and its keys would map to other partitions.
-    #[error("it has a key index: other partitions would be other places for its keys")]
+    #[error(
+        "cannot change the partition count: it has a key index, and existing keys would map to different partitions"
+    )]
     Keyed,
     /// Fewer partitions would lose the records of the last ones.
-    #[error("it has {partitions} partitions: fewer would lose records")]
+    #[error("it has {partitions} partitions, and reducing the count would lose records")]
     Fewer {
         /// How many there are.
         partitions: u32,
@@ -46,7 +48,9 @@ impl AlterError {
     /// Returns a remedy; empty if there is none.
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Keyed => "create another collection with the partitions wanted, and copy",
+            Self::Keyed => {
+                "create another collection with the desired partition count, and copy the records to it"
+            }
             Self::Fewer { .. } | Self::Settings(_) => "",
         }
     }

@@ -23,9 +23,7 @@ pub fn space_pattern(pattern: &str) -> Result<String, String> {
         return Ok(pattern.to_ascii_lowercase());
     }
     let pattern = pattern.escape_debug();
-    Err(format!(
-        "the pattern '{pattern}' is neither a collection's name, nor its beginning and '*'"
-    ))
+    Err(format!("the pattern '{pattern}' must be a collection name, or a prefix followed by '*'"))
 }
 
 /// Returns whether a collection belongs to the space quota with this pattern.

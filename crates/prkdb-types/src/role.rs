@@ -55,16 +55,16 @@ impl FromStr for Role {
             None if text == "monitor" => Ok(Self::Monitor),
             None if text == "backup" => Ok(Self::Backup),
             None => Err(format!(
-                "'{text}' is none of the roles monitor, backup, reader:PATTERN, writer:PATTERN, owner:PATTERN, admin"
+                "unknown role '{text}'; the roles are monitor, backup, reader:PATTERN, writer:PATTERN, owner:PATTERN, admin"
             )),
             Some(_) if pattern.is_empty() => {
                 Err(format!("the role {kind} needs a pattern, such as '{kind}:orders.*'"))
             }
             Some(_) if pattern.len() > PATTERN_BYTES_MAX => {
-                Err(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes"))
+                Err(format!("a pattern can have at most {PATTERN_BYTES_MAX} bytes"))
             }
             Some(_) if name.contains(|c: char| matches!(c, '*' | ',') || c.is_control()) => {
-                Err(format!("the pattern '{pattern}' is neither a name, nor its beginning and '*'"))
+                Err(format!("the pattern '{pattern}' must be a name, or a prefix followed by '*'"))
             }
             Some(level) => Ok(Self::Scoped(level, pattern.to_owned())),
         }
@@ -91,7 +91,9 @@ pub fn user_name(name: &str) -> Result<String, String> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(name.to_owned());
     }
-    Err(format!("a user's name has 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 . _ @ -"))
+    Err(format!(
+        "a user name must have 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 . _ @ -"
+    ))
 }
 
 #[cfg(test)]

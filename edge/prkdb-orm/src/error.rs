@@ -67,7 +67,7 @@ impl SqlError {
         if self.code != ErrorCode::Unreachable {
             return self;
         }
-        Self::new(ErrorCode::UnknownOutcome, format!("{self}; the write may be stored or not"))
+        Self::new(ErrorCode::UnknownOutcome, format!("{self}; the write may or may not be stored"))
     }
 }
 

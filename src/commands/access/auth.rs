@@ -25,17 +25,17 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Create a cluster key, or renew one
+    /// Create or renew a cluster key
     #[command(after_help = "Examples:\n  prkdb auth init\n  prkdb auth init --renew")]
     Init {
-        /// File of the key
+        /// Path of the key file
         #[arg(default_value = "cluster.key")]
         file: PathBuf,
-        /// Replace the key in the file by one that existing nodes and tokens trust
+        /// Replace the key in the file with a new key that existing nodes and tokens trust
         #[arg(long)]
         renew: bool,
     },
-    /// Print the certificate of the cluster's authority, for curl and other clients
+    /// Print the cluster's CA certificate, for curl and other clients
     #[command(after_help = "Examples:\n  prkdb auth ca > ca.pem")]
     Ca,
     /// Show your user and roles
@@ -70,7 +70,7 @@ async fn who_am_i(session: &mut Session) -> Result<wire::WhoAmIReply> {
 pub(crate) fn write_key(file: &Path, renew: bool) -> Result {
     let previous = renew.then(|| files::read_key(file)).transpose()?;
     let key = ClusterKey::generate(previous.as_ref(), SystemClock.now_ms())
-        .map_err(|why| Failure::of(ErrorCode::Internal, format!("make a key: {why}")))?;
+        .map_err(|why| Failure::of(ErrorCode::Internal, format!("generate a key: {why}")))?;
     if renew { files::replace(file, key.expose()) } else { files::create(file, key.expose()) }
 }
 

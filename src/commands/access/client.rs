@@ -12,8 +12,8 @@ Examples:
   prkdb client list
   prkdb client list --sort in:desc --limit 10
 
-IN and OUT are the bytes of keys and records per second, over the last 5 to 10 seconds. THROTTLED is how long requests have \
-waited for a rate. Without the role monitor, you see only your own clients.";
+IN and OUT are the bytes of keys and records per second, over the last 5 to 10 seconds. THROTTLED is how long a rate \
+limit has delayed the client's requests. Without the monitor role, you see only your own clients.";
 
 /// The columns that are printed unless --columns names others.
 const USUAL_COLUMNS: usize = 9;
@@ -28,7 +28,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the clients of all nodes, with the bytes that they write and read
+    /// List the clients of all nodes, with their write and read rates
     #[command(after_help = EXAMPLES)]
     List,
 }
@@ -54,8 +54,8 @@ pub(super) fn check_answered(silent_nodes: &[u64], lacking: &str) -> Result {
     let ids = silent_nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let message = match silent_nodes {
         [] => return Ok(()),
-        [_] => format!("the list lacks the {lacking} of node {ids}, which did not answer"),
-        _ => format!("the list lacks the {lacking} of nodes {ids}, which did not answer"),
+        [_] => format!("the list is missing the {lacking} of node {ids}, which did not respond"),
+        _ => format!("the list is missing the {lacking} of nodes {ids}, which did not respond"),
     };
     Err(Failure::partial(message).hint("prkdb status").into())
 }

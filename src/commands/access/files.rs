@@ -49,7 +49,7 @@ pub(super) fn ask(session: &Session, prompt: Password<'_>) -> Result<String> {
         return read_line();
     }
     if session.confirmation.is_silent {
-        let failure = Failure::usage("--no-input forbids asking for the secret");
+        let failure = Failure::usage("cannot prompt for the secret because of --no-input");
         return Err(failure.hint("pipe it to standard input").into());
     }
     let answer = prompt.interact_on(&Term::stderr());
@@ -90,7 +90,7 @@ fn write(
     Ok(written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             Failure::file_exists(format!("{shown} exists, and is not overwritten"))
-                .hint("name another file, or remove this one")
+                .hint("specify another file, or remove this one")
         }
         _ => Failure::io(format_args!("write {shown}"), &error),
     })?)

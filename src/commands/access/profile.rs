@@ -42,10 +42,10 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Store the addresses of --server and a token as a profile, and select it
+    /// Save the --server addresses and a token as a profile, and select it
     ///
-    /// The command asks for the token, or reads one line of standard input; an empty line means none. With --token-file or
-    /// --tls-cert it does not ask.
+    /// The command prompts for the token, or reads one line from standard input. Enter an empty line for a profile
+    /// without a token. There is no prompt with --token-file or --tls-cert.
     #[command(after_help = "Examples:\n  prkdb profile create prod --server db1.lan,db2.lan")]
     Create {
         /// Name of the profile
@@ -79,7 +79,9 @@ enum Command {
 fn new_name(text: &str) -> std::result::Result<String, &'static str> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let is_name = (1..=64).contains(&text.len()) && text.chars().all(is_allowed);
-    is_name.then(|| text.to_owned()).ok_or("a name has 1 to 64 of the characters A-Z a-z 0-9 . _ -")
+    is_name
+        .then(|| text.to_owned())
+        .ok_or("a name must have 1 to 64 of the characters A-Z a-z 0-9 . _ -")
 }
 
 /// The configuration file, to be read and to be edited.

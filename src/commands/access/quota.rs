@@ -22,15 +22,15 @@ Examples:
   prkdb quota set --user '*' --read-rate none
   prkdb quota set --collections 'ads.*' --space 200GiB
 
-A rate delays requests. It counts on each node, over gRPC, HTTP and Kafka together. A space refuses writes with quota_exceeded \
-once the collections have that size, counted for one replica.";
+A rate limit delays requests. Each node enforces it separately, over gRPC, HTTP and Kafka together. A space quota \
+rejects writes with quota_exceeded when the collections reach that size. Only one replica is counted.";
 
 const LIST_EXAMPLES: &str = "\
 Examples:
   prkdb quota list
 
-WRITING and READING are the present use, on the node where it is highest. Without the role monitor, you see only the quotas \
-that apply to you.";
+WRITING and READING are the current rates on the node where they are highest. Without the monitor role, you see only \
+the quotas that apply to you.";
 
 /// Arguments of `quota`.
 #[derive(Debug, clap::Args)]
@@ -45,10 +45,10 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Set or remove the rates of a user, or the space of collections
+    /// Set or remove a user's rate limits, or a space quota for collections
     #[command(after_help = SET_EXAMPLES)]
     Set(SetArgs),
-    /// List the quotas, with their present use
+    /// List the quotas and their current usage
     #[command(after_help = LIST_EXAMPLES)]
     List,
 }
@@ -59,7 +59,7 @@ enum Command {
     group(ArgGroup::new("rates").args(["write_rate", "read_rate"]).multiple(true))
 )]
 struct SetArgs {
-    /// Name of the user, or '*' for each user without a rate of their own
+    /// Name of the user, or '*' for the default of users without their own limit
     #[arg(long, value_name = "NAME", value_parser = rate_user, requires = "rates")]
     user: Option<String>,
     /// Bytes per second that the user may write on each node, or none
@@ -68,10 +68,10 @@ struct SetArgs {
     /// Bytes per second that the user may read on each node, or none
     #[arg(long, value_name = "SIZE", value_parser = rate, conflicts_with = "collections")]
     read_rate: Option<u64>,
-    /// Name of a collection, or its beginning and '*'
+    /// Name of a collection, or a prefix followed by '*'
     #[arg(long, value_name = "PATTERN", value_parser = space_pattern, requires = "space")]
     collections: Option<String>,
-    /// Size that the collections may have together, or none
+    /// Maximum total size of the collections, or none
     #[arg(long, value_name = "SIZE", value_parser = size, conflicts_with = "user")]
     space: Option<u64>,
 }
@@ -83,7 +83,7 @@ pub(crate) fn size(text: &str) -> std::result::Result<u64, String> {
     match text {
         "none" => Ok(0),
         _ => match exact.map_or_else(|| values::size(text), Ok)? {
-            0 => Err("a quota has at least 1 byte; none removes it".to_owned()),
+            0 => Err("a quota must be at least 1 byte; use none to remove it".to_owned()),
             bytes => Ok(bytes),
         },
     }
@@ -124,7 +124,8 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
     let mut document = Object::document("prkdb.quota-set/1");
     let said = if let Some(wire::SpaceQuota { collections, space_bytes, is_exceeded, .. }) = space {
         if is_exceeded {
-            let warning = format!("'{collections}' has used this space up: writes are refused");
+            let warning =
+                format!("'{collections}' already exceeds this quota, so writes are refused");
             session.stderr.warning(&warning);
         }
         let bytes = Some(space_bytes).filter(|bytes| *bytes > 0);

@@ -26,7 +26,7 @@ enum Command {
         after_help = "Examples:\n  prkdb token create --user shop --expires 90d --note laptop"
     )]
     Create {
-        /// User of the token [default: you]
+        /// User that the token authenticates [default: the current user]
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
         /// Lifetime of the token [default: unlimited]
@@ -39,14 +39,14 @@ enum Command {
     /// List tokens, without their secrets
     #[command(after_help = "Examples:\n  prkdb token list --user shop")]
     List {
-        /// Only this user's tokens [default: all for an admin, else yours]
+        /// List only this user's tokens [default: all tokens for an admin, otherwise your own]
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
     },
-    /// Revoke a token; streams that use it end
+    /// Revoke a token, and close the streams that use it
     #[command(after_help = "Examples:\n  prkdb token revoke k7f3a2qd")]
     Revoke {
-        /// Id of the token, as the list shows it
+        /// ID of the token, as shown by token list
         id: String,
     },
 }
@@ -107,7 +107,7 @@ pub(super) fn print(
     created: wire::CreateTokenReply,
 ) -> Result {
     let info = created.info.clone().unwrap_or_default();
-    session.stderr.notice(&format!("the token of {} is shown this once: store it now", info.user));
+    session.stderr.notice(&format!("the token of {} is shown only once: store it now", info.user));
     if !session.output.options.format.is_json() {
         return session.output.line(&created.token);
     }

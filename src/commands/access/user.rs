@@ -32,8 +32,8 @@ const USERS: Listing = Listing {
     empty: "(no users)",
 };
 
-const ROLES: &str = "monitor, backup, reader:PATTERN, writer:PATTERN, owner:PATTERN or admin; \
-    PATTERN is the name of a collection or group, or its beginning and '*'";
+const ROLES: &str = "monitor, backup, reader:PATTERN, writer:PATTERN, owner:PATTERN or admin; PATTERN is the name of a collection or \
+    group, or a prefix followed by '*'";
 
 /// Arguments of `user`.
 #[derive(Debug, clap::Args)]
@@ -55,10 +55,10 @@ enum Command {
     /// List the users and their roles
     #[command(after_help = "Examples:\n  prkdb user list")]
     List,
-    /// Give roles to a user
+    /// Grant roles to a user
     #[command(after_help = "Examples:\n  prkdb user grant shop 'reader:metrics.*'")]
     Grant(RoleArgs),
-    /// Take roles from a user; streams that need them end
+    /// Revoke roles from a user, and close the streams that require them
     #[command(after_help = "Examples:\n  prkdb user revoke shop 'reader:metrics.*'")]
     Revoke(RoleArgs),
     /// Set a user's password, from the terminal or one line of standard input
@@ -87,7 +87,7 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct CreateArgs {
-    /// Name of the user: up to 64 of A-Z a-z 0-9 . _ @ -
+    /// Name of the user: up to 64 characters from A-Z a-z 0-9 . _ @ -
     #[arg(value_parser = user_name)]
     name: String,
     #[arg(long = "role", value_name = "ROLE", value_delimiter = ',', value_parser = role, help = ROLES)]
@@ -95,7 +95,7 @@ struct CreateArgs {
     /// Lifetime of the token [default: unlimited]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     expires: Option<Duration>,
-    /// Create no token: the user will have a password or a certificate
+    /// Do not create a token, for a user who will authenticate with a password or a certificate
     #[arg(long, conflicts_with = "expires")]
     no_token: bool,
 }
@@ -120,7 +120,7 @@ struct CertificateArgs {
     /// File to write [default: NAME.pem]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// File of the cluster key
+    /// Path of the cluster key file
     #[arg(long, value_name = "FILE", env = CLUSTER_KEY, hide_env_values = true, default_value = "cluster.key")]
     cluster_key: PathBuf,
 }

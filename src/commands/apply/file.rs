@@ -32,7 +32,7 @@ impl File {
     /// 13 if it cannot be read; 2 if it is too large, or a terminal.
     pub(super) fn open(path: &Path) -> Result<Self> {
         let (name, input) = if path.as_os_str() == "-" {
-            input::refuse_terminal("apply", "name a file, or pipe one in")?;
+            input::refuse_terminal("apply", "specify a file, or pipe one to standard input")?;
             ("standard input".to_owned(), Ok(buffered(io::stdin())))
         } else {
             (path.display().to_string(), std::fs::File::open(path).map(buffered))

@@ -53,7 +53,7 @@ pub(super) async fn steps(
         let fills = |space: &wire::SpaceQuota| space.is_exceeded && !was_exceeded;
         let risks = checked.space.filter(fills).map(|space| {
             let used = readable_size(space.used_bytes.unwrap_or(space.space_bytes));
-            format!("the collections already use {used}, so this space stops all writes to them")
+            format!("the collections already use {used}, so this quota stops all writes to them")
         });
         let (name, request) = (quota.name.clone(), Request::SetQuota(request));
         steps.push(Step { name, changes, risks: risks.into_iter().collect(), request });

@@ -99,8 +99,9 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
     let root = DeTable::parse(file.text()).map_err(|error| {
         let why = error.message().lines().next().unwrap_or_default();
         let failure = file.wrong(error.span().map_or(0, |span| span.start), why);
-        failure
-            .hint("the file is TOML, as prkdb export -o plain prints it; texts stand in \"quotes\"")
+        failure.hint(
+            "the file must be TOML, as prkdb export -o plain prints it; put strings in \"quotes\"",
+        )
     })?;
     let mut wanted = Wanted::default();
     for part in entries(file, root.get_ref()) {
@@ -113,8 +114,9 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
     }
     // Most often a program before the pipe has failed, and `--check` must not pass then.
     if wanted.collections.is_empty() && wanted.users.is_empty() && wanted.quotas.is_empty() {
-        let failure = Failure::usage(format!("{}: names no collection and no user", file.name()));
-        return Err(failure.hint("prkdb export prints a file to begin with"));
+        let failure =
+            Failure::usage(format!("{}: does not define any collection or user", file.name()));
+        return Err(failure.hint("prkdb export prints a file that you can start from"));
     }
     Ok(wanted)
 }
@@ -156,7 +158,7 @@ fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
             "split_keys" if entry.value.as_str().is_some_and(|text| text.contains(',')) => {
                 let hint =
                     r#"write a list: ["g", "p"] for two keys, or ["g,p"] for one key with a comma"#;
-                return Err(entry.wrong("a text with a comma is ambiguous").hint(hint));
+                return Err(entry.wrong("a string with a comma is ambiguous").hint(hint));
             }
             "split_keys" => Setting::SplitKeys(entry.each(|key| split_key(key, encoding))?),
             "key_encoding" => continue,
@@ -189,7 +191,7 @@ fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
 
 fn split_key(text: &str, encoding: Encoding) -> std::result::Result<Vec<u8>, String> {
     let key = input::decode(text.as_ref(), encoding)?;
-    if key.is_empty() { Err("a key has at least one byte".to_owned()) } else { Ok(key) }
+    if key.is_empty() { Err("a key must have at least one byte".to_owned()) } else { Ok(key) }
 }
 
 fn milliseconds(text: &str) -> std::result::Result<Option<u64>, String> {
@@ -212,7 +214,8 @@ fn retention(entry: Entry<'_>) -> Result<Retention> {
             text.strip_suffix('B').filter(|bytes| bytes.parse::<u64>().is_ok()).unwrap_or(text),
         ),
     })?;
-    check_retention(&limits).map_err(|_| entry.wrong("one age and one size at most, or none"))?;
+    check_retention(&limits)
+        .map_err(|_| entry.wrong("expected at most one age and one size, or none"))?;
     let mut retention = Retention::default();
     for limit in limits {
         match limit {
@@ -265,7 +268,9 @@ fn add_user(table: Entry<'_>, wanted: &mut Wanted) -> Result<()> {
         match entry.key {
             "write_rate" => limits.push((Limit::WriteRate, entry.parsed(quota::rate)?)),
             "read_rate" => limits.push((Limit::ReadRate, entry.parsed(quota::rate)?)),
-            "roles" if name == EACH_USER => return Err(entry.wrong("the user * has only rates")),
+            "roles" if name == EACH_USER => {
+                return Err(entry.wrong("the user * can have only rate limits"));
+            }
             "roles" => roles = Some(roles_of(entry)?),
             _ => {
                 return Err(entry.unknown_in(
@@ -292,7 +297,7 @@ fn roles_of(entry: Entry<'_>) -> Result<BTreeSet<String>> {
     };
     let named = BTreeSet::from_iter(named);
     if named.len() > ROLES_MAX {
-        return Err(entry.wrong(format!("a user has at most {ROLES_MAX} roles (user-roles)")));
+        return Err(entry.wrong(format!("a user can have at most {ROLES_MAX} roles (user-roles)")));
     }
     Ok(named)
 }
@@ -354,12 +359,14 @@ impl<'a> Entry<'a> {
         match u32::from_str_radix(number.as_str(), number.radix()) {
             Ok(count @ 1..=MAX_PARTITIONS) => Ok(count),
             Ok(count) => Err(self.file.wrong(self.at, SettingsError::Partitions(count))),
-            Err(_) => Err(self.wrong(format!("a collection has from 1 to {MAX_PARTITIONS}"))),
+            Err(_) => {
+                Err(self.wrong(format!("the partition count must be from 1 to {MAX_PARTITIONS}")))
+            }
         }
     }
 
     fn text(self) -> Result<&'a str> {
-        let text = self.value.as_str().ok_or_else(|| self.expected("a text in quotes"))?;
+        let text = self.value.as_str().ok_or_else(|| self.expected("a string in quotes"))?;
         if self.file.is_misread(text) {
             return Err(self.wrong("not UTF-8").hint("save the file as UTF-8"));
         }

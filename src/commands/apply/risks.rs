@@ -41,7 +41,7 @@ pub(crate) fn between(before: &Settings, after: &Settings) -> Vec<String> {
         ),
         (
             begins(|it| it.movable),
-            "movable ends transactions over keys of different shards, and cannot be undone",
+            "movable prevents transactions over keys of different shards, and cannot be undone",
         ),
         (begins(|it| it.colocate), "colocate cannot be undone"),
         (begins(|it| it.has_client_partitioner), "the partitioner client cannot be undone"),

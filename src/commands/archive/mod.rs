@@ -37,7 +37,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Wait until every acknowledged write can be restored, and print the time of that point
+    /// Wait until every acknowledged write is archived, and print the time of the restore point
     Sync(sync::Args),
     /// Accept a new or different archive at the cluster's URL, after the earlier restore points were lost
     #[command(
@@ -46,9 +46,9 @@ enum Command {
     Accept,
     /// List the clusters in an archive, and the times that can be restored
     List(inspect::ListArgs),
-    /// Read and check every object that a point needs
+    /// Read and verify every object that the restore points require
     Verify(inspect::VerifyArgs),
-    /// Restore a point in time to a data directory, or one collection of it into a cluster
+    /// Restore a data directory, or a single collection, to a point in time
     Restore(restore::Args),
 }
 
@@ -74,7 +74,7 @@ struct Source {
     /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR [default: the archive of the cluster at --server]
     #[arg(value_name = "URL")]
     location: Option<Location>,
-    /// Id of the cluster, if the archive has several [default without URL: the cluster at --server]
+    /// ID of the cluster, if the archive contains several [default without URL: the cluster at --server]
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
 }
@@ -129,7 +129,7 @@ impl Source {
         <[Folder; 1]>::try_from(self.folders(session).await?).map(|[one]| one).map_err(|several| {
             let url = several.first().map_or("", Folder::url);
             let message = format!("{url} has several clusters: {}", ids(&several));
-            let hint = format!("name one with --cluster ID; their times: prkdb archive list {url}");
+            let hint = format!("select one with --cluster ID; to see their time ranges, run: prkdb archive list {url}");
             Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into()
         })
     }

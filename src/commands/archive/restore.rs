@@ -45,7 +45,8 @@ use crate::{
 pub(super) struct Args {
     #[command(flatten)]
     source: Source,
-    /// Restore the newest point at or before this time, such as 2027-01-04T14:03:00Z or -2h [default: the newest point]
+    /// Use the newest restore point at or before this time, such as 2027-01-04T14:03:00Z or -2h [default: the newest
+    /// restore point]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
     at: Option<Moment>,
     /// Directory to create; it must not exist, or must be empty
@@ -57,16 +58,16 @@ pub(super) struct Args {
         required_unless_present = "collection"
     )]
     data_dir: Option<PathBuf>,
-    /// Copy only this collection, to the cluster of --server, which must not have a collection of this name
+    /// Restore only this collection, into the running cluster at --server. The target collection must not exist
     #[arg(long, value_name = "NAME", conflicts_with_all = ["node_id", "dry_run"])]
     collection: Option<String>,
-    /// New name of the collection [default: the same]
+    /// Name of the restored collection [default: its original name]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
     new_name: Option<String>,
-    /// Id of the node that will use the directory
+    /// ID of the node that will use the directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
-    /// Print the point and the space that it needs, and write nothing
+    /// Print the restore point and the required disk space without writing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -152,9 +153,10 @@ async fn explained(folder: &Folder, page: u64, error: Error) -> Stop {
     if !is_swept {
         return failure(error);
     }
-    let message = "the point has left the window during the restore, and was deleted";
+    let message =
+        "the restore point has left the archive window during the restore, and was deleted";
     Failure::of(ErrorCode::ArchiveNotFound, message)
-        .hint("name a later time, or raise serve --archive-window")
+        .hint("specify a later time, or raise serve --archive-window")
         .into()
 }
 
@@ -165,8 +167,9 @@ impl Chosen {
             return Ok(());
         };
         let (needed, free) = (readable_size(needed), readable_size(space.free));
-        let message = format!("the point needs {needed}, and {} has {free} free", place.display());
-        let hint = "name a larger disk with --data-dir, or for --collection with TMPDIR";
+        let message =
+            format!("the restore point needs {needed}, but {} has {free} free", place.display());
+        let hint = "choose a larger disk with --data-dir, or with TMPDIR if you use --collection";
         Err(Failure::of(ErrorCode::Io, message).hint(hint).into())
     }
 

@@ -26,7 +26,7 @@ const REPORT_TIME_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb archive sync\n  prkdb archive sync --base --timeout 1h")]
 pub(super) struct Args {
-    /// Take a new full copy of every shard, as after damage
+    /// Take a new base backup of every shard, for example after the archive was damaged
     #[arg(long)]
     base: bool,
 }
@@ -49,7 +49,7 @@ async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest
     let time_ms = loop {
         let reply = match client.latest().sync_archive(request.clone()).await {
             Err(error) if error.code() == ErrorCode::Deadline => wire::SyncArchiveReply {
-                cause: "the node has not answered".to_owned(),
+                cause: "the node has not responded".to_owned(),
                 ..Default::default()
             },
             reply => reply.map_err(|error| session::failure(&error))?,
@@ -59,7 +59,8 @@ async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest
         }
         if deadline.is_some_and(|deadline| Instant::now() + CALL_TIME_MIN >= deadline) {
             let timeout = humantime::format_duration(session.timeout.unwrap_or_default());
-            let message = format!("the archive has no new point after {timeout}: {}", reply.cause);
+            let message =
+                format!("the archive has no new restore point after {timeout}: {}", reply.cause);
             let hint = match reply.hint.as_str() {
                 "" => "the cluster keeps trying; wait longer with --timeout",
                 hint => hint,
@@ -170,7 +171,9 @@ pub(crate) async fn point_before(
         },
     };
     if !cause.is_empty() {
-        session.stderr.warning(&format!("going on without a new point in the archive: {cause}"));
+        session
+            .stderr
+            .warning(&format!("continuing without a new restore point in the archive: {cause}"));
     }
     (client.with_deadline(session.deadline()), time_ms.map(PointBefore))
 }

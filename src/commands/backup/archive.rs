@@ -214,7 +214,7 @@ pub(super) fn read(
             read_tar(unpacked, &mut each)
         }
     } else if let Some((_, packer)) = OTHER_PACKERS.iter().find(|it| begin.starts_with(it.0)) {
-        Err(damaged(format!("it is packed with {packer}: unpack it first")))
+        Err(damaged(format!("it is compressed with {packer}: decompress it first")))
     } else {
         read_tar(input, &mut each)
     }
@@ -231,7 +231,9 @@ fn read_tar(
     for entry in tar.entries()?.raw(true) {
         let entry = entry.map_err(|error| match Fault::from(error) {
             // The library's message has raw bytes of the file.
-            Fault::Damaged(_) if about.is_none() => damaged("no backup: it is not a tar archive"),
+            Fault::Damaged(_) if about.is_none() => {
+                damaged("not a backup: it is not a tar archive")
+            }
             fault => fault,
         })?;
         if found.len() >= FILES_MAX {
@@ -245,7 +247,9 @@ fn read_tar(
         let mut content = Hashing { inner: entry, hash: Sha256::new(), bytes: 0 };
         match (name.as_str(), &about) {
             (ABOUT, None) => about = Some(parse_about(&json(&mut content, bytes)?)?),
-            (_, None) => return Err(damaged(format!("no backup: it does not begin with {ABOUT}"))),
+            (_, None) => {
+                return Err(damaged(format!("not a backup: it does not begin with {ABOUT}")));
+            }
             (SUMS, Some(about)) => {
                 let sums: Sums = serde_json::from_slice(&json(&mut content, bytes)?)
                     .map_err(|error| damaged(format!("{SUMS}: {error}")))?;
@@ -255,19 +259,20 @@ fn read_tar(
                 return Ok(Archive { about: about.clone(), sums: found });
             }
             (name, Some(_)) => {
-                let (shard, file) = shard_file(name)
-                    .ok_or_else(|| damaged(format!("a file that belongs to no shard: '{name}'")))?;
+                let (shard, file) = shard_file(name).ok_or_else(|| {
+                    damaged(format!("file '{name}' does not belong to any shard"))
+                })?;
                 each(shard, file, &mut content)?;
             }
         }
         io::copy(&mut content, &mut io::sink())?;
         if content.bytes != bytes {
-            return Err(damaged(format!("'{name}' is cut short")));
+            return Err(damaged(format!("'{name}' is truncated")));
         }
         let sha256 = hex::encode(content.hash.finalize());
         found.push(Sum { name, bytes, sha256 });
     }
-    Err(damaged(format!("cut short: it does not end with {SUMS}")))
+    Err(damaged(format!("truncated: it does not end with {SUMS}")))
 }
 
 fn parse_about(content: &[u8]) -> Result<About, Fault> {
@@ -285,7 +290,7 @@ fn parse_about(content: &[u8]) -> Result<About, Fault> {
 
 fn json(content: &mut impl Read, bytes: u64) -> Result<Vec<u8>, Fault> {
     if bytes > JSON_BYTES_MAX {
-        return Err(damaged("a description that is too long"));
+        return Err(damaged("its description is too long"));
     }
     let mut read = Vec::new();
     content.take(JSON_BYTES_MAX).read_to_end(&mut read)?;
@@ -302,22 +307,23 @@ fn difference(expected: &[Sum], found: &[Sum]) -> Option<String> {
         return Some(format!("'{}' is damaged: its checksum differs", found.name));
     }
     let missing = expected.get(found.len()).map(|sum| format!("'{}' is missing", sum.name));
-    missing
-        .or_else(|| found.get(expected.len()).map(|sum| format!("'{}' is no part of it", sum.name)))
+    missing.or_else(|| {
+        found.get(expected.len()).map(|sum| format!("'{}' is not part of the backup", sum.name))
+    })
 }
 
 /// Refuses entries that are no plain files in the folder of a shard.
 fn checked_name(entry: &tar::Entry<'_, impl Read>) -> Result<String, Fault> {
     let path = entry.path_bytes();
-    let name = std::str::from_utf8(&path).map_err(|_| damaged("a name that is not UTF-8"))?;
+    let name = std::str::from_utf8(&path).map_err(|_| damaged("a file name is not UTF-8"))?;
     if entry.header().entry_type() != tar::EntryType::Regular {
-        return Err(damaged(format!("'{}' is no file", name.escape_debug())));
+        return Err(damaged(format!("'{}' is not a regular file", name.escape_debug())));
     }
     let is_ours = name == ABOUT || name == SUMS || shard_file(name).is_some();
     if is_ours {
         Ok(name.to_owned())
     } else {
-        Err(damaged(format!("a file that belongs to no backup: '{}'", name.escape_debug())))
+        Err(damaged(format!("unexpected file in the backup: '{}'", name.escape_debug())))
     }
 }
 

@@ -116,11 +116,11 @@ fn what_is_no_file_of_a_backup_is_refused() {
         "shard-9999999999/MANIFEST",
     ] {
         let what = damage(&entry(name, tar::EntryType::Regular, None));
-        assert!(what.contains("belongs to no backup"), "{name}: {what}");
+        assert!(what.contains("unexpected file in the backup"), "{name}: {what}");
     }
     let link = entry("shard-0000000000/MANIFEST", tar::EntryType::Symlink, Some("/etc/passwd"));
-    assert!(damage(&link).contains("is no file"));
-    assert!(damage(b"").contains("cut short"));
+    assert!(damage(&link).contains("is not a regular file"));
+    assert!(damage(b"").contains("truncated"));
     assert!(damage(&[7; 4096]).len() > 3);
     let twice = {
         let mut writer = Writer::begin(Vec::new(), &about()).unwrap();
@@ -150,6 +150,6 @@ fn what_extends_a_header_is_no_file_and_is_not_read() {
         let mut bytes = header.as_bytes().to_vec();
         bytes.extend([0; 4096]);
         let what = damage(&bytes);
-        assert!(what.contains("is no file"), "{kind:?}: {what}");
+        assert!(what.contains("is not a regular file"), "{kind:?}: {what}");
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn refuse_directory(data_dir: Option<&Path>) -> Result {
     let message =
         "--data-dir cannot be used with --collection, which copies into a running cluster";
     Err(Failure::usage(message)
-        .hint("omit one of the two; TMPDIR sets the place of temporary files")
+        .hint("omit one of the two options; TMPDIR sets the directory for temporary files")
         .into())
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn restore(
         Ok(_) => {
             let message = format!("collection '{target}' exists; nothing was restored");
             let failure = Failure::of(ErrorCode::CollectionExists, message);
-            return Err(failure.hint("give the restored one another name: --as NAME").into());
+            return Err(failure.hint("restore it under another name with --as NAME").into());
         }
         Err(error) if error.code() == ErrorCode::CollectionNotFound => {}
         Err(error) => return Err(failed(error).into()),
@@ -155,8 +155,9 @@ async fn create_partial(
         session.stderr.notice(&format!("dropping {name}, the partial copy of an earlier restore"));
         cluster.drop_collection(&name).await.map_err(failed)?;
     }
-    let random = getrandom::u32()
-        .map_err(|error| Failure::of(ErrorCode::Io, format!("draw a random number: {error}")))?;
+    let random = getrandom::u32().map_err(|error| {
+        Failure::of(ErrorCode::Io, format!("generate a random number: {error}"))
+    })?;
     let create = |name: &str| {
         let named = latest::CreateCollectionRequest { name: name.to_owned(), ..request.clone() };
         session.writing(cluster.latest().create(named))

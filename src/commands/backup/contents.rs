@@ -72,7 +72,7 @@ impl Contents {
                     && (!hosted.has_hosted(partition) || hosted.phase(partition) == Phase::Arriving)
             })?;
             Some(format!(
-                "shard {shard} is older than the catalogue, and may lack records of {names}"
+                "shard {shard} is older than the catalogue, and may be missing records of {names}"
             ))
         });
         gaps.collect()
@@ -91,7 +91,8 @@ impl Contents {
             let has_unknown = hosted.partitions.keys().any(|number| owner_of(*number) >= unused);
             let what = left.map(|names| format!("it does not have {names}"));
             let what = what
-                .or(has_unknown.then(|| "it has partitions that the catalogue lacks".to_owned()))?;
+                .or(has_unknown
+                    .then(|| "it has partitions that are not in the catalogue".to_owned()))?;
             Some(format!("shard {shard} is newer than the catalogue: {what}"))
         });
         found.collect()
@@ -133,7 +134,9 @@ mod tests {
             [(0, Some(Catalog::default())), (1, Some(Catalog::default())), (2, Some(newer))].into();
         assert_eq!(
             Contents { catalogs, ..Contents::default() }.contradictions(),
-            ["shard 2 is newer than the catalogue: it has partitions that the catalogue lacks"]
+            [
+                "shard 2 is newer than the catalogue: it has partitions that are not in the catalogue"
+            ]
         );
     }
 }

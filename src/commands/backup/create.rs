@@ -43,7 +43,7 @@ pub(super) enum Compress {
 pub(super) enum Freshness {
     /// Every write that was acknowledged before the backup.
     Linearizable,
-    /// The writes that the nodes which still answer have, even without a leader.
+    /// The writes that are stored on the reachable nodes; works without a leader.
     Stale,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct CreateArgs {
     /// Writes that the backup must contain
     #[arg(long, value_name = "LEVEL", value_enum, default_value = "linearizable")]
     consistency: Freshness,
-    /// Keep a backup that contains damaged records, and list them
+    /// Keep the backup even if some records are damaged, and list those records
     #[arg(long)]
     skip_damaged: bool,
 }
@@ -98,7 +98,7 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
     if args.is_stdout() {
         if io::stdout().is_terminal() {
             let failure = Failure::usage("backup create: standard output is a terminal");
-            return Err(failure.hint("name a FILE, or send it to one").into());
+            return Err(failure.hint("specify a FILE, or redirect the output").into());
         }
         let client = session.client().await?;
         let out = BufWriter::with_capacity(1 << 20, io::stdout());
@@ -111,7 +111,7 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
     let failed = |error: io::Error| Failure::io(format_args!("write {}", path.display()), &error);
     let taken = || {
         let message = format!("{}: exists already", path.display());
-        Failure::file_exists(message).hint("name another file, or remove it")
+        Failure::file_exists(message).hint("specify another file, or remove the existing file")
     };
     if std::fs::symlink_metadata(path).is_ok() {
         return Err(taken().into());
@@ -195,14 +195,14 @@ pub(super) async fn conclude(
             && error.code() != ErrorCode::Unsupported
         {
             session.stderr.warning(&format!(
-                "the backup is stored, and the cluster has not noted its time: {error}"
+                "the backup is stored, but the cluster could not record its time: {error}"
             ));
         }
     }
     if args.consistency == Freshness::Stale {
         let node = written.begin.node_id;
         session.stderr.warning(&format!(
-            "the backup has what node {node} and the nodes that it reaches have: acknowledged writes that had not reached them are missing"
+            "the backup contains the data of node {node} and of the nodes that it can reach: acknowledged writes that were not replicated to these nodes are missing"
         ));
     }
     written.missing.iter().for_each(|missing| session.stderr.warning(missing));
@@ -275,8 +275,9 @@ async fn receive_into<W: Write>(
 
 fn refused(place: &str) -> Failure {
     let message = format!("the node's log is damaged, and was not backed up: {place}");
-    Failure::of(ErrorCode::Corrupt, message)
-        .hint("--skip-damaged backs up the rest; an earlier backup may have what is missing")
+    Failure::of(ErrorCode::Corrupt, message).hint(
+        "--skip-damaged backs up the intact records; an earlier backup may contain the others",
+    )
 }
 
 fn about(begin: &Begin) -> About {

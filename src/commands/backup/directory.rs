@@ -55,8 +55,8 @@ pub(crate) fn check_unused(dir: &Path, is_dry_run: bool) -> Result {
     let is_scratch = |name: &OsString| name.to_string_lossy().starts_with(scratch::PREFIX);
     let Some(name) = found.filter(|name| !is_dry_run || !is_scratch(name)) else { return Ok(()) };
     let (dir, name) = (dir.display(), name.display());
-    let message = format!("refusing to restore into {dir}: it is not empty, it holds {name}");
-    let hint = "name a directory that does not exist";
+    let message = format!("refusing to restore into {dir}: it is not empty, it contains {name}");
+    let hint = "specify a directory that does not exist";
     Err(Failure::not_confirmed(message).hint(hint).into())
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn create(
         Scratch::create(parent).map_err(|error| failed("create a directory in", parent, &error))?;
     let place = scratch.data();
     let wanted = Wanted { kind: Kind::Node, node_id, cluster_id: None };
-    let mut rng = OsRng::new().map_err(|error| Failure::io("draw random numbers", &error))?;
+    let mut rng = OsRng::new().map_err(|error| Failure::io("generate random numbers", &error))?;
     let opened = DataDir::open(&RealDisk, &place, &wanted, &SystemClock::default(), &mut rng);
     let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     let new = data.identity().cluster_id;
@@ -121,8 +121,8 @@ fn move_into(scratch: &Scratch, dir: &Path) -> Result {
 /// Says which rights return, what the restored node will remove by itself, and how the cluster gets its shape back.
 pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), contents: &Contents) {
     session.stderr.notice(&format!(
-        "users, roles, passwords and tokens are those of the {source}'s time: what was revoked since is valid again. \
-         If the cluster has users, check them with: prkdb user list; prkdb token list",
+        "users, roles, passwords and tokens are restored as of the time of the {source}, so anything that was \
+         revoked since is valid again. If the cluster has users, check them with: prkdb user list; prkdb token list",
     ));
     let age_s =
         SystemClock::default().wall_ms().saturating_sub(time_ms).max(0).cast_unsigned() / 1000;
@@ -130,11 +130,11 @@ pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), conten
     let keep = "To keep them, start the node with: prkdb serve --pause-retention";
     match contents.ageing() {
         Some(names) => session.stderr.warning(&format!(
-            "the {source} is {age} old. At its start the node removes values whose time to live is over, and the records \
-             that are too old by then for {names}. {keep}"
+            "the {source} is {age} old. At its start, the node removes expired values, and the records that are beyond \
+             the retention of {names}. {keep}"
         )),
         None => session.stderr.notice(&format!(
-            "the {source} is {age} old. At its start the node removes values whose time to live is over. {keep}"
+            "the {source} is {age} old. At its start, the node removes expired values. {keep}"
         )),
     }
     if let Some(replicas) = contents.replicas() {

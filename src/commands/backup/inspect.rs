@@ -106,7 +106,7 @@ pub(super) fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
         let file = args.file.display();
         let message = format!("backup {file}: damaged at {} places: {first}", damaged.len());
         return Err(Failure::of(ErrorCode::Corrupt, message)
-            .hint("it can be restored; reading these records is refused then")
+            .hint("the backup can be restored, but reads of the damaged records will fail")
             .into());
     }
     let contradictions = contents.contradictions();

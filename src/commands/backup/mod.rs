@@ -49,7 +49,7 @@ enum Command {
     Verify(inspect::VerifyArgs),
     /// Check a backup, and list its files
     Inspect(inspect::InspectArgs),
-    /// Restore a backup to a data directory, or one collection of it into a cluster
+    /// Restore a backup to a data directory, or restore one collection into a running cluster
     Restore(restore::RestoreArgs),
 }
 

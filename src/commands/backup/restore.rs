@@ -57,19 +57,19 @@ pub(super) struct RestoreArgs {
         required_unless_present = "collection"
     )]
     data_dir: Option<PathBuf>,
-    /// Copy only this collection, to the cluster of --server, which must not have a collection of this name
+    /// Restore only this collection, into the running cluster at --server. The target collection must not exist
     #[arg(long, value_name = "NAME", conflicts_with_all = ["node_id", "new_cluster_id", "dry_run"])]
     collection: Option<String>,
-    /// New name of the collection [default: the same]
+    /// Name of the restored collection [default: its original name]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
     new_name: Option<String>,
-    /// Id of the node that will use the directory
+    /// ID of the node that will use the directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
-    /// No effect: a restored directory is always a new cluster
+    /// Has no effect, because a restored directory always gets a new cluster ID
     #[arg(long)]
     new_cluster_id: bool,
-    /// Check everything and write nothing
+    /// Run all checks without writing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -100,7 +100,7 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     session.output.refuse_special_formats()?;
     if args.file.as_os_str() == "-" && io::stdin().is_terminal() {
         let failure = Failure::usage("backup restore: standard input is a terminal");
-        return Err(failure.hint("name a FILE, or send one to it").into());
+        return Err(failure.hint("specify a FILE, or pipe one to standard input").into());
     }
     if let Some(name) = &args.collection {
         collection::refuse_directory(args.data_dir.as_deref())?;
@@ -160,7 +160,7 @@ async fn restored(
         session.stderr.warning(&missing);
     }
     for place in &contents.damaged {
-        session.stderr.warning(&format!("damaged in the backup, and refused to readers: {place}"));
+        session.stderr.warning(&format!("damaged in the backup, and cannot be read: {place}"));
     }
     Ok((archive, contents, new))
 }

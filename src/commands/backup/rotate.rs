@@ -32,7 +32,7 @@ const UNFINISHED: &str = ".prkdb-unfinished";
 pub(super) struct RotateArgs {
     /// Directory of the backups; it is created if its parent exists
     dir: PathBuf,
-    /// Number of this cluster's backups to keep, with the new one
+    /// Number of this cluster's backups to keep, including the new backup
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     keep: u16,
     /// Compression of the file
@@ -92,7 +92,7 @@ fn lock(dir: &Path) -> Result<File> {
         Err(TryLockError::Error(error)) => Err(failed(error).into()),
         Err(TryLockError::WouldBlock) => {
             let message = format!("{}: another backup rotate is writing there", dir.display());
-            Err(Failure::of(ErrorCode::Locked, message).hint("wait until it has ended").into())
+            Err(Failure::of(ErrorCode::Locked, message).hint("wait until it has finished").into())
         }
     }
 }

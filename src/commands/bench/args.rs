@@ -23,7 +23,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Measure what this machine can do without a node
+    /// Measure the hardware limits of this machine, without a node
     Limits(LimitsArgs),
     /// Measure puts of keys
     Put(LoadArgs),
@@ -33,7 +33,7 @@ pub(super) enum Command {
     Mixed(MixedArgs),
     /// Measure appending batches of events
     Produce(EventArgs),
-    /// Measure reading events; with --rate, the delay from producer to consumer
+    /// Measure reading events; with --rate, measure the latency from producer to consumer
     Consume(EventArgs),
     /// Server that the calls of `limits` are sent to
     #[command(hide = true)]
@@ -51,7 +51,7 @@ pub(super) struct LimitsArgs {
     /// Duration of each measurement
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub duration: Duration,
-    /// Measure even if other programs, such as local nodes, use the processors
+    /// Run even if other programs, such as local nodes, are using the CPUs
     #[arg(long)]
     pub allow_busy: bool,
     /// Write the result as JSON to a file
@@ -83,16 +83,16 @@ pub(super) struct LoadArgs {
     /// Number of different keys
     #[arg(long, value_name = "N", default_value = "10000")]
     pub keyspace: NonZeroU64,
-    /// Start this many operations per second, at fixed times; latency counts from the planned start
+    /// Start this many operations per second on a fixed schedule; latency is measured from the scheduled start
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
     /// Duration of the warm-up, which is not measured
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub warmup: Duration,
-    /// Measure even if other programs, such as local nodes, use the processors
+    /// Run even if other programs, such as local nodes, are using the CPUs
     #[arg(long)]
     pub allow_busy: bool,
-    /// Send each operation as a call of its own instead of over the stream
+    /// Send each operation as a separate gRPC call instead of over a shared stream
     #[arg(long)]
     pub unary: bool,
     /// Measure the limits of the machine in the same run, and print ratios
@@ -101,10 +101,10 @@ pub(super) struct LoadArgs {
     /// Directory on the disk to measure with --with-limits
     #[arg(long, value_name = "DIR", default_value = ".", requires = "with_limits")]
     pub data_dir: PathBuf,
-    /// Fail with exit code 1 if the 99th percentile is above this time
+    /// Exit with code 1 if the 99th percentile of the latency exceeds this duration
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub expect_p99: Option<Duration>,
-    /// Fail with exit code 1 if the rate is below this one
+    /// Exit with code 1 if the throughput is below this rate
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub expect_rate: Option<NonZeroU64>,
     /// Write the result as JSON to a file
@@ -117,7 +117,7 @@ pub(super) struct LoadArgs {
     after_help = "Examples:\n  prkdb bench mixed --clients 64 --reads 95 --allow-busy\n  prkdb bench mixed --clients 64 --with-limits -o json"
 )]
 pub(super) struct MixedArgs {
-    /// Share of gets among the operations, in percent
+    /// Percentage of the operations that are gets
     #[arg(long, value_name = "PERCENT", default_value_t = 50,
         value_parser = clap::value_parser!(u8).range(0..=100))]
     pub reads: u8,
@@ -134,7 +134,7 @@ pub(super) struct EventArgs {
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub clients: u32,
-    /// Partitions of the collection
+    /// Number of partitions of the collection
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub partitions: u32,
@@ -154,26 +154,27 @@ pub(super) struct EventArgs {
     #[arg(long, value_name = "N", default_value_t = 10_000,
         value_parser = clap::value_parser!(u32).range(1..))]
     pub batch_size: u32,
-    /// Largest batch in bytes
+    /// Maximum size of a batch in bytes
     #[arg(long, value_name = "SIZE", default_value = "2MiB", value_parser = values::size)]
     pub batch_bytes: u64,
-    /// Unacknowledged batches of each producer
+    /// Maximum unacknowledged batches per producer
     #[arg(long, value_name = "N", default_value_t = 8,
         value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub in_flight: u16,
     /// Read as members of a consumer group, with commits
     #[arg(long, conflicts_with = "rate")]
     pub group: bool,
-    /// Codec of the batches
+    /// Compression format of the batches
     #[arg(long, value_name = "CODEC", value_enum, default_value = "none")]
     pub compression: CompressionArg,
-    /// Send this many records per second, in whole batches at fixed times; latency counts from the planned time
+    /// Send this many records per second, in whole batches on a fixed schedule; latency is measured from the scheduled
+    /// time
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
     /// Duration of the warm-up, which is not measured
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub warmup: Duration,
-    /// Measure even if other programs, such as local nodes, use the processors
+    /// Run even if other programs, such as local nodes, are using the CPUs
     #[arg(long)]
     pub allow_busy: bool,
     /// Measure the limits of the machine in the same run, and print ratios
@@ -182,10 +183,10 @@ pub(super) struct EventArgs {
     /// Directory on the disk to measure with --with-limits
     #[arg(long, value_name = "DIR", default_value = ".", requires = "with_limits")]
     pub data_dir: PathBuf,
-    /// Fail with exit code 1 if the 99th percentile is above this time
+    /// Exit with code 1 if the 99th percentile of the latency exceeds this duration
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub expect_p99: Option<Duration>,
-    /// Fail with exit code 1 if the rate is below this one
+    /// Exit with code 1 if the throughput is below this rate
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub expect_rate: Option<NonZeroU64>,
     /// Write the result as JSON to a file

@@ -38,8 +38,7 @@ pub(super) async fn check_quiet(allow_busy: bool) -> Result {
         }
         before = after;
     }
-    let message =
-        format!("the machine is busy: {least} % of its processors, limit {BUSY_PERCENT} %");
+    let message = format!("the machine is busy: CPU usage is {least} %, limit {BUSY_PERCENT} %");
     Err(Failure::measurement(message).hint("stop other programs, or add --allow-busy").into())
 }
 
@@ -74,8 +73,9 @@ fn percent(before: Ticks, after: Ticks) -> u64 {
 /// Exit 1 if the system has none.
 pub(super) fn random(length: usize) -> Result<Vec<u8>> {
     let mut bytes = vec![0; length];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Failure::of(ErrorCode::Internal, format!("draw random bytes: {error}")))?;
+    getrandom::fill(&mut bytes).map_err(|error| {
+        Failure::of(ErrorCode::Internal, format!("generate random bytes: {error}"))
+    })?;
     Ok(bytes)
 }
 

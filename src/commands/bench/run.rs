@@ -279,15 +279,15 @@ fn event_expectations(args: &EventArgs, seen: &events::Seen, rate: f64) -> Vec<(
     if let Some(limit) = args.expect_p99 {
         let p99 = seen.latencies.percentile(99.0);
         let shown = humantime::format_duration(limit);
-        all.push((format!("p99 of at most {shown}, is {p99:?}"), p99 <= limit));
+        all.push((format!("p99 of at most {shown}, measured {p99:?}"), p99 <= limit));
     }
     if let Some(least) = args.expect_rate {
         let second = std::time::Duration::from_secs(1);
         let is_met = rate >= super::report::per_second(least.get(), second);
-        all.push((format!("at least {least} records/s, are {rate:.0}/s"), is_met));
+        all.push((format!("at least {least} records/s, measured {rate:.0}/s"), is_met));
     }
     if seen.errors > 0 {
-        all.push((format!("no errors, are {}", seen.errors), false));
+        all.push((format!("no errors, counted {}", seen.errors), false));
     }
     all
 }
@@ -297,15 +297,15 @@ fn expectations(args: &LoadArgs, seen: &Seen) -> Vec<(String, bool)> {
     if let Some(limit) = args.expect_p99 {
         let p99 = seen.latencies.percentile(99.0);
         let shown = humantime::format_duration(limit);
-        all.push((format!("p99 of at most {shown}, is {p99:?}"), p99 <= limit));
+        all.push((format!("p99 of at most {shown}, measured {p99:?}"), p99 <= limit));
     }
     if let Some(rate) = args.expect_rate {
         let is_met =
             seen.rate() >= super::report::per_second(rate.get(), std::time::Duration::from_secs(1));
-        all.push((format!("at least {rate}/s, is {:.0}/s", seen.rate()), is_met));
+        all.push((format!("at least {rate}/s, measured {:.0}/s", seen.rate()), is_met));
     }
     if seen.errors > 0 {
-        all.push((format!("no errors, are {}", seen.errors), false));
+        all.push((format!("no errors, counted {}", seen.errors), false));
     }
     all
 }

@@ -25,7 +25,9 @@ pub(crate) fn check_retention(given: &[RetentionArg]) -> failure::Result {
     let has_two = count(|arg| matches!(arg, RetentionArg::Age(_))) > 1
         || count(|arg| matches!(arg, RetentionArg::Size(_))) > 1;
     if has_two || (given.len() > 1 && count(|arg| matches!(arg, RetentionArg::None)) > 0) {
-        return Err(Failure::usage("--retention: one age and one size at most, or none").into());
+        return Err(
+            Failure::usage("--retention: expected at most one age and one size, or none").into()
+        );
     }
     Ok(())
 }
@@ -62,7 +64,7 @@ pub(crate) enum MappingArg {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum DurabilityArg {
-    /// The write is on the disks of a majority of nodes.
+    /// The write is synced to disk on a majority of the replicas.
     Sync,
 }
 
@@ -79,10 +81,10 @@ pub(crate) enum CleanupArg {
 /// When compaction may remove records.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompactionArgs {
-    /// Age below which records are not compacted, such as 1h [default: 0]
+    /// Minimum age of records before they are compacted, such as 1h [default: 0]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub(crate) compaction_lag: Option<Duration>,
-    /// Time for which compaction keeps a tombstone after removing the values that it deletes [default: 1d]
+    /// How long compaction keeps a tombstone after it has removed the deleted values [default: 1d]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub(crate) tombstone_retention: Option<Duration>,
 }
@@ -116,9 +118,10 @@ impl From<CleanupArg> for wire::Cleanup {
 pub(crate) fn request(args: &CreateArgs) -> failure::Result<CreateCollectionRequest> {
     let has_ranges = args.partitioner == Some(MappingArg::Range);
     if has_ranges && (args.partitions.is_some() || args.no_index) {
-        let failure = Failure::usage("--partitioner range excludes --partitions and --no-index");
+        let failure =
+            Failure::usage("--partitioner range cannot be used with --partitions or --no-index");
         return Err(failure
-            .hint("name the first key of each further partition: --split-keys g,p")
+            .hint("specify the first key of each additional partition: --split-keys g,p")
             .into());
     }
     if !has_ranges && !args.split_keys.is_empty() {

@@ -32,13 +32,13 @@ const LISTING: Listing = Listing {
     after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n\nThis also deletes the keys whose latest record is removed."
 )]
 pub(super) struct Args {
-    /// Name
+    /// Name of the collection
     #[arg(add = complete::collections())]
     name: String,
-    /// First offset to keep, or @TIME: keep from the first record with that time or a later one
+    /// First offset to keep, or @TIME to keep everything from the first record at or after that time
     #[arg(long, value_name = "latest|OFFSET|@TIME", value_parser = PositionArg::end)]
     before: PositionArg,
-    /// Only this partition
+    /// Truncate only this partition
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
 }

@@ -71,7 +71,7 @@ fn check_start(args: &Args, from: At, bounds: &[wire::list_offsets_reply::Item])
         Some(bound) => {
             let wire::list_offsets_reply::Item { partition, log_start, log_end, .. } = bound;
             let message = format!(
-                "offset {offset} of partition {partition}: there are {log_start} to {log_end}"
+                "offset {offset} of partition {partition}: the valid offsets are {log_start} to {log_end}"
             );
             Err(Failure::of(ErrorCode::OffsetOutOfRange, message).into())
         }

@@ -44,7 +44,9 @@ impl Printer {
         let format = output.options.format;
         let form = if let Some(template) = template {
             if !matches!(format, Format::Table | Format::Plain) {
-                return Err(Failure::usage("--format: not with another output format").into());
+                return Err(
+                    Failure::usage("--format: cannot be used with another output format").into()
+                );
             }
             Form::Template { template, bytes: Vec::new() }
         } else {

@@ -147,7 +147,7 @@ impl Outages {
         if !self.is_interrupted {
             self.is_interrupted = true;
             let patience = humantime::format_duration(self.patience);
-            self.stderr.notice(&format!("{error}; looking for the node for up to {patience}"));
+            self.stderr.notice(&format!("{error}; trying to reconnect for up to {patience}"));
         }
         true
     }

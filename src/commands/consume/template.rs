@@ -30,7 +30,7 @@ impl Template {
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('%') {
             push_text(&mut parts, before)?;
-            let code = after.chars().next().ok_or("'%' at the end; write %% for one")?;
+            let code = after.chars().next().ok_or("'%' at the end; write %% for a percent sign")?;
             match code {
                 'c' => parts.push(Part::Collection),
                 'p' => parts.push(Part::Partition),
@@ -42,7 +42,7 @@ impl Template {
                 '%' => parts.push(Part::Text(b"%".to_vec())),
                 other => {
                     return Err(format!(
-                        "unknown code %{other}; there are %c %p %o %T %k %v %h %%"
+                        "unknown code %{other}; the codes are %c %p %o %T %k %v %h %%"
                     ));
                 }
             }

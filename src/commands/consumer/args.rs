@@ -27,19 +27,19 @@ pub(super) enum Command {
     List(ListArgs),
     /// Show the committed offset and the lag of each partition
     Describe(DescribeArgs),
-    /// Show the lag of each group: its unread records
+    /// Show the lag of each group, which is its number of unread records
     Lag(LagArgs),
     /// List the members of groups, and their partitions
     Members(MembersArgs),
-    /// Wait until a group has members, or has none
+    /// Wait until a group is stable or empty
     Wait(WaitArgs),
-    /// Remove one member from a group, and give its partitions to the others
+    /// Remove a member from a group, and reassign its partitions
     RemoveMember(RemoveMemberArgs),
-    /// Delete groups without members, with their offsets
+    /// Delete empty groups and their committed offsets
     Delete(DeleteArgs),
-    /// Delete committed offsets of a group without members
+    /// Delete committed offsets of an empty group
     DeleteOffsets(DeleteOffsetsArgs),
-    /// List the last offset resets of a group
+    /// List the recent offset resets of a group
     History(HistoryArgs),
     /// The same as `prkdb reset-offset`
     #[command(hide = true)]
@@ -62,11 +62,11 @@ pub(super) struct ListArgs {
 /// States of a group, as `consumer list` shows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum GroupState {
-    /// Without members.
+    /// The group has no members.
     Empty,
-    /// Partitions move between its members.
+    /// Partitions are being reassigned.
     Balancing,
-    /// Its members have their partitions.
+    /// All partitions are assigned.
     Stable,
 }
 
@@ -84,7 +84,7 @@ impl GroupState {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb consumer describe my-group")]
 pub(super) struct DescribeArgs {
-    /// Groups
+    /// Names of the groups
     #[arg(value_name = "GROUP", required = true, add = complete::groups())]
     pub(super) groups: Vec<String>,
 }
@@ -94,10 +94,10 @@ pub(super) struct DescribeArgs {
     after_help = "Examples:\n  prkdb consumer lag\n  prkdb consumer lag my-group --fail-above 1000"
 )]
 pub(super) struct LagArgs {
-    /// Groups [default: all]
+    /// Names of the groups [default: all]
     #[arg(value_name = "GROUP", add = complete::groups())]
     pub(super) groups: Vec<String>,
-    /// Exit with 10 if a partition has a larger lag
+    /// Exit with code 10 if the lag of a partition exceeds this number
     #[arg(long, value_name = "N")]
     pub(super) fail_above: Option<u64>,
 }
@@ -105,7 +105,7 @@ pub(super) struct LagArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb consumer members my-group")]
 pub(super) struct MembersArgs {
-    /// Groups [default: all]
+    /// Names of the groups [default: all]
     #[arg(value_name = "GROUP", add = complete::groups())]
     pub(super) groups: Vec<String>,
 }
@@ -113,7 +113,7 @@ pub(super) struct MembersArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb consumer wait my-group --state empty --timeout 60s")]
 pub(super) struct WaitArgs {
-    /// Group
+    /// Name of the group
     #[arg(add = complete::groups())]
     pub(super) group: String,
     /// State to wait for
@@ -126,13 +126,13 @@ pub(super) struct WaitArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb consumer remove-member my-group pod-3\n\nUse it for a member that is gone for good or hangs, instead of waiting for its session timeout. A member that still runs joins again."
+    after_help = "Examples:\n  prkdb consumer remove-member my-group pod-3\n\nUse this for a member that has crashed or hangs, instead of waiting for its session timeout. A member that is still running rejoins the group."
 )]
 pub(super) struct RemoveMemberArgs {
-    /// Group
+    /// Name of the group
     #[arg(add = complete::groups())]
     pub(super) group: String,
-    /// Id or instance id of the member, as `prkdb consumer members` prints them
+    /// Member ID or instance ID, as shown by `prkdb consumer members`
     pub(super) member: String,
 }
 
@@ -141,14 +141,14 @@ fn settled(text: &str) -> Result<GroupState, String> {
     match text {
         "empty" => Ok(GroupState::Empty),
         "stable" => Ok(GroupState::Stable),
-        _ => Err("write empty or stable".to_owned()),
+        _ => Err("expected empty or stable".to_owned()),
     }
 }
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb consumer delete my-group --yes")]
 pub(super) struct DeleteArgs {
-    /// Groups
+    /// Names of the groups
     #[arg(value_name = "GROUP", required = true, add = complete::groups())]
     pub(super) groups: Vec<String>,
     /// Succeed if a group does not exist
@@ -159,7 +159,7 @@ pub(super) struct DeleteArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb consumer history my-group")]
 pub(super) struct HistoryArgs {
-    /// Group
+    /// Name of the group
     #[arg(add = complete::groups())]
     pub(super) group: String,
 }
@@ -169,7 +169,7 @@ pub(super) struct HistoryArgs {
     after_help = "Examples:\n  prkdb consumer delete-offsets my-group --topic flights:0,2 --yes"
 )]
 pub(super) struct DeleteOffsetsArgs {
-    /// Group
+    /// Name of the group
     #[arg(add = complete::groups())]
     pub(super) group: String,
     /// Collection, or some of its partitions; may be repeated

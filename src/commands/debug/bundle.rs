@@ -40,7 +40,7 @@ pub(super) async fn run(session: &mut Session, path: &Path) -> Result {
     let is_stdout = path.as_os_str() == "-";
     if is_stdout && session.output.is_terminal {
         let failure = Failure::usage("debug bundle: standard output is a terminal");
-        return Err(failure.hint("name a file, or redirect the output").into());
+        return Err(failure.hint("specify a file, or redirect the output").into());
     }
     let (nodes, now_ms) = (Nodes::find(&session.options).await?, SystemClock.now_ms());
     let mut bundle = Bundle::default();
@@ -74,7 +74,8 @@ pub(super) async fn run(session: &mut Session, path: &Path) -> Result {
     let errors = bundle.errors.iter().flat_map(|line| [line.as_str(), "\n"]).collect();
     bundle.files.push(("errors.txt".to_owned(), errors));
 
-    let bytes = bundle.archive(now_ms).map_err(|error| Failure::io("pack the bundle", &error))?;
+    let bytes =
+        bundle.archive(now_ms).map_err(|error| Failure::io("compress the bundle", &error))?;
     let printed = if is_stdout {
         session.output.bytes(&bytes)
     } else {
@@ -90,7 +91,7 @@ pub(super) async fn run(session: &mut Session, path: &Path) -> Result {
     bundle.errors.iter().for_each(|line| session.stderr.warning(line));
     // A full disk under standard output is worse than a missing part.
     printed.and_then(|()| session.output.flush())?;
-    Err(Failure::partial("the bundle lacks some parts: its errors.txt names them").into())
+    Err(Failure::partial("the bundle is incomplete: its errors.txt lists the missing parts").into())
 }
 
 async fn ask(nodes: &Nodes, node: &wire::Node) -> Answers {
@@ -111,7 +112,8 @@ async fn ask(nodes: &Nodes, node: &wire::Node) -> Answers {
 async fn diagnose(client: &Client) -> std::result::Result<wire::DiagnoseReply, ClientError> {
     match client.latest().diagnose(wire::DiagnoseRequest { only_nodes: false }).await {
         Err(error) if is_too_old(&error) => {
-            let lacking = "its release gives no log, history, options and files: upgrade the node";
+            let lacking =
+                "its version does not provide logs, history, options or files: upgrade the node";
             let (metrics, errors) = (client.metrics().await?, vec![lacking.to_owned()]);
             Ok(wire::DiagnoseReply { metrics, errors, ..Default::default() })
         }
@@ -160,7 +162,10 @@ impl Bundle {
         match list {
             Ok(document) => self.add(name, &document),
             Err(error) if is_too_old(&error) => {
-                self.lacks(name, "the release of a node has no such list: upgrade the nodes");
+                self.lacks(
+                    name,
+                    "the version of a node does not provide this list: upgrade the nodes",
+                );
             }
             Err(error) => self.lacks(name, &session::failure(&error).message()),
         }

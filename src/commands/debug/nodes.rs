@@ -56,7 +56,7 @@ impl Nodes {
         let Some(main) = others.pop() else {
             let is_silence = |it: &Failure| [exit::UNAVAILABLE, exit::TIMEOUT].contains(&it.exit());
             let failure = failures.into_iter().min_by_key(is_silence);
-            return Err(failure.unwrap_or_else(|| Failure::usage("no server is named")));
+            return Err(failure.unwrap_or_else(|| Failure::usage("no server is specified")));
         };
         others.retain(|other| other.may_be_with(&main));
         let mut all = main.nodes.clone();

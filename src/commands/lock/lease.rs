@@ -55,7 +55,7 @@ impl Lease {
     ) -> Result<Self> {
         let mut id = [0; 16];
         let drawn = getrandom::fill(&mut id);
-        drawn.map_err(|error| Failure::io("draw random numbers", &error.into()))?;
+        drawn.map_err(|error| Failure::io("generate random numbers", &error.into()))?;
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let holder = Holder { host, pid: std::process::id(), id: hex::encode(id) };
         let value = serde_json::to_vec(&holder).unwrap_or_default().into();

@@ -138,7 +138,7 @@ async fn take(session: &Session, args: &Args, name: &str, lease: &mut Lease) -> 
                     Some(code) => Stop::Quiet(code),
                     None => {
                         let message = format!("lock '{name}' is held by {}", describe(holder));
-                        let hint = "pass a longer --wait, or none to wait without a limit";
+                        let hint = "pass a longer --wait, or omit it to wait without a limit";
                         Failure::of(ErrorCode::VersionMismatch, message).hint(hint).into()
                     }
                 });

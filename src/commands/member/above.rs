@@ -35,7 +35,7 @@ pub(super) async fn remove(
     if !nodes.is_empty() {
         check_room(&client, last, staying.len()).await?;
         if !dry_run {
-            let what = format!("remove {} from the cluster for good", named(&nodes));
+            let what = format!("permanently remove {} from the cluster", named(&nodes));
             session.confirmation.destructive(&what)?;
         }
         is_pending = remove_each(session, &client, nodes.clone(), dry_run).await?;
@@ -85,7 +85,7 @@ async fn check_room(client: &Client, last: u64, staying: usize) -> Result {
         return Ok(());
     }
     let message = format!(
-        "cannot remove the nodes above {last}: {staying} would stay, and a shard needs {needed}"
+        "cannot remove the nodes above {last}: {staying} would remain, but a shard needs {needed}"
     );
     let hint = match staying {
         0 => "prkdb member list".to_owned(),

@@ -55,7 +55,7 @@ pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
     read.map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
     let text = text.trim_start_matches('\u{feff}');
     let parsed = if text.len() as u64 > BYTES_MAX {
-        Err(format!("a file of offsets has at most {} MiB", BYTES_MAX >> 20))
+        Err(format!("an offsets file can have at most {} MiB", BYTES_MAX >> 20))
     } else if text.trim_start().starts_with('{') {
         printed(text, group)
     } else {
@@ -115,7 +115,7 @@ fn printed(text: &str, group: &str) -> std::result::Result<Wanted, String> {
 
 fn check_group(of: Option<&str>, group: &str) -> std::result::Result<(), String> {
     match of.filter(|of| *of != group) {
-        Some(of) => Err(format!("it is about group '{of}'")),
+        Some(of) => Err(format!("the file is for group '{of}'")),
         None => Ok(()),
     }
 }
@@ -217,11 +217,11 @@ fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
         let field = |at: usize| formula::original(fields.get(at).copied().unwrap_or_default());
         check_group(columns.group.map(field), group).map_err(|why| wrong(&why))?;
         let partition = field(columns.partition);
-        let partition = partition.parse().map_err(|_| wrong("the partition is no number"))?;
+        let partition = partition.parse().map_err(|_| wrong("the partition is not a number"))?;
         let offset = match field(columns.offset) {
             NONE => None,
             "" if names.is_some() => None,
-            offset => Some(offset.parse().map_err(|_| wrong("the offset is no number"))?),
+            offset => Some(offset.parse().map_err(|_| wrong("the offset is not a number"))?),
         };
         let place = (field(columns.collection).to_owned(), partition);
         match found.insert(place, (number, offset)) {
@@ -235,7 +235,7 @@ fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
         }
     }
     if found.is_empty() {
-        return Err("there is no offset in it".to_owned());
+        return Err("the file contains no offsets".to_owned());
     }
     let target = |((collection, partition), (_, offset))| Target { collection, partition, offset };
     Ok(Wanted { targets: found.into_iter().map(target).collect(), currents: BTreeMap::new() })
@@ -272,8 +272,10 @@ pub(super) fn write_new(path: &Path, text: &str) -> Result {
     };
     write().map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            let message = format!("{} is there already; nothing was changed", path.display());
-            Failure::file_exists(message).hint("name another file, or remove it").into()
+            let message = format!("{} already exists; nothing was changed", path.display());
+            Failure::file_exists(message)
+                .hint("specify another file, or remove the existing file")
+                .into()
         }
         _ => Failure::io(format!("write {}", path.display()), &error).into(),
     })

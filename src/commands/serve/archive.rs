@@ -12,16 +12,17 @@ pub struct ArchiveUrl(pub Option<Location>);
 #[derive(Clone, Debug, Default, clap::Args)]
 #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 pub struct ArchiveArgs {
-    /// Archive for a continuous backup, the same on all nodes: s3://BUCKET/PREFIX or file:///DIR; 'none' ends it
+    /// URL of the archive for continuous backup: s3://BUCKET/PREFIX or file:///DIR. Must be the same on all nodes;
+    /// 'none' stops archiving
     #[arg(long, value_name = "URL", env = "PRKDB_ARCHIVE", hide_env_values = true, value_parser = url)]
     pub archive: Option<ArchiveUrl>,
-    /// Time between two points of the archive [default: 5s]
+    /// Interval between restore points [default: 5s]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub archive_interval: Option<Duration>,
-    /// How far back a restore from the archive reaches [default: the window that the cluster has stored, or 7d]
+    /// How long restore points are kept [default: the window that the cluster has stored, or 7d]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub archive_window: Option<Duration>,
-    /// Log that the node keeps from cleaning while the archive is behind [default: 10 % of the disk]
+    /// Maximum size of the log that is retained for archiving while the archive is behind [default: 10 % of the disk]
     #[arg(long, value_name = "SIZE", value_parser = values::size)]
     pub archive_backlog: Option<u64>,
 }

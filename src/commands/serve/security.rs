@@ -7,19 +7,20 @@ use crate::access::credentials::CLUSTER_KEY;
 /// The files that secure a node.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct SecurityArgs {
-    /// Key from 'prkdb auth init': the node encrypts, and asks callers for credentials
+    /// Key file from 'prkdb auth init'; enables TLS and requires clients to authenticate
     #[arg(long, value_name = "FILE", env = CLUSTER_KEY, hide_env_values = true)]
     pub cluster_key: Option<PathBuf>,
-    /// Your own certificate, for browsers and other clients [default: one from the cluster key]
+    /// Your own certificate, for browsers and other clients [default: a certificate issued with the cluster key]
     #[arg(long, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
-    /// Private key of --tls-cert [default: in that file]
+    /// Private key of --tls-cert [default: read from the certificate file]
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// Other authorities whose client certificates are accepted; the common name is the user
+    /// Additional CAs whose client certificates are accepted; the common name identifies the user
     #[arg(long, value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
-    /// Log of refusals and of changes, or 'none' [default: with a key, audit.log in the data directory]
+    /// Audit log of denied requests and of changes, or 'none' [default: audit.log in the data directory, if there is a
+    /// cluster key]
     #[arg(long, value_name = "FILE")]
     pub audit_log: Option<PathBuf>,
 }

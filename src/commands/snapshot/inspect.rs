@@ -116,6 +116,6 @@ fn sum(file: &SnapshotFile) -> std::result::Result<String, Failure> {
     if read == file.len {
         return Ok(hex::encode(hasher.finalize()));
     }
-    let message = format!("{}: {read} of {} bytes are there", file.path.display(), file.len);
+    let message = format!("{}: found only {read} of {} bytes", file.path.display(), file.len);
     Err(Failure::of(ErrorCode::Corrupt, message))
 }

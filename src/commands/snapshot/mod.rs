@@ -56,7 +56,7 @@ enum Command {
     after_help = "Examples:\n  prkdb snapshot create\n  prkdb snapshot create --node 1 -o json"
 )]
 struct CreateArgs {
-    /// Id of the node [default: the connected node]
+    /// ID of the node [default: the connected node]
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
 }

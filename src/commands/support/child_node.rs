@@ -91,7 +91,7 @@ impl Node {
         };
         if node.address.is_empty() {
             let said = std::fs::read_to_string(&log).unwrap_or_default();
-            let last = said.lines().last().unwrap_or("it said nothing").to_owned();
+            let last = said.lines().last().unwrap_or("it printed no message").to_owned();
             return Err(Failure::of(
                 ErrorCode::Internal,
                 format!("the node did not start: {last}"),

@@ -77,7 +77,7 @@ impl Confirmation {
             if given == name {
                 return Ok(());
             }
-            let message = format!("refusing to {what}: --confirm says '{given}'");
+            let message = format!("refusing to {what}: --confirm '{given}' does not match");
             return Err(Failure::not_confirmed(message).hint(format!("pass {flag}")).into());
         }
         if !self.can_ask() {

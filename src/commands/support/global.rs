@@ -10,7 +10,7 @@ use crate::support::output::{Format, TimeStyle};
 /// When to use colours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ColorChoice {
-    /// On a terminal, unless the environment says otherwise.
+    /// On a terminal, unless an environment variable overrides it.
     #[default]
     Auto,
     /// Always.
@@ -40,7 +40,7 @@ pub struct Global {
         value_delimiter = ',', action = ArgAction::Append, hide_env_values = true,
         help = "Addresses of nodes; one is enough")]
     pub servers: Vec<String>,
-    /// Connection profile of the configuration file
+    /// Connection profile from the configuration file
     #[arg(
         long,
         value_name = "NAME",
@@ -66,7 +66,7 @@ pub struct Global {
     /// File with your client certificate and its private key, in place of a token
     #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
     pub tls_cert: Option<PathBuf>,
-    /// Output of 'prkdb auth ca', for a client certificate of another authority
+    /// Cluster CA from 'prkdb auth ca'; needed with a client certificate from another CA
     #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
     pub tls_ca: Option<PathBuf>,
     /// Output format
@@ -85,7 +85,7 @@ pub struct Global {
     /// Write integers in JSON as strings, for programs that round integers above 2^53
     #[arg(long, global = true, hide_short_help = true)]
     pub json_int_strings: bool,
-    /// Print no header row
+    /// Do not print a header row
     #[arg(long, global = true, hide_short_help = true)]
     pub no_headers: bool,
     /// Select and order columns
@@ -107,7 +107,7 @@ pub struct Global {
     /// Units of sizes and durations
     #[arg(long, global = true, default_value = "auto", hide_short_help = true)]
     pub units: Units,
-    /// Form of timestamps
+    /// Format of timestamps
     #[arg(
         long,
         global = true,
@@ -120,39 +120,41 @@ pub struct Global {
     /// When to use colours.
     #[arg(
         long,
-        help = "Colours; NO_COLOR and CLICOLOR_FORCE are respected",
+        help = "When to use colours; respects NO_COLOR and CLICOLOR_FORCE",
         value_name = "WHEN",
         global = true,
         default_value = "auto",
         hide_short_help = true
     )]
     pub color: ColorChoice,
-    /// Print no confirmations, hints or progress
+    /// Do not print confirmations, hints or progress
     #[arg(short, long, global = true, hide_short_help = true)]
     pub quiet: bool,
     /// Number of `-v` options.
     #[arg(short, long, help = "Log to stderr; repeat for more (PRKDB_LOG takes filters)", global = true, action = ArgAction::Count, hide_short_help = true)]
     pub verbose: u8,
-    /// Draw no progress
+    /// Do not show progress bars
     #[arg(long, global = true, hide_short_help = true)]
     pub no_progress: bool,
-    /// Answer yes to all questions, except where a name must be typed
+    /// Confirm all prompts, except those that require typing a name
     #[arg(short, long, global = true, env = "PRKDB_YES", hide_env_values = true,
         value_parser = FalseyValueParser::new(), hide_short_help = true)]
     pub yes: bool,
-    /// Never ask, even on a terminal
+    /// Never prompt, even on a terminal
     #[arg(long, global = true, env = "PRKDB_NO_INPUT", hide_env_values = true,
         value_parser = FalseyValueParser::new(), hide_short_help = true)]
     pub no_input: bool,
-    /// Time limit of the command; of a streaming command, until its first answer; 0 = none [default: 10s]
+    /// Timeout of the command, or of the first response for a streaming command; 0 = none [default: 10s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_TIMEOUT",
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub timeout: Option<Duration>,
-    /// Time limit for connecting to one address; on the command line, it also retries a refused connection for this time [default: 2s]
+    /// Timeout for connecting to one address. If given on the command line, a refused connection is also retried for
+    /// this long [default: 2s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_CONNECT_TIMEOUT",
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub connect_timeout: Option<Duration>,
-    /// Number of retries of an operation; a retried write is applied once. On the command line, it also applies to a refused connection [default: 3]
+    /// Number of retries of an operation; a retried write is applied only once. If given on the command line, refused
+    /// connections are also retried [default: 3]
     #[arg(
         long,
         value_name = "N",

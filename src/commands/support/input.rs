@@ -80,7 +80,7 @@ pub fn unescape_before(bytes: &[u8], separator: &[u8]) -> std::result::Result<Ve
             continue;
         }
         let position = bytes.len() - escape.len();
-        let wrong = || format!("wrong escape at byte {position}");
+        let wrong = || format!("invalid escape at byte {position}");
         rest = unescape_one(escape, &mut out).ok_or_else(wrong)?;
     }
     out.extend_from_slice(rest);

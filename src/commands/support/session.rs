@@ -100,7 +100,7 @@ impl Session {
         let timeout = timeout.unwrap_or(Duration::from_secs(10));
         let timeout = (!timeout.is_zero()).then_some(timeout);
         if output.options.limit == Some(u64::MAX) {
-            stderr.notice("--limit is more than can be counted: all rows are printed");
+            stderr.notice("--limit is too large, so all rows are printed");
         }
         let options = client_options(global, &config, timeout)?;
         if is_server_named && global.servers.iter().all(|address| address.trim().is_empty()) {
@@ -187,7 +187,7 @@ impl Session {
     /// Returns the error of a command that timed out before it sent anything.
     pub fn deadline_passed(&self, what: &str) -> Failure {
         let timeout = humantime::format_duration(self.timeout.unwrap_or_default());
-        Failure::of(ErrorCode::Deadline, format!("{what}: no answer within {timeout}"))
+        Failure::of(ErrorCode::Deadline, format!("{what}: no response within {timeout}"))
     }
 
     /// Runs a future, and marks a write as in progress meanwhile.

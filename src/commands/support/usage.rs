@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_hint_is_what_can_be_typed() {
         for (line, expected) in [
-            ("prkdb set k v", "it is called: prkdb put"),
+            ("prkdb set k v", "the equivalent command is: prkdb put"),
             ("prkdb put k -param", "to pass '-param' as a value, use '-- -param'"),
             ("prkdb get k --timeout -1", "to pass '-1' as its value, write --timeout=-1"),
             ("prkdb get k --frobnicate", "prkdb get --help lists its options"),

@@ -20,7 +20,7 @@ pub(crate) fn check_local() -> Result<(), String> {
         let link = Path::new("/etc/localtime");
         let is_missing = fs::symlink_metadata(link).is_ok() && !is_zone(link);
         return if is_missing {
-            Err("/etc/localtime leads to no zone: install the files of time zones (tzdata)"
+            Err("/etc/localtime does not point to a time zone: install the time zone database (tzdata)"
                 .to_owned())
         } else {
             Ok(())
@@ -38,9 +38,9 @@ pub(crate) fn check_local() -> Result<(), String> {
     let why = if has_files {
         "write a name such as Europe/Berlin"
     } else {
-        "this machine has no files of time zones (tzdata); a rule such as CET-1CEST,M3.5.0,M10.5.0/3 needs none"
+        "this machine has no time zone database (tzdata); a rule such as CET-1CEST,M3.5.0,M10.5.0/3 works without it"
     };
-    Err(format!("TZ names no zone that is known here: '{named}'; {why}"))
+    Err(format!("unknown time zone in TZ: '{named}'; {why}"))
 }
 
 fn files(name: &str) -> Vec<PathBuf> {

@@ -70,7 +70,7 @@ impl Poller {
             let asked = contact.ask(options, (!is_alone).then_some(address));
             let answer = match timeout(ANSWER_TIMEOUT, asked).await {
                 Ok(answer) => answer.map_err(|error| session::failure(&error)),
-                Err(_) => Err(Failure::unhealthy(format!("no answer within {ANSWER_TIMEOUT:?}"))),
+                Err(_) => Err(Failure::unhealthy(format!("no response within {ANSWER_TIMEOUT:?}"))),
             };
             if answer.is_err() {
                 *contact = Contact::default();

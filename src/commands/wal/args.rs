@@ -28,11 +28,11 @@ enum Command {
     Info(InfoArgs),
     /// Print the records of a log in the order in which they were written
     Dump(DumpArgs),
-    /// Check every entry of the logs, and change nothing
+    /// Verify every log entry without changing anything
     Verify(VerifyArgs),
-    /// Cut off damaged logs before the first unreadable entry
+    /// Truncate damaged logs before the first unreadable entry
     Repair(RepairArgs),
-    /// Cut off a log after an entry
+    /// Truncate a log after a given entry
     Truncate(TruncateArgs),
 }
 
@@ -73,7 +73,7 @@ pub(super) struct DumpArgs {
     /// Print keys without values and headers
     #[arg(long)]
     pub(super) keys_only: bool,
-    /// Write the stored record batches, without anything between them, to a new file; '-' is standard output
+    /// Write the stored record batches, concatenated, to a new file; '-' is standard output
     #[arg(long, value_name = "FILE", conflicts_with = "keys_only")]
     pub(super) raw_batches: Option<PathBuf>,
 }
@@ -105,7 +105,7 @@ pub(super) struct RepairArgs {
     /// Write a repaired copy to this directory, which must not exist
     #[arg(long, value_name = "DIR")]
     pub(super) to: Option<PathBuf>,
-    /// Repair the directory itself; the removed part is kept beside it as *.quarantine-<ms>
+    /// Repair the directory in place; the removed data is kept as *.quarantine-<ms>
     #[arg(long)]
     pub(super) in_place: bool,
 }
@@ -124,7 +124,7 @@ pub(super) struct TruncateArgs {
     /// Index of the last entry to keep
     #[arg(long, value_name = "INDEX")]
     pub(super) after: u64,
-    /// Change the directory itself; the removed part is kept beside it as *.quarantine-<ms>
+    /// Modify the directory in place; the removed data is kept as *.quarantine-<ms>
     #[arg(long, required = true)]
     pub(super) in_place: bool,
 }

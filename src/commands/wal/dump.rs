@@ -130,7 +130,7 @@ pub(super) fn is_wanted(args: &DumpArgs, visited: &Visited<'_>) -> bool {
 /// 12 if the log is damaged, after printing everything before the damage.
 pub(super) fn run(session: &mut Session, args: &DumpArgs) -> Result {
     if session.output.options.sort.is_some() {
-        let failure = Failure::usage("wal dump --sort: entries come in the order of the log");
+        let failure = Failure::usage("wal dump --sort: entries are always printed in log order");
         return Err(failure.into());
     }
     let is_json = session.output.options.format.is_json();

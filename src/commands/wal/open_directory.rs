@@ -26,7 +26,7 @@ pub(super) struct ReadArgs {
     /// Data directory of a stopped node
     #[arg(long, value_name = "DIR", env = "PRKDB_DATA_DIR", hide_env_values = true)]
     data_dir: PathBuf,
-    /// Read although a node uses the directory; the newest entries may be missing
+    /// Read the directory even if a node is using it; the newest entries may be missing
     #[arg(long)]
     allow_live: bool,
 }
@@ -54,9 +54,9 @@ impl OpenDirectory {
         let dir = OfflineDir::open(disk.as_ref(), &args.data_dir, usage)
             .map_err(|error| opening(&error, "stop the node, or pass --allow-live"))?;
         if dir.holder().is_some() {
-            session
-                .stderr
-                .warning("a node runs on the directory: its logs change while they are read");
+            session.stderr.warning(
+                "a node is using the directory, so its logs may change while they are read",
+            );
         }
         Ok(Self { dir, disk })
     }
@@ -82,7 +82,7 @@ impl OpenDirectory {
         {
             let path = path.display();
             session.stderr.warning(&format!(
-                "{path} belongs to user {owner}, and new files will not: run it as that user"
+                "{path} belongs to user {owner}, but new files would not: run the command as that user"
             ));
         }
         let dir = OfflineDir::open(disk.as_ref(), path, Use::Change);

@@ -81,10 +81,13 @@ pub(super) fn run(
 fn check(session: &Session, place: &OpenDirectory, file: &Path) -> Result {
     if file.as_os_str() == "-" && session.output.is_terminal {
         let failure = Failure::usage("--raw-batches -: standard output is a terminal");
-        return Err(failure.hint("name a file, or pass it on through a pipe").into());
+        return Err(failure.hint("specify a file, or redirect the output").into());
     }
     if lies_in(file, place.dir().path()) {
-        let message = format!("--raw-batches {}: it lies in the data directory", file.display());
+        let message = format!(
+            "--raw-batches {}: the file must be outside the data directory",
+            file.display()
+        );
         return Err(Failure::usage(message).into());
     }
     Ok(())

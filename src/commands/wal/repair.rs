@@ -28,8 +28,8 @@ use crate::support::{
 };
 
 /// Warning for replicas that have lost a part of their log.
-pub(super) const FORGETS: &str = "a replica whose log was cut may have forgotten a vote: if the shard has other replicas, it must \
-     never vote again; start it with an empty directory";
+pub(super) const FORGETS: &str = "a replica with a truncated log may have lost its record of a vote: if the shard has other replicas, it must \
+     never vote again; start the node with an empty directory instead";
 
 /// A log, and the plan for cutting it if it is damaged.
 struct Log {
@@ -91,7 +91,7 @@ pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
             args.data_dir.display(),
             to.display()
         ),
-        None => format!("repair {} in place: {records} cut off", args.data_dir.display()),
+        None => format!("repair {} in place: {records} removed", args.data_dir.display()),
     };
     session.confirmation.destructive(&what)?;
     let now_ms = SystemClock::new().wall_ms();
@@ -125,8 +125,8 @@ pub(super) fn check_history(shard: u32, report: &LogReport, plan: &CutPlan) -> R
         return Ok(());
     }
     let message = format!(
-        "shard {shard} cannot be cut there: its log was cleaned, and the part before its last checkpoint \
-         is needed whole"
+        "shard {shard} cannot be truncated there: its log was cleaned, so all of it up to the last checkpoint is \
+         required"
     );
     let failure = Failure::of(ErrorCode::Corrupt, message);
     Err(failure.hint("restore a backup: prkdb backup restore FILE --data-dir DIR").into())
@@ -139,8 +139,8 @@ pub(super) fn check_history(shard: u32, report: &LogReport, plan: &CutPlan) -> R
 pub(super) fn check_catalogue(place: &OpenDirectory, left: &Names, shards: &[u32]) -> Result {
     let Some(lost) = left.nameless(place, shards) else { return Ok(()) };
     let message = format!(
-        "shard {METADATA_SHARD} cannot be cut there: {lost} would belong to no collection, and to another \
-         one later"
+        "shard {METADATA_SHARD} cannot be truncated there: {lost} would no longer belong to a collection, and could \
+         later appear in another collection"
     );
     let failure = Failure::of(ErrorCode::Corrupt, message);
     Err(failure.hint("restore its segments from a copy of the directory").into())
@@ -151,14 +151,15 @@ fn check_target(from: &Path, to: &Path) -> Result {
     let taken = RealDisk.exists(to);
     match taken.map_err(|error| Failure::io(format_args!("look for {}", to.display()), &error))? {
         false if lies_in(to, from) => {
-            let message = format!("--to {}: it lies inside of the data directory", to.display());
+            let message =
+                format!("--to {}: the copy must be outside the data directory", to.display());
             Err(Failure::usage(message).into())
         }
         false => Ok(()),
         true => {
             let taken = io::Error::from(io::ErrorKind::AlreadyExists);
             let failure = Failure::io(format_args!("create {}", to.display()), &taken);
-            Err(failure.hint("name a directory that does not exist").into())
+            Err(failure.hint("specify a directory that does not exist").into())
         }
     }
 }

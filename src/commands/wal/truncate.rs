@@ -76,7 +76,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         let message =
             format!("--after {}: the log of shard {} has no such entry", args.after, args.shard);
         return Err(Failure::usage(message)
-            .hint("prkdb wal info prints the indexes it has")
+            .hint("prkdb wal info prints the range of indexes")
             .into());
     };
     if args.shard == METADATA_SHARD {
@@ -100,7 +100,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     let entries = messages::count(search.later.len() as u64, "entry", "entries");
     let lost = messages::count(records, "record", "records");
     session.confirmation.destructive(&format!(
-        "cut {entries} with {lost}, {committed} of them committed, off the log of shard {} in {}",
+        "remove {entries} with {lost}, {committed} of them committed, from the log of shard {} in {}",
         args.shard,
         args.data_dir.display()
     ))?;

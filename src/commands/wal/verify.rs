@@ -96,7 +96,7 @@ fn report_failures(session: &Session, place: &OpenDirectory, mut failures: Vec<F
     let path = prkdb_types::shell::quoted(place.dir().path().as_os_str());
     Err(ending
         .hint(format!(
-            "restore a copy of the file, or cut the log there: prkdb wal repair --data-dir {path} --to DIR"
+            "restore a copy of the file, or truncate the log at the damage: prkdb wal repair --data-dir {path} --to DIR"
         ))
         .into())
 }

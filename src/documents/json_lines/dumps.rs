@@ -46,7 +46,7 @@ pub fn is_dump(text: &[u8]) -> bool {
 pub(super) fn parse(line: &[u8]) -> Result<Record, String> {
     let dumped: Dumped<'_> = serde_json::from_slice(line).map_err(|error| wrong(line, &error))?;
     if dumped.value_size.is_some() {
-        return Err("the record lacks its value: dump it again without --meta-only".to_owned());
+        return Err("the record has no value: dump it again without --meta-only".to_owned());
     }
     if has_replaced_bytes(line) {
         return Err("the dump has \\ufffd in place of bytes that are not UTF-8: \

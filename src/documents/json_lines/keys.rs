@@ -79,15 +79,17 @@ pub(super) fn parse(line: &[u8]) -> Result<Record, String> {
     let value = match line.op {
         Operation::Put => json::value(line.value, line.value_b64)?,
         Operation::Delete if ttl_ms.is_some() => {
-            return Err("'delete' takes no 'ttl_ms'".to_owned());
+            return Err("'delete' cannot be combined with 'ttl_ms'".to_owned());
         }
         Operation::Delete if line.value.is_some() || line.value_b64.is_some() => {
-            return Err("'delete' takes no value".to_owned());
+            return Err("'delete' cannot be combined with a value".to_owned());
         }
         Operation::Delete => None,
     };
     if value.is_none() && ttl_ms.is_some() {
-        return Err("a value of null deletes the key, and takes no 'ttl_ms'".to_owned());
+        return Err(
+            "a value of null deletes the key, and cannot be combined with 'ttl_ms'".to_owned()
+        );
     }
     record(key, value, line.ttl_ms, is_own_schema(line.schema))
 }

@@ -31,7 +31,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
                 code: "node_down".to_owned(),
                 node: Some(node.id),
                 message: format!(
-                    "node {} ({}) does not answer: {}",
+                    "node {} ({}) does not respond: {}",
                     node.id,
                     node.address,
                     failure.message()
@@ -66,7 +66,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
         all.push(wire::Reason {
             severity: wire::Severity::Critical.into(),
             code: NO_QUORUM.to_owned(),
-            message: format!("{answer} of {} nodes answer: that is no majority", asked.len()),
+            message: format!("{answer} of {} nodes respond, which is not a majority", asked.len()),
             hint: "start the nodes that are down".to_owned(),
             ..Default::default()
         });
@@ -95,7 +95,7 @@ fn without_kafka(asked: &[Asked]) -> Vec<wire::Reason> {
         code: "kafka_missing".to_owned(),
         node: Some(status.id),
         message: format!(
-            "node {} has no Kafka listener: Kafka clients stall while it leads",
+            "node {} has no Kafka listener: Kafka clients stall while it is a leader",
             status.id
         ),
         hint: "restart it with --kafka ADDR".to_owned(),
@@ -129,9 +129,11 @@ fn unled(asked: &[Asked]) -> Option<wire::Reason> {
         severity: wire::Severity::Critical.into(),
         code: "leader_unreachable".to_owned(),
         message: format!(
-            "no node that answers leads {count} of {shards} shards: clients cannot use them"
+            "{count} of {shards} shards have no reachable leader: clients cannot use them"
         ),
-        hint: format!("start the nodes that are down, or let clients reach them: {silent}"),
+        hint: format!(
+            "start the nodes that are down, or make them reachable for clients: {silent}"
+        ),
         ..Default::default()
     })
 }

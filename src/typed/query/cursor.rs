@@ -71,7 +71,7 @@ impl fmt::Display for Cursor {
 
 /// A text that is no cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the text is not a cursor: it has an even number of digits from 0 to f, at least 16")]
+#[error("the text is not a cursor: expected an even number of hexadecimal digits, at least 16")]
 pub struct BadCursor;
 
 impl FromStr for Cursor {

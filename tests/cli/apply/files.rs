@@ -24,7 +24,7 @@ fn a_mistake_is_named_with_its_line_before_any_node_is_asked() {
         ("ttl = 1h", "2:7: "),
         ("ttl = '60'", "2:1: ttl: add a unit"),
         ("partitions = 0", "2:1: 0 partitions"),
-        ("partitions = -1", "2:1: partitions: a collection has from 1 to"),
+        ("partitions = -1", "2:1: partitions: the partition count must be from 1 to"),
         ("partitions = '6'", "2:1: partitions: expected a whole number, found string"),
         (
             "partitioner = 'hash'",
@@ -32,8 +32,8 @@ fn a_mistake_is_named_with_its_line_before_any_node_is_asked() {
         ),
         ("retention = [\n'7d',\n'604800000']", "4:1: retention: add a unit"),
         ("retention = '500M'", "2:1: retention: 500M may be a size or an age"),
-        ("retention = ['7d', '8d']", "2:1: retention: one age and one size at most"),
-        ("split_keys = ['']", "2:15: split_keys: a key has at least one byte"),
+        ("retention = ['7d', '8d']", "2:1: retention: expected at most one age and one size"),
+        ("split_keys = ['']", "2:15: split_keys: a key must have at least one byte"),
         (
             "kafka.segment.mss = 1",
             "2:15: unknown topic setting 'segment.mss'\nhint: did you mean 'segment.ms'?",
@@ -41,14 +41,14 @@ fn a_mistake_is_named_with_its_line_before_any_node_is_asked() {
         ("kafka.segment.ms = 0", "2:15: segment.ms: PrkDB takes a whole number of at least 1"),
         ("kafka.retention.ms = 1", "2:17: topic setting 'retention.ms': set retention instead"),
         ("kafka.flush.ms = 1\nkafka.'flush.ms' = 2", "3:7: topic setting 'flush.ms' is set twice"),
-        ("[users.ann]\nroles = ['boss']", "3:10: roles: 'boss' is none of the roles"),
+        ("[users.ann]\nroles = ['boss']", "3:10: roles: unknown role 'boss'"),
         ("[users.ann]\npassword = 'secret'", "3:1: unknown key 'password'\nhint: one of: roles"),
-        ("[users.ann]\nwrite_rate = '0'", "3:1: write_rate: a quota has at least 1 byte"),
-        ("[users.'*']\nroles = ['admin']", "3:1: roles: the user * has only rates"),
+        ("[users.ann]\nwrite_rate = '0'", "3:1: write_rate: a quota must be at least 1 byte"),
+        ("[users.'*']\nroles = ['admin']", "3:1: roles: the user * can have only rate limits"),
         ("[space]\n'*.eu' = '1GiB'", "3:1: the pattern '*.eu' is neither"),
         ("[space]\nshop.orders = '1GiB'", "3:1: shop: expected a size, found table\nhint: quote"),
         ("[space]\nA = '1GiB'\na = '2GiB'", "4:1: 'a' differs from 'A' only in case"),
-        ("[users.'a b']", "2:8: a user's name"),
+        ("[users.'a b']", "2:8: a user name"),
     ] {
         let mut command = home.command(["apply", "-", "-s", NOBODY]);
         let said =
@@ -61,9 +61,11 @@ fn a_mistake_is_named_with_its_line_before_any_node_is_asked() {
         );
         assert!(!said.stderr.contains("secret") && !said.stderr.contains('\x1b'), "{text}");
     }
-    for (path, code, message) in
-        [("-", 2, "names no collection"), ("/dev/zero", 2, "settings-file"), (".", 13, "directory")]
-    {
+    for (path, code, message) in [
+        ("-", 2, "does not define any collection"),
+        ("/dev/zero", 2, "settings-file"),
+        (".", 13, "directory"),
+    ] {
         let said = home.run(&format!("apply {path} --check -s {NOBODY}"));
         assert!(said.code == code && said.stderr.contains(message), "{path}\n{}", said.stderr);
     }

@@ -58,7 +58,7 @@ fn a_copy_is_not_written_into_what_it_is_made_of() {
     let before = content(&dir);
     for to in ["d/x", "./d/x", "d/shard-0000000001/../x", "link/x"] {
         let said = wal(&home, &format!("repair --to {to} --yes"));
-        let is_told = said.stderr.contains("it lies inside of the data directory");
+        let is_told = said.stderr.contains("must be outside the data directory");
         assert_eq!((said.code, is_told), (2, true), "{to}: {}", said.stderr);
     }
     unchanged(&before, &dir);
@@ -208,7 +208,8 @@ fn a_catalogue_is_not_cut_where_partitions_would_lose_their_collection() {
     let path = metadata_file(&home, &row);
     let last = number(&row, "index") - 1;
     let dir = home.dir.path().join("d");
-    let refusal = "shard 0 cannot be cut there: partitions 4, 5, 6 of shard 1 would belong to no";
+    let refusal =
+        "shard 0 cannot be truncated there: partitions 4, 5, 6 of shard 1 would no longer belong";
     let before = content(&dir);
     let said = wal(&home, &format!("truncate --shard 0 --after {last} --in-place --yes"));
     assert_eq!(said.code, 12, "{}", said.stderr);

@@ -56,10 +56,10 @@ fn status_warns_of_a_chain_that_clients_refuse() {
             "issue site middle 90 subjectAltName=DNS:broker.test; cat site.key site.crt middle.crt",
             "'CN=middle' of --tls-cert expires on",
         ),
-        ("cat site.key site.crt root.crt", "lack its issuer, CN=middle"),
+        ("cat site.key site.crt root.crt", "certificate of its issuer, CN=middle"),
         (
             "issue site root 20 subjectAltName=DNS:other.test; cat site.key site.crt",
-            "it lacks the name broker.test",
+            "it does not include the name broker.test",
         ),
         (
             "issue site root 20 extendedKeyUsage=clientAuth; cat site.key site.crt",
@@ -120,7 +120,7 @@ fn a_file_that_cannot_be_used_is_named_with_the_command_that_converts_it() {
         NOBODY,
         &check("wide.crt", "wide.key"),
         2,
-        "wide.key: the private key is none of RSA",
+        "wide.key: the private key must be RSA",
     );
     for (file, cause, password) in [
         ("site.der", "it is a certificate in DER", ""),

@@ -57,16 +57,17 @@ fn each_refusal_of_a_client_says_what_helps() {
         NOBODY,
         &format!("get k --token {token}"),
         2,
-        "others on this machine can read a command line",
+        "other users of this machine can see command lines",
     );
-    cluster.refused(shop, "get k -s http://db1.invalid", 2, "not sent unencrypted");
+    cluster.refused(shop, "get k -s http://db1.invalid", 2, "cannot be sent unencrypted");
     cluster.ok(shop, &format!("auth whoami -s http://{at}"));
     for who in [NOBODY, shop] {
         cluster.ok(who, "health --wait 60s");
     }
 
     let (other, open) = (Cluster::secured(1), Cluster::start(1));
-    let words = format!("{} is not of the cluster that this token is for", other.addresses[0]);
+    let words =
+        format!("{} does not belong to the cluster that issued this token", other.addresses[0]);
     other.refused(shop, "get k", 6, &words);
     let words = format!("{} does not encrypt: it runs without --cluster-key", open.addresses[0]);
     open.refused(shop, "get k", 4, &words);

@@ -184,9 +184,9 @@ impl Driver {
                     Ok((Stream { link, requests, replies }, opened))
                 }
                 Some(_) => Err(link.wrong_answer("the opening of a stream")),
-                None => {
-                    Err(link.fault(Status::unavailable("the server ended the stream at its start")))
-                }
+                None => Err(link.fault(Status::unavailable(
+                    "the server closed the stream before its first response",
+                ))),
             }
         };
         let (stream, opened) = attempts.within(false, opening).await?;

@@ -172,8 +172,7 @@ impl Windows {
         }
         if bytes > self.batch_bytes_max {
             let limit = self.batch_bytes_max;
-            let message =
-                format!("a batch of {bytes} bytes is above the server's limit of {limit}");
+            let message = format!("a batch of {bytes} bytes exceeds the server's limit of {limit}");
             return refuse(ErrorCode::MessageTooLarge, message);
         }
         let window = self.partitions.entry(turn.partition).or_default();

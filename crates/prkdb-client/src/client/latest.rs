@@ -42,7 +42,8 @@ fn check_compaction(
     now: Option<&wire::Collection>,
 ) -> Result<(), ClientError> {
     if asked.is_some() && now.is_none_or(|collection| collection.compaction.is_none()) {
-        let message = "the node is too old to set the times of compaction".to_owned();
+        let message =
+            "the node is too old to set the compaction lag or the tombstone retention".to_owned();
         return Err(ClientError::Request { code: ErrorCode::Unsupported, message });
     }
     Ok(())

@@ -137,8 +137,8 @@ impl Asker {
         let group = &self.group;
         let is = if is_committed { "is at" } else { "would begin at" };
         let message = format!(
-            "group '{group}' {is} offset {offset} of {collection}/{partition}: there are {log_start} to \
-             {log_end}"
+            "group '{group}' {is} offset {offset} of {collection}/{partition}, but the valid offsets are {log_start} \
+             to {log_end}"
         );
         let options = format!("--topic {collection}:{partition} --to-earliest");
         let hint = format!("prkdb reset-offset {}", prkdb_types::shell::name_with(group, &options));

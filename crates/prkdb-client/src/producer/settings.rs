@@ -80,7 +80,9 @@ impl Settings {
         {
             let count = self.partitions.count();
             let name = &self.partitions.collection().name;
-            let message = format!("collection '{name}' has no partition {partition}, but {count}");
+            let message = format!(
+                "collection '{name}' has no partition {partition}; its partition count is {count}"
+            );
             return Err(refuse(ErrorCode::PartitionNotFound, message));
         }
         let bytes_max = record.bytes_max();

@@ -137,7 +137,7 @@ impl Shared {
         );
         if u64::try_from(bytes).is_ok_and(|bytes| bytes > limit) {
             let message =
-                format!("a transaction of {bytes} bytes is above the server's limit of {limit}");
+                format!("a transaction of {bytes} bytes exceeds the server's limit of {limit}");
             let code = ErrorCode::MessageTooLarge;
             return Err(Fault::Final(ClientError::Request { code, message }));
         }

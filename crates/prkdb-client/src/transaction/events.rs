@@ -134,12 +134,12 @@ impl Transaction {
     pub fn consumed(&mut self, batch: &FetchedBatch) -> Result<(), ClientError> {
         let Some(origin) = batch.origin.as_deref() else {
             return Err(invalid(
-                "a transaction commits only batches of a group member with manual_commit()",
+                "a transaction can commit a batch only if its group member uses manual_commit()",
             ));
         };
         let first = self.attached.receipts.first().map_or(origin, |first| &first.origin);
         if first.group != origin.group {
-            return Err(invalid("a transaction commits the offsets of one group"));
+            return Err(invalid("a transaction can commit the offsets of only one group"));
         }
         let of = CollectionPartition {
             collection: batch.collection().clone(),

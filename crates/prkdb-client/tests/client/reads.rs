@@ -70,7 +70,7 @@ async fn a_read_past_its_deadline_is_a_timeout() {
     let error =
         client.with_deadline(Some(deadline)).get(Get::new("default", "a")).await.unwrap_err();
     assert!(matches!(error, ClientError::Deadline { .. }), "{error}");
-    assert_eq!(error.to_string(), "get: no answer within 300ms");
+    assert_eq!(error.to_string(), "get: no response within 300ms");
     assert_eq!((error.code(), error.exit_code()), (ErrorCode::Deadline, 5));
 }
 

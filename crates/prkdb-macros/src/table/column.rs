@@ -169,7 +169,7 @@ fn serde_default(attrs: &[Attribute], ty: &TokenStream) -> Result<Option<TokenSt
 pub(super) fn check_name(name: &str, at: &Ident) -> Result<()> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains('\0') {
         let message = format!(
-            "the name of a table or column has from 1 to {NAME_BYTES_MAX} bytes, and no NUL"
+            "a table or column name must have 1 to {NAME_BYTES_MAX} bytes, and must not contain NUL"
         );
         return Err(syn::Error::new_spanned(at, message));
     }

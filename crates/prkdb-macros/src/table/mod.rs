@@ -25,7 +25,7 @@ struct Table<'a> {
 
 pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let Data::Struct(data) = &input.data else {
-        let message = "the type of a table is a struct with named fields";
+        let message = "a table type must be a struct with named fields";
         return Err(syn::Error::new_spanned(&input.ident, message));
     };
     let (fields, options) = (collection::columns(input)?, CollectionOptions::of(input)?);

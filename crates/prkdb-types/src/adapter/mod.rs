@@ -211,7 +211,7 @@ pub enum AdapterError {
         revision: Revision,
     },
     /// The adapter no longer knows the writes since the read set's snapshot. Nothing was applied.
-    #[error("what was written since revision {revision} is not known any more")]
+    #[error("the history of writes since revision {revision} is no longer available")]
     SnapshotGone {
         /// The revision of the read set.
         revision: Revision,

@@ -9,7 +9,7 @@ use crate::ErrorCode;
 #[derive(Debug, thiserror::Error)]
 pub enum BatchError {
     /// Fewer bytes than a batch has, or than its length field says.
-    #[error("batch is cut short: {needed} bytes are needed, {found} are there")]
+    #[error("batch is truncated: expected {needed} bytes, found {found}")]
     Truncated {
         /// The expected number of bytes.
         needed: usize,

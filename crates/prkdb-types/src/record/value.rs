@@ -9,7 +9,7 @@ use super::{
 /// for tuple structs.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` can neither be a key nor be indexed",
-    label = "this type has no order that a store knows",
+    label = "PrkDB does not know how to order this type",
     note = "derive `prkdb::Key` for enums without fields and for tuple structs of your own"
 )]
 pub trait Key {

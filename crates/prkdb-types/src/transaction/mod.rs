@@ -47,7 +47,7 @@ pub enum TransactionError {
         name: String,
     },
     /// One of its limits is reached.
-    #[error("a transaction has at most {limit} {what}")]
+    #[error("a transaction can have at most {limit} {what}")]
     TooMany {
         /// The kind of item that exceeds its limit.
         what: &'static str,

@@ -81,7 +81,7 @@ impl Lease {
         statements.fetch_add(1, Ordering::Relaxed);
         self.is_awaiting_answer = true;
         let Ok(answer) = tokio::time::timeout(limit, connection.run(statement, mode)).await else {
-            let message = format!("{name}: no answer within {limit:?} (statement_timeout)");
+            let message = format!("{name}: no response within {limit:?} (statement_timeout)");
             return Err(SqlError::new(ErrorCode::Unreachable, message));
         };
         let answer = match (answer.map_err(|error| driver::classify(&error)), at_least) {

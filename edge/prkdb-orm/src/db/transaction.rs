@@ -180,7 +180,7 @@ impl SqlTransaction {
         let depth = open.savepoints.len();
         if depth == MAX_SAVEPOINTS {
             return Err(SqlError::invalid(format!(
-                "a transaction has at most {MAX_SAVEPOINTS} savepoints"
+                "a transaction can have at most {MAX_SAVEPOINTS} savepoints"
             )));
         }
         open.run(self.on_savepoint("", depth), Mode::Write).await?;

@@ -59,7 +59,7 @@ impl Session {
             self.run(rows::raise_sequence_to_end(table, column), Mode::Read).await?;
         }
         let message = format!(
-            "{table}: the sequence of {column} gives keys that are taken: move it with setval, or grant USAGE and UPDATE on it"
+            "{table}: the sequence of {column} generates keys that already exist: advance it with setval, or grant USAGE and UPDATE on it"
         );
         Err(SqlError::new(ErrorCode::AlreadyExists, message))
     }

@@ -117,7 +117,7 @@ pub(crate) async fn connect(url: &str, options: SqlOptions) -> Result<(Dialect, 
         #[cfg(feature = "mysql")]
         "mysql" | "mariadb" => (Dialect::MySql, Box::pin(mysql::connect(url, options))),
         _ => {
-            let message = "a URL begins with sqlite:, postgres:// or mysql://, and needs the feature of prkdb-orm with that name";
+            let message = "the URL must begin with sqlite:, postgres:// or mysql://, and prkdb-orm needs the feature of that name";
             return Err(SqlError::new(ErrorCode::Unsupported, message));
         }
     };
@@ -158,7 +158,7 @@ pub(crate) fn classify(error: &sqlx::Error) -> SqlError {
         }
         Error::PoolTimedOut => SqlError::new(
             ErrorCode::Unreachable,
-            "no connection within connect_timeout: the server is away, or all of max_connections are in use",
+            "no connection within connect_timeout: the server is unavailable, or all of max_connections are in use",
         ),
         Error::Io(_) | Error::Tls(_) if error.to_string().contains("UnsupportedCertVersion") => {
             SqlError::invalid(

@@ -10,7 +10,7 @@ pub trait ToValue {
 
 /// A type that a column can have. A wrapper type implements it by calling the type inside.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no column type",
+    message = "`{Self}` is not a column type",
     note = "add #[column(text)] if serde writes the field as a string, and #[column(json)] otherwise",
     note = "dates, `Uuid` and `Decimal` need the features `chrono`, `uuid` and `decimal` of prkdb-orm"
 )]

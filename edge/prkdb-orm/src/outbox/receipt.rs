@@ -66,7 +66,9 @@ impl Receipt {
             transaction.delete_keys::<OutboxTable>(&receipt.delivered(stored)).await?;
         } else {
             // Rows of earlier receipts may be back. The last rows must follow them again, or old values would win.
-            tracing::warn!("the SQL database was set back: the outbox may deliver rows again");
+            tracing::warn!(
+                "the SQL database has returned to an earlier state: the outbox may deliver rows again"
+            );
         }
         transaction.put(&OutboxState { settled: Some(number), ..state }).await?;
         transaction.commit().await.map(|()| number)

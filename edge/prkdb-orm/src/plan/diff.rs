@@ -96,7 +96,7 @@ impl Diff<'_> {
             return Ok(());
         }
         Err(SqlError::mismatch(format!(
-            "{table} has another key than its struct, whose key is {key:?}"
+            "the primary key of {table} differs from the key of its struct, which is {key:?}"
         )))
     }
 
@@ -192,7 +192,7 @@ impl Diff<'_> {
             Dialect::Sqlite => {
                 return Err(self.mismatch(
                     column,
-                    "it is NOT NULL and the field is an `Option`: make the table again",
+                    "it is NOT NULL, but the field is an `Option`: recreate the table",
                 ));
             }
         }
@@ -208,7 +208,7 @@ impl Diff<'_> {
             }
             (Some(_), Dialect::Sqlite) => Err(self.mismatch(
                 column,
-                "SQLite cannot add a foreign key to a column: make the table again",
+                "SQLite cannot add a foreign key to a column: recreate the table",
             )),
             _ => {
                 let mut sql = self.alter(" ADD FOREIGN KEY (");

@@ -235,6 +235,6 @@ async fn lock_plans(transaction: &SqlTransaction) -> Result<()> {
         Some(Value::Int(_)) => {
             Err(SqlError::new(ErrorCode::Locked, "another process is changing the tables"))
         }
-        _ => Err(SqlError::invalid("the URL names no database")),
+        _ => Err(SqlError::invalid("the URL does not specify a database")),
     }
 }

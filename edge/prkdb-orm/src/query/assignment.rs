@@ -62,7 +62,7 @@ impl<T: Table> Assignment<T> {
         let (column, value) = (T::table_info().column(self.position), self.value?);
         sql.dialect.check(column, &value)?;
         if value.is_null() && !column.is_nullable {
-            return Err(SqlError::invalid("the field is no `Option`").about(column));
+            return Err(SqlError::invalid("the field is not an `Option`").about(column));
         }
         sql.name(column.name).push(" = ");
         if self.operation == Operation::Set {

@@ -66,7 +66,7 @@ pub(super) async fn read<T: Table>(
     cursor: Option<PageCursor>,
 ) -> Result<(Vec<T>, Option<PageCursor>)> {
     if len == 0 {
-        return Err(SqlError::invalid("a page has at least one row"));
+        return Err(SqlError::invalid("the page size must be at least 1"));
     }
     let (table, order) = (select.table, select.total_order());
     let query = crc32c(format!("{}{order:?}", table.name).as_bytes());

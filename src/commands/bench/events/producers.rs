@@ -190,7 +190,7 @@ impl Events<'_> {
                     (failed.partition, failed.records, Some(session::failure(&failed.error)))
                 }
                 BatchAnswer::NotApplied(batch) => {
-                    let message = "not applied: one before it failed";
+                    let message = "not applied because an earlier batch failed";
                     (batch.partition, batch.records, Some(Failure::measurement(message)))
                 }
             };

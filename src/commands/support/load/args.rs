@@ -19,16 +19,17 @@ pub(crate) const BATCH_RECORDS_MAX: u32 = prkdb_types::limits::MAX_KEYED_BATCH_R
 /// Options of the input.
 #[derive(Clone, Debug, clap::Args)]
 pub struct InputArgs {
-    /// File; '-' is standard input
+    /// File to read; '-' is standard input
     #[arg(default_value = "-")]
     pub file: PathBuf,
-    /// Separator between key and value, or between fields; can contain \t \0 \n \\ \xNN [default: ',', of tsv a tab; of csv also ; | or a tab, if only that fits]
+    /// Separator between key and value, or between fields; can contain \t \0 \n \\ \xNN [default: ',', or a tab for
+    /// tsv; in csv, ; | and tab are also detected]
     #[arg(long, value_name = "STR", allow_hyphen_values = true)]
     pub separator: Option<OsString>,
     /// Records end with NUL instead of a line break
     #[arg(short = '0', long)]
     pub null: bool,
-    /// Escapes in keys and values
+    /// Escape sequences in keys and values
     #[arg(long, value_name = "KIND", value_enum, default_value = "none")]
     pub escape: Escape,
     /// Skip lines that begin with this prefix
@@ -37,13 +38,13 @@ pub struct InputArgs {
     /// Skip the first N lines, such as a title above a table
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub skip_lines: u64,
-    /// The first row contains the names of the columns; implied by a column that is given by name
+    /// Treat the first row as column names; implied if a column is selected by name
     #[arg(long)]
     pub header_row: bool,
-    /// Accept rows with any number of columns, as long as they have the selected ones; needs a column for the value
+    /// Accept rows with any number of columns if they contain the selected columns; requires a value column
     #[arg(long)]
     pub ragged_rows: bool,
-    /// Columns of the key, by number from 1 or by name
+    /// Columns that form the key, by name or by number starting at 1
     #[arg(long, value_name = "C[,C...]", value_delimiter = ',')]
     pub key_column: Vec<String>,
     /// Separator between two key columns
@@ -54,13 +55,13 @@ pub struct InputArgs {
 /// Options of the run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RunArgs {
-    /// Largest batch in bytes
+    /// Maximum size of a batch in bytes
     #[arg(long, value_name = "SIZE", default_value = "1MiB", value_parser = values::size)]
     pub batch_bytes: u64,
-    /// Limit of records per second
+    /// Maximum records per second
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
-    /// Action after a rejected record
+    /// What to do when a record is rejected
     #[arg(long, value_name = "WHAT", value_enum, default_value = "stop")]
     pub on_error: OnError,
     /// With --on-error continue: stop after N rejected records; 0 = never
@@ -72,13 +73,13 @@ pub struct RunArgs {
     /// File that stores the progress for --resume; removed when the command succeeds
     #[arg(long, value_name = "FILE")]
     pub checkpoint: Option<PathBuf>,
-    /// Continue an interrupted run where its --checkpoint ends
+    /// Resume an interrupted run from its --checkpoint
     #[arg(long, requires = "checkpoint")]
     pub resume: bool,
     /// Skip the first N records
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub skip: u64,
-    /// Read and check the input, and send nothing
+    /// Read and validate the input without sending it
     #[arg(long)]
     pub dry_run: bool,
     /// Succeed if the input has no records
@@ -98,7 +99,7 @@ pub enum Escape {
 /// `--on-error`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum OnError {
-    /// Send the records before it, and stop.
+    /// Send the preceding records, and then stop.
     Stop,
     /// Skip the record.
     Continue,

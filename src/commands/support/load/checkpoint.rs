@@ -193,7 +193,7 @@ impl State {
     /// 7 with the difference; 13 if the input cannot be read.
     pub(crate) fn check(&self, input: &Input, target: &Target, args: &Value) -> Result {
         let differs = |what: &str, then: &dyn std::fmt::Display, now: &dyn std::fmt::Display| {
-            let message = format!("checkpoint: {what} was {then}, is {now}");
+            let message = format!("checkpoint: {what} was {then}, but is now {now}");
             Err(Failure::checkpoint_mismatch(message).into())
         };
         let path = input.path.display().to_string();
@@ -232,7 +232,7 @@ impl State {
         if !input.has_fingerprint(&self.fingerprint, self.byte_offset)? {
             let what = format!("the part of {path} that was read has changed");
             return Err(Failure::checkpoint_mismatch(format!("checkpoint: {what}"))
-                .hint("begin anew without --resume")
+                .hint("start again without --resume")
                 .into());
         }
         Ok(())
@@ -317,7 +317,7 @@ mod tests {
 
         let other = Target { partitions: 4, ..target() };
         let message = refusal(state.check(&input, &other, &args));
-        assert_eq!(message, "checkpoint: the number of partitions was 3, is 4");
+        assert_eq!(message, "checkpoint: the number of partitions was 3, but is now 4");
         let other = Target { cluster_id: "0000".into(), ..target() };
         assert!(refusal(state.check(&input, &other, &args)).contains("cluster"));
         let message =

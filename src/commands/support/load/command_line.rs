@@ -7,7 +7,7 @@ use prkdb_types::shell::quoted;
 
 /// Returns the command line of this process with `--resume`, quoted for a shell.
 pub(crate) fn resume_command(job: &Job<'_>) -> String {
-    debug_assert!(job.run.checkpoint.is_some(), "only a checkpoint can be resumed");
+    debug_assert!(job.run.checkpoint.is_some(), "--resume requires a checkpoint");
     let words: Vec<OsString> = std::env::args_os().skip(1).collect();
     resuming(&words)
 }

@@ -114,7 +114,9 @@ pub(crate) fn conclude(
     let is_empty = tally.written == 0 && tally.rejected == 0;
     if is_empty && !job.run.allow_empty && matches!(end, End::Finished) {
         let message = format!("no records in {}", job.input.name());
-        return Err(Failure::rejected(message).hint("pass --allow-empty to accept that").into());
+        return Err(Failure::rejected(message)
+            .hint("pass --allow-empty to accept an empty input")
+            .into());
     }
     let has_checkpoint = match &end {
         End::Interrupted { is_resumable, .. } => *is_resumable,

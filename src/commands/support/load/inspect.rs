@@ -69,7 +69,7 @@ impl Judge<'_> {
         if self.job.is_format_named || begins_as_text && is_utf_8(begin) {
             return Ok(Some(Warning { message: message.into(), hint: "" }));
         }
-        let hint = "unpack or convert it; pass -0 if NUL ends its records, or --format to read it as it is";
+        let hint = "decompress or convert it; pass -0 if its records end with NUL, or --format to read it unchanged";
         Err(Failure::usage(message).hint(hint).into())
     }
 
@@ -153,7 +153,7 @@ impl Judge<'_> {
             Some(JsonLayout::ArrayOnOneLine) if is_event && !is_file => {
                 return Ok(Some(Warning {
                     message: "the input is one JSON array, and is stored as one record".into(),
-                    hint: "jq -c '.[]' makes a line, and so a record, of each element",
+                    hint: "jq -c '.[]' puts each element on its own line, so that it becomes a record",
                 }));
             }
             Some(JsonLayout::Array | JsonLayout::ArrayOnOneLine) => WHOLE_ARRAY,

@@ -56,7 +56,7 @@ fn choose_separator(
     options.separator = other;
     Ok(Some(Warning {
         message: format!("the fields are split at '{shown}', since no comma separates them").into(),
-        hint: "--separator names the separator",
+        hint: "use --separator to choose the separator",
     }))
 }
 
@@ -72,8 +72,11 @@ pub(super) fn two_separators(name: &str, begin: &[u8], comment: &[u8]) -> Result
     };
     if begin.array_windows().any(separates) {
         return Ok(Some(Warning {
-            message: format!("the fields are split at ',', but '{shown}' fits too").into(),
-            hint: "--separator names the separator",
+            message: format!(
+                "the fields are split at ',', but the separator could also be '{shown}'"
+            )
+            .into(),
+            hint: "use --separator to choose the separator",
         }));
     }
     let message =
@@ -148,7 +151,7 @@ pub(super) fn looks_like_csv(begin: &[u8]) -> Option<Warning> {
         "the input looks like CSV with {what}, but each line is only split at its first comma; \
          pass --format csv to read it as CSV"
     );
-    Some(Warning { message: message.into(), hint: "--format delimited confirms this reading" })
+    Some(Warning { message: message.into(), hint: "pass --format delimited if this is intended" })
 }
 
 /// Returns a warning if the row below the header has the units of the columns.
@@ -156,8 +159,8 @@ fn units(begin: &[u8], options: &TableOptions, input: &InputArgs) -> Option<Warn
     let sample = Sample::of(begin, options.separator, &options.comment);
     let line = input.skip_lines + sample.units_row().filter(|_| options.has_header)?;
     Some(Warning {
-        message: format!("line {line} looks like a row of units, and is taken for a record").into(),
-        hint: "remove the line if it is no record",
+        message: format!("line {line} looks like a row of units, but is loaded as a record").into(),
+        hint: "remove the line if it is not a record",
     })
 }
 
@@ -171,9 +174,9 @@ fn names(
     let input = job.input;
     if !options.has_header {
         let warning = Warning {
-            message: "the first row looks like the names of the columns, and is taken for a record"
+            message: "the first row looks like the names of the columns, but is loaded as a record"
                 .into(),
-            hint: "pass --header-row, or name the column of the key: --key-column",
+            hint: "pass --header-row, or select the key column by name with --key-column",
         };
         return Ok(looks_like_names(begin, options.separator).then_some(warning));
     }
@@ -188,9 +191,11 @@ fn names(
     match first_row(begin, options.separator, &options.comment) {
         FirstRow::Names => Ok(None),
         FirstRow::Unclear => Ok(Some(Warning {
-            message: "the first row is taken for the names of the columns, not for a record".into(),
-            hint: "pass --header-row if it has the names; if it is a record, name the column of the value by its \
-                   number: --value-column",
+            message:
+                "the first row is used as the names of the columns, and is not loaded as a record"
+                    .into(),
+            hint: "pass --header-row if it is a header; if it is a record, select the value column by number with \
+                   --value-column",
         })),
         FirstRow::Record => {
             let message = format!(
@@ -198,8 +203,8 @@ fn names(
             );
             Err(Failure::usage(message)
                 .hint(
-                    "write a row with the names above it, or name the column of the value by its number: \
-                     --value-column; pass --header-row if the row has the names",
+                    "add a header row, or select the value column by number with --value-column; pass --header-row \
+                     if the row is a header",
                 )
                 .into())
         }
@@ -210,11 +215,11 @@ fn names(
 fn doubtful_names(begin: &[u8], separator: u8, comment: &[u8], is_csv: bool) -> Option<Warning> {
     match names_of(begin, separator, comment)? {
         Names::Title => Some(Warning {
-            message: "the first row has a single name, as a title has, and is taken for the names of the columns".into(),
-            hint: "--skip-lines N skips the lines above the names",
+            message: "the first row has a single field and may be a title, but is used as the names of the columns".into(),
+            hint: "--skip-lines N skips the lines above the header",
         }),
         Names::Quoted if !is_csv && separator == b'\t' => Some(Warning {
-            message: "the fields are in quotes, which belong to the text of a TSV file".into(),
+            message: "the fields are in quotes, which are stored as part of the text in a TSV file".into(),
             hint: "pass --format csv --separator '\\t' to read them without the quotes",
         }),
         Names::Quoted | Names::Plain => None,

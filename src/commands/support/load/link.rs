@@ -78,7 +78,10 @@ impl Link {
         let named = record.partition?;
         if named >= partitions.count() {
             let remedy = if record.is_printed { "; pass --repartition" } else { "" };
-            return Some(format!("partition {named}: there are {}{remedy}", partitions.count()));
+            return Some(format!(
+                "partition {named} does not exist: the partition count is {}{remedy}",
+                partitions.count()
+            ));
         }
         let own = self.other_partition(record).filter(|_| requires_own_partition(partitions))?;
         Some(format!("partition {named}: the key belongs to partition {own}"))

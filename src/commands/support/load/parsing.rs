@@ -110,10 +110,13 @@ impl InputArgs {
         if self.is_pipe() && run.checkpoint.is_some() {
             let name = if self.is_stdin() { "standard input" } else { "a pipe" };
             let failure = Failure::usage(format!("--checkpoint: {name} cannot be read again"));
-            return Err(failure.hint("name a FILE, or skip records with --skip").into());
+            return Err(failure.hint("specify a FILE, or skip records with --skip").into());
         }
         if self.is_stdin() {
-            input::refuse_terminal(command, "name a FILE, or give records by a pipe")?;
+            input::refuse_terminal(
+                command,
+                "specify a FILE, or pipe the records to standard input",
+            )?;
         }
         if run.max_errors > 0 && run.on_error == OnError::Stop {
             return Err(Failure::usage("--max-errors: needs --on-error continue").into());
@@ -146,11 +149,12 @@ impl InputArgs {
             ("--comment", self.comment.is_some() && format == Format::Frames),
         ];
         match wrong.iter().chain(foreign).find(|(_, is_wrong)| *is_wrong) {
-            Some((flag, _)) => {
-                Err(Failure::usage(format!("{flag}: not for the format of {}", self.name()))
-                    .hint("choose the format with --format")
-                    .into())
-            }
+            Some((flag, _)) => Err(Failure::usage(format!(
+                "{flag}: does not apply to the format of {}",
+                self.name()
+            ))
+            .hint("choose the format with --format")
+            .into()),
             None => Ok(()),
         }
     }
@@ -193,7 +197,7 @@ impl InputArgs {
         } else if separator.contains(&terminator) {
             Some("contains the record terminator")
         } else if is_escaped && separator.contains(&b'\\') {
-            Some("holds a backslash, which --escape c reads")
+            Some("contains a backslash, which --escape c would interpret")
         } else {
             None
         };
@@ -213,7 +217,8 @@ impl InputArgs {
         let separator = match *self.separator(default)? {
             [byte] if byte != b'\n' && byte != b'"' && byte != b'\r' => byte,
             _ => {
-                let message = "--separator: must be one byte, no quote and no line break";
+                let message =
+                    "--separator: must be one byte, and cannot be a quote or a line break";
                 return Err(Failure::usage(message).into());
             }
         };
@@ -236,10 +241,10 @@ impl InputArgs {
 /// Exit 2.
 pub(crate) fn column(text: &str) -> Result<ColumnName> {
     if text.is_empty() {
-        return Err(Failure::usage("a column has no empty name").into());
+        return Err(Failure::usage("a column name cannot be empty").into());
     }
     match text.parse::<usize>() {
-        Ok(0) => Err(Failure::usage("columns count from 1").into()),
+        Ok(0) => Err(Failure::usage("column numbers start at 1").into()),
         Ok(number) => Ok(ColumnName::Number(number)),
         Err(_) => Ok(ColumnName::Name(text.to_owned())),
     }

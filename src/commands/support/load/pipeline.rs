@@ -206,7 +206,7 @@ impl<'a> Pipeline<'a> {
             let items = chunk.map_err(|error| {
                 let failure = Failure::io(format_args!("read {}", self.options.input), &error);
                 if source.is_live && error.kind() == std::io::ErrorKind::InvalidData {
-                    failure.hint("records that are stored already may be wrong; a FILE is checked before its first record")
+                    failure.hint("the records that are already stored may be wrong; pass a FILE to have the input checked before loading")
                 } else {
                     failure
                 }

@@ -126,7 +126,7 @@ fn as_at_the_checkpoint(job: &Job<'_>, now: Arc<Partitions>) -> Result<(Arc<Part
     match now.with_range_starts(starts).filter(|_| is_same) {
         Some(then) => Ok((Arc::new(then), target.partitions)),
         None if is_same => Err(Failure::checkpoint_mismatch(
-            "checkpoint: the collection never had its ranges".to_owned(),
+            "checkpoint: its key ranges do not match the collection".to_owned(),
         )
         .into()),
         // The comparison of the targets names the difference.
@@ -252,7 +252,7 @@ fn check_partition(job: &Job<'_>, partitions: u32) -> Result {
     match job.shape.partition {
         Some(named) if named >= partitions => {
             let message = format!(
-                "partition {named} of collection '{}': there are {partitions}",
+                "partition {named} of collection '{}' does not exist: the partition count is {partitions}",
                 job.collection
             );
             Err(Failure::of(ErrorCode::PartitionNotFound, message).into())
@@ -265,7 +265,7 @@ fn batch_bytes(job: &Job<'_>, limits: &wire::Limits, partitions: u32) -> Result<
     let most = limits.max_message_bytes.saturating_sub(MESSAGE_OVERHEAD);
     if most > 0 && job.run.batch_bytes > most {
         let (asked, most) = (readable_size(job.run.batch_bytes), readable_size(most));
-        let message = format!("--batch-bytes: {asked} is more than the server takes, {most}");
+        let message = format!("--batch-bytes: {asked} exceeds the server's limit of {most}");
         return Err(Failure::usage(message).into());
     }
     Ok(job.run.batch_bytes.min(OPEN_BYTES_MAX / u64::from(partitions.max(1))))

@@ -48,7 +48,7 @@ pub(crate) fn check(job: &Job<'_>) -> Result {
             continue;
         };
         let message = format!("--rejects: {} is {what}", path.display());
-        return Err(Failure::usage(message).hint("name another file").into());
+        return Err(Failure::usage(message).hint("specify another file").into());
     }
     Ok(())
 }

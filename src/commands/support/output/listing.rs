@@ -104,7 +104,7 @@ impl Output {
             Format::Prometheus => "prometheus",
             _ => return Ok(()),
         };
-        Err(Failure::usage(format!("output format '{name}': this command does not know it"))
+        Err(Failure::usage(format!("output format '{name}': this command does not support it"))
             .hint("one of: table, plain, json, ndjson, csv")
             .into())
     }

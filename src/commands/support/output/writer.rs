@@ -21,7 +21,7 @@ use super::{
 pub enum Format {
     /// Aligned columns with units, for people.
     Table,
-    /// Tab-separated lines; the default if stdout is no terminal.
+    /// Tab-separated lines; the default if stdout is not a terminal.
     Plain,
     /// One JSON document.
     Json,

@@ -48,7 +48,7 @@ pub(super) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
                 return None;
             }
             let (_, own) = OTHER_NAMES.iter().find(|(other, _)| *other == name)?;
-            Some(format!("it is called: prkdb {own}"))
+            Some(format!("the equivalent command is: prkdb {own}"))
         }
         ErrorKind::UnknownArgument
             if matches!(
@@ -57,7 +57,7 @@ pub(super) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
             ) =>
         {
             Some(
-                "others on this machine can read a command line: set PRKDB_TOKEN, or --token-file"
+                "other users of this machine can see command lines: set PRKDB_TOKEN, or pass --token-file"
                     .to_owned(),
             )
         }

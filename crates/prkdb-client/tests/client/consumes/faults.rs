@@ -114,7 +114,10 @@ async fn a_partition_that_does_not_exist_is_named() {
     };
     let error = Consumer::open(&fake.client().await, "events", options).await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::PartitionNotFound);
-    assert_eq!(error.to_string(), "collection 'events' has no partition 2, but 2");
+    assert_eq!(
+        error.to_string(),
+        "collection 'events' has no partition 2; its partition count is 2"
+    );
 }
 
 #[tokio::test]

@@ -146,10 +146,10 @@ impl<R: Read> Read for Unpacked<R> {
             let message = match error.to_string() {
                 _ if error.raw_os_error().is_some() => return error,
                 said if said.contains("too much memory") => format!(
-                    "unpacking needs more than {} MiB (unpack-window); use zstd -dc --long=31",
+                    "decompression needs more than {} MiB (unpack-window); use zstd -dc --long=31",
                     1 << (UNPACK_WINDOW_LOG_MAX - 20)
                 ),
-                said => format!("its {} data is damaged or cut short: {said}", self.0),
+                said => format!("its {} data is damaged or truncated: {said}", self.0),
             };
             io::Error::new(io::ErrorKind::InvalidData, message)
         })
@@ -255,8 +255,8 @@ mod tests {
     fn damage_and_a_large_window_are_errors() {
         let (gzip, zstd) = (gzip(b"a,1\n"), zstd::encode_all(&b"a,1\n"[..], 1).unwrap());
         for (bytes, why) in [
-            (&gzip[..gzip.len() - 1], "gzip data is damaged or cut short"),
-            (&zstd[..zstd.len() - 1], "zstd data is damaged or cut short"),
+            (&gzip[..gzip.len() - 1], "gzip data is damaged or truncated"),
+            (&zstd[..zstd.len() - 1], "zstd data is damaged or truncated"),
             (b"\x28\xb5\x2f\xfd\0\xa0\x01\0\0", "(unpack-window)"),
             (b"\xff\xfea\0b", "ends inside a character"),
             (b"\xff\xfea\0\x3e\xd8b\0", "half of a surrogate pair"),

@@ -150,7 +150,7 @@ pub(super) fn check_once(name: &str, names: &[String]) -> Result<(), String> {
     let mut places = (1..).zip(names).filter(|(_, other)| *other == name).map(|(at, _)| at);
     match (places.next(), places.next()) {
         (Some(one), Some(other)) => Err(format!(
-            "column '{name}' appears twice, at {one} and {other}; name columns by their numbers"
+            "column '{name}' appears twice, at {one} and {other}; select columns by number"
         )),
         _ => Ok(()),
     }
@@ -165,8 +165,8 @@ pub(super) fn check_single(row: &[u8]) -> Result<(), String> {
             let shown =
                 if separator == b'\t' { "\\t".into() } else { char::from(separator).to_string() };
             return Err(format!(
-                "the table has one column; --separator '{shown}' would give {columns}. If it is one, put its name \
-                 into quotes"
+                "the table has one column; --separator '{shown}' would give {columns}. If one column is correct, put \
+                 its name in quotes"
             ));
         }
     }

@@ -161,7 +161,7 @@ impl Fields {
                 }
                 (State::AfterQuote, _) => {
                     return Err(
-                        "text follows a closing quote; a quote inside of quotes is doubled",
+                        "text follows a closing quote; a quote inside a quoted field must be doubled",
                     );
                 }
                 (State::Plain, b'"') if self.is_blank() => {

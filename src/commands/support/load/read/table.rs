@@ -185,7 +185,7 @@ impl Table {
                 })
             }
             (ColumnName::Name(name), None) => {
-                Err(format!("no first row to find column '{name}' in"))
+                Err(format!("cannot find column '{name}': the input has no header row"))
             }
         };
         self.keys = self.options.key_columns.iter().map(find).collect::<Result<_, _>>()?;
@@ -197,7 +197,7 @@ impl Table {
         self.columns = names.map_or(needed, <[String]>::len);
         if needed > self.columns {
             return Err(format!(
-                "column {needed} is asked for, the first row has {}",
+                "column {needed} is selected, but the first row has {}",
                 self.columns
             ));
         }
@@ -345,7 +345,7 @@ impl Reader for Table {
                 self.similar_line,
                 "looks like the header of a joined file with other columns: load each file separately",
             ),
-            (self.total_line, "looks like a row of totals, and is taken for a record"),
+            (self.total_line, "looks like a row of totals, but is loaded as a record"),
         ];
         doubts
             .into_iter()

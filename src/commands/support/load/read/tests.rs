@@ -227,7 +227,7 @@ fn wrong_json_lines_say_why() {
         ("{\"key\":\"a\",\"key_b64\":\"AA==\",\"value\":1}", "both 'key'"),
         ("{\"key\":\"a\",\"value_b64\":\"?\"}", "value_b64:"),
         ("{\"key\":\"\",\"value\":1}", "empty key"),
-        ("{\"key\":\"a\",\"value\":1,\"op\":\"delete\"}", "takes no value"),
+        ("{\"key\":\"a\",\"value\":1,\"op\":\"delete\"}", "cannot be combined with a value"),
         ("nonsense", "at column"),
     ] {
         let items = read(JsonLines::new(scanner(line.as_bytes()), Vec::new(), LineFormat::Keys));
