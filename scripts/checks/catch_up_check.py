@@ -209,7 +209,7 @@ def size(path: Path) -> int:
 
 def log_end(node: Node) -> str:
     """Returns the end of a node's log, without the warning that such a small disk causes all the time."""
-    lines = [line for line in node.log.read_text().splitlines() if "no room for a checkpoint" not in line]
+    lines = [line for line in node.log.read_text().splitlines() if "not enough free disk space for a checkpoint" not in line]
     return "\n".join([f"== {node.log.name}, {percent_full(node)} % full", *lines[-30:]])
 
 

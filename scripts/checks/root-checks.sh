@@ -62,7 +62,7 @@ for n in $(seq 400); do
   if prkdb put "key-$n" --value-file "$work/value" --retries 0 >/dev/null 2>"$work/error"; then
     last=$n
   else
-    grep -q 'no room' "$work/error" || fail "refused for another reason: $(cat "$work/error")"
+    grep -q 'enough free space' "$work/error" || fail "refused for another reason: $(cat "$work/error")"
     code=0
     prkdb status -o json >"$work/status" 2>&1 || code=$?
     if [ "$code" -eq 10 ] && grep -q disk_full "$work/status" && [[ $(probe /readyz) == *"disk is full"* ]]; then break; fi

@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NoCheckpoint {
     /// The disk is too full.
-    #[error("the disk has no room for it")]
+    #[error("there is not enough free disk space for it")]
     NoRoom,
     /// None may be taken now.
     #[error("{0}")]
@@ -190,7 +190,7 @@ fn take(shared: &Shared, job: CheckpointJob) -> Result<(), NoCheckpoint> {
             Ok(())
         }
         Ok(CheckpointDone::NoRoom) => {
-            warn!(shard = shared.number, index, "no room for a checkpoint");
+            warn!(shard = shared.number, index, "not enough free disk space for a checkpoint");
             Err(NoCheckpoint::NoRoom)
         }
         Err(error) => {

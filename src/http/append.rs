@@ -311,7 +311,7 @@ fn failure(error: &ClientError, lines: &[Line]) -> super::reply::Error {
     }
     Failure::of(
         ErrorCode::UnknownOutcome,
-        format!("some partitions have their records, others failed: {error}"),
+        format!("records were appended to some partitions, and other partitions failed: {error}"),
     )
     .outcome(Outcome::Unknown)
     .details(serde_json::json!({ "appended_partitions": appended }))

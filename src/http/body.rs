@@ -9,13 +9,15 @@ use super::{Error, Result, reply::invalid};
 
 pub(super) fn check(headers: &HeaderMap) -> Result<()> {
     if headers.contains_key(CONTENT_RANGE) {
-        let failure = invalid("the body is a part (Content-Range), and only whole ones are taken");
-        return Err(failure.hint("send it again from its first byte").into());
+        let failure = invalid("partial bodies (Content-Range) are not supported");
+        return Err(failure.hint("send the whole body").into());
     }
     for (name, plain) in [(CONTENT_ENCODING, "identity"), (TRANSFER_ENCODING, "chunked")] {
         if let Some(coding) = other_coding(headers, &name, plain) {
-            let failure = invalid(format!("the body is packed ({name}: {coding:.40})"))
-                .hint("send it unpacked; without the header, the packed bytes are stored");
+            let failure = invalid(format!(
+                "compressed bodies are not supported ({name}: {coding:.40})"
+            ))
+            .hint("send the body uncompressed, or omit the header to store the compressed bytes");
             return Err(Error::from(failure).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
     }

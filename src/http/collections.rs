@@ -38,7 +38,10 @@ pub(super) async fn describe(call: Call) -> Result {
 pub(super) async fn create(call: Call) -> Result {
     let Settings { partitions, ttl, retention, key_index, split_keys } = call.json_body()?;
     if partitions.is_some() && split_keys.is_some() {
-        return Err(invalid("partitions: split_keys decides their number").into());
+        return Err(invalid(
+            "partitions cannot be combined with split_keys, which determines their number",
+        )
+        .into());
     }
     let partitions = partitions.map_or(0, NonZeroU32::get);
     let mut settings = wire::CollectionSettings { partitions, ..Default::default() };

@@ -68,7 +68,7 @@ async fn cut_off(node: &Node) -> Failure {
         sleep(CHECK_EVERY).await;
         checks = if node.cluster().is_cut_off() { checks + 1 } else { 0 };
     }
-    let message = format!("node {} reaches no majority of the cluster", node.node_id());
+    let message = format!("node {} cannot reach a majority of the cluster", node.node_id());
     Failure::of(ErrorCode::NoLeader, message).hint("resume at another node, with Last-Event-ID")
 }
 

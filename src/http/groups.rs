@@ -122,10 +122,10 @@ pub(super) async fn reset(call: Call) -> Result {
         Reset { collection: Some(collection), to: Some(to), .. } => {
             plan(&call, group, collection, &to).await
         }
-        _ => {
-            Err(invalid("the body needs 'collection' and 'to', or the 'plan' of an earlier answer")
-                .into())
-        }
+        _ => Err(invalid(
+            "the body needs 'collection' and 'to', or the 'plan' of an earlier response",
+        )
+        .into()),
     }
 }
 

@@ -41,7 +41,9 @@ impl CollectionId {
             })
         });
         let failure = || invalid(format!("'{text:.60}' is not the id of a collection"));
-        Ok(parsed.ok_or_else(|| failure().hint("send Prkdb-Collection-Id as an answer had it"))?)
+        Ok(parsed.ok_or_else(|| {
+            failure().hint("send the Prkdb-Collection-Id of an earlier response unchanged")
+        })?)
     }
 
     /// Returns the id that a request expects.
@@ -73,7 +75,7 @@ impl CollectionId {
             "the request is meant for another {other}: '{name}' has the id {current}, not {self}"
         );
         let failure = Failure::of(ErrorCode::IdentityMismatch, message).hint(
-            "read it again from the start: its offsets and versions are not those that you know",
+            "read the collection again from the start, because your offsets and versions do not apply to it",
         );
         Err(Error::from(failure).with_status(StatusCode::PRECONDITION_FAILED))
     }

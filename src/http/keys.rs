@@ -25,7 +25,7 @@ use super::{
 fn key(call: &Call) -> Result<Vec<u8>> {
     let key = call.key.clone().or(call.query.base64("key_b64")?);
     Ok(key.ok_or_else(|| {
-        Failure::of(ErrorCode::KeyEmpty, "the request names no key")
+        Failure::of(ErrorCode::KeyEmpty, "the request does not specify a key")
             .hint("add /KEY, or ?key_b64=BASE64")
     })?)
 }
@@ -96,7 +96,7 @@ pub(super) async fn put(call: Call) -> Result {
 
 pub(super) async fn delete(call: Call) -> Result {
     if call.header(IF_NONE_MATCH).is_some() {
-        return Err(invalid("a delete takes If-Match, and not If-None-Match").into());
+        return Err(invalid("a delete supports If-Match, but not If-None-Match").into());
     }
     let key = key(&call)?;
     let write = |expected| {

@@ -115,7 +115,7 @@ impl HttpApi for Api {
             };
             let answered = timeout(CALL_TIME_MAX, self.dispatch(&origin, found, request)).await;
             let answered = answered.unwrap_or_else(|_| {
-                Err(Failure::of(late, format!("no answer within {CALL_TIME_MAX:?}")).into())
+                Err(Failure::of(late, format!("no response within {CALL_TIME_MAX:?}")).into())
             });
             let response = answered.unwrap_or_else(Error::into_response);
             self.node.metrics().http(name, response.status().as_u16(), began.elapsed());
@@ -136,8 +136,10 @@ impl Api {
             Found::Route(route, parts) => self.call(origin, route, &parts, request).await,
             Found::File(file) => Ok(file.response()),
             Found::OtherMethods(allowed) => {
-                let failure =
-                    reply::invalid(format!("this path takes {allowed}, not {}", request.method()));
+                let failure = reply::invalid(format!(
+                    "this path supports {allowed}, not {}",
+                    request.method()
+                ));
                 let refused = Error::from(failure).with_status(StatusCode::METHOD_NOT_ALLOWED);
                 Ok(reply::with_header(refused.into_response(), ALLOW, &allowed))
             }
@@ -187,6 +189,13 @@ impl Api {
             headers: head.headers,
             body,
         };
+        if route.method != "GET" && origin.is_abandoned() {
+            let message =
+                "the client closed the connection before the request began; nothing was changed";
+            return Err(reply::invalid(message)
+                .hint("keep the connection open until the response arrives")
+                .into());
+        }
         let response = if route.path.contains("{collection}") {
             self.call_on_collection(route, call).await?
         } else {

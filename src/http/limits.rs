@@ -132,7 +132,8 @@ impl Limits {
         while readable > 0
             && let Some(frame) = body.frame().await
         {
-            let frame = frame.map_err(|error| invalid(format!("the body broke off: {error}")))?;
+            let frame =
+                frame.map_err(|error| invalid(format!("the body is incomplete: {error}")))?;
             let data = frame.into_data().unwrap_or_default();
             readable = readable.saturating_sub(data.len());
             is_too_large |= bytes.len() + data.len() > limit;

@@ -48,7 +48,7 @@ impl Query {
             if !known.contains(&name.as_str()) {
                 let hint = match nearest(&name, known.iter().copied()) {
                     Some(near) => format!("did you mean '{near}'?"),
-                    None => format!("this request takes: {}", known.join(", ")),
+                    None => format!("the parameters of this request are: {}", known.join(", ")),
                 };
                 return Err(invalid(format!("unknown parameter '{name}'")).hint(hint).into());
             }
@@ -63,7 +63,7 @@ impl Query {
     pub(super) fn only(&self, known: &[&str], form: &str) -> Result<()> {
         match self.0.keys().find(|name| *name != "ints" && !known.contains(&name.as_str())) {
             Some(name) => {
-                Err(invalid(format!("the parameter '{name}' does not go with {form}")).into())
+                Err(invalid(format!("the parameter '{name}' cannot be used with {form}")).into())
             }
             None => Ok(()),
         }

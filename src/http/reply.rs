@@ -18,7 +18,7 @@ pub(super) const JSON: &str = "application/json";
 pub(super) const NDJSON: &str = "application/x-ndjson";
 pub(super) const EVENTS: &str = "text/event-stream";
 
-pub(super) const TRY_AGAIN: &str = "try again, or ask another node";
+pub(super) const TRY_AGAIN: &str = "retry the request, or send it to another node";
 
 pub(super) type Result<T = HttpResponse> = std::result::Result<T, Error>;
 

@@ -211,6 +211,7 @@ pub(super) fn distinct<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> V
 }
 
 pub(super) fn random() -> Result<u64> {
-    getrandom::u64()
-        .map_err(|error| Failure::new(ErrorCode::Internal, format!("draw an id: {error}")).into())
+    getrandom::u64().map_err(|error| {
+        Failure::new(ErrorCode::Internal, format!("generate an ID: {error}")).into()
+    })
 }

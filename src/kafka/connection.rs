@@ -62,6 +62,7 @@ pub(super) struct Session {
     place: Connection,
     fetches: AtomicUsize,
     pub(super) host: IpAddr,
+    pub(super) origin: Arc<Origin>,
     /// Which of the node's Kafka listeners the client has reached, from 0.
     pub(super) listener: usize,
     pub(super) sequences: OpenSequences,
@@ -90,7 +91,8 @@ impl Session {
             host: origin.address(),
             listener,
             sequences: OpenSequences::default(),
-            login: Login::new(origin),
+            login: Login::new(Arc::clone(&origin)),
+            origin,
             batches: Arc::new(Semaphore::new(BATCHES_MAX)),
             commits: OpenCommits::default(),
             pattern: LastPattern::default(),
@@ -292,7 +294,7 @@ async fn send(
         if unread.time() >= STALL_TIME_MAX && node.limits().is_short_of_answers() {
             node.metrics().limit(names::NODE_ANSWERS);
             let reason = format!(
-                "the client does not read its answer, and memory is short ({})",
+                "the client is not reading its response, and memory is short ({})",
                 names::NODE_ANSWERS
             );
             tracing::warn!(client = %session.host, "closing a connection: {reason}");

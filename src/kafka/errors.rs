@@ -21,7 +21,7 @@ impl Closed {
     }
 
     pub(super) fn truncated() -> Self {
-        Self::new("the request is shorter than its lengths say")
+        Self::new("the request is shorter than its length fields specify")
     }
 }
 

@@ -12,7 +12,7 @@ use prkdb_node::{
     scrub,
     security::Action,
 };
-use prkdb_storage::Fetch;
+use prkdb_storage::{Fetch, bug::bug};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -120,7 +120,7 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
                 place,
                 next_offset,
                 bytes_max,
-                is_committed: request.isolation_level == READ_COMMITTED,
+                is_committed: request.isolation_level == READ_COMMITTED && !bug!(IsolationIgnored),
                 data,
             }));
         }

@@ -30,7 +30,7 @@ pub(super) trait Body {
 impl<T: Encodable> Body for T {
     fn write(self, version: i16, frame: &mut Frame) -> Result<(), Closed> {
         let encoded = self.encode(&mut frame.tail, version);
-        encoded.map_err(|error| Closed::new(format!("cannot encode the answer: {error}")))
+        encoded.map_err(|error| Closed::new(format!("cannot encode the response: {error}")))
     }
 }
 

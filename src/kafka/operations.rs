@@ -43,8 +43,8 @@ pub(super) fn reassign(
     _: AlterPartitionReassignmentsRequest,
 ) -> impl Future<Output = AlterPartitionReassignmentsResponse> {
     let refused = use_command(
-        "in PrkDB every member has every partition",
-        "member add, or prkdb member remove",
+        "PrkDB assigns replicas to whole shards, not to single partitions",
+        "rebalance, prkdb member add, or prkdb member remove",
     );
     let response =
         AlterPartitionReassignmentsResponse::default().with_error_code(call.code(&refused));

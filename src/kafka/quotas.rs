@@ -129,7 +129,8 @@ fn change(
             _ => return Err(invalid(format!("PrkDB has {WRITE_RATE} and {READ_RATE}, not {key}"))),
         };
         let bytes = if operation.remove { Some(0) } else { whole_bytes(operation.value) };
-        let bytes = bytes.ok_or_else(|| invalid(format!("{key} must be a number from 1 on")))?;
+        let bytes =
+            bytes.ok_or_else(|| invalid(format!("{key} must be a number of at least 1")))?;
         if rate.replace(bytes).is_some() {
             return Err(invalid(format!("{key} is set twice")));
         }

@@ -216,6 +216,9 @@ impl Request {
             session.login.check_decided()?;
             return Ok(Box::pin(ready(Ok(Some(frame)))));
         }
+        if is_late(api, &message, session) {
+            return Ok(Box::pin(ready(Ok(None))));
+        }
         if let Message::OffsetCommit(request) = message {
             let submitted = commits::submit(&call, *request).await;
             return Ok(Box::pin(async move {
@@ -226,6 +229,10 @@ impl Request {
         }
         let Message::Produce(request) = message else {
             return Ok(Box::pin(async move {
+                // The request may have waited behind others.
+                if is_late(api, &message, &call.session) {
+                    return Ok(None);
+                }
                 message.answer(&call, &mut frame).await?;
                 count(&call);
                 Ok(Some(frame))
@@ -242,6 +249,18 @@ impl Request {
             response.write(version, &mut frame).map(|()| Some(frame))
         }))
     }
+}
+
+/// Returns whether a request is discarded because its client has given it up, and may have retried it already.
+///
+/// Clients do not wait for the response when they leave a group or produce with `acks=0`, so those requests are applied.
+fn is_late(api: &Api, message: &Message, session: &Session) -> bool {
+    let may_be_retried = match message {
+        Message::Produce(request) => request.acks != 0,
+        Message::OffsetCommit(_) | Message::InitProducerId(_) | Message::TxnOffsetCommit(_) => true,
+        _ => matches!(api.method, Method::KafkaAdmin),
+    };
+    may_be_retried && session.origin.is_abandoned()
 }
 
 fn api_versions(_: &Call, _: ApiVersionsRequest) -> impl Future<Output = ApiVersionsResponse> {

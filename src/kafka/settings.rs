@@ -21,14 +21,14 @@ pub(super) type Configs = BTreeMap<String, String>;
 /// The settings that have an effect, and which.
 const EFFECTS: &[(&str, &str)] = &[
     (CLEANUP_POLICY, "`delete` applies the retention, `compact` compacts each partition"),
-    (TOMBSTONE_RETENTION_MS, "the least time for which compaction keeps a tombstone"),
+    (TOMBSTONE_RETENTION_MS, "the minimum time for which compaction keeps a tombstone"),
     (MAX_MESSAGE_BYTES, "the largest batch of a Kafka client, up to `--max-message`"),
     (TIMESTAMP_TYPE, "`LogAppendTime` gives the records of Kafka clients the node's time"),
     (DIRTY_RATIO, "the share of a partition's bytes that must be new before it is compacted again"),
-    (LAG_MS, "the age, since their append, below which records are not compacted"),
+    (LAG_MS, "the minimum time between the append of a record and its removal by compaction"),
     (
         KEY_INDEX,
-        "whether a new topic gets a key index; by default only with the policy `compact` alone",
+        "whether a new topic gets a key index; by default it does only if its policy is exactly `compact`",
     ),
     (RETENTION_BYTES, "the size of a partition beyond which its oldest records are removed"),
     (RETENTION_MS, "the age, since their append, at which records are removed"),

@@ -47,7 +47,7 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
             if repeated.contains(&topic.name) {
                 return Err(Error::Kafka(
                     Code::InvalidRequest,
-                    "the request names the topic twice".to_owned(),
+                    "the request lists the topic twice".to_owned(),
                 ));
             }
             if response.topics.len() >= CREATIONS_MAX {
@@ -100,7 +100,7 @@ fn definition(call: &Call, topic: &CreatableTopic) -> Result<Definition> {
     // Every voter has every partition. Fewer copies than requested would be a broken promise.
     let (factor, voters) = (topic.replication_factor, int32(call.node().replication_factor()));
     if factor != -1 && !(1..=voters).contains(&factor.into()) {
-        let message = format!("replication factor {factor}: this cluster takes 1 to {voters}");
+        let message = format!("replication factor {factor}: this cluster supports 1 to {voters}");
         return Err(Error::Kafka(Code::InvalidReplicationFactor, message));
     }
     let partitions = match (topic.num_partitions, topic.assignments.len()) {
@@ -136,7 +136,7 @@ fn free_name(call: &Call, name: &str) -> Result<CollectionName> {
             Err(invalid(format!("topic '{name}' differs from '{}' only in case", row.name)))
         }
         None if name.is_system() => {
-            Err(invalid(format!("topic '{name}': PrkDB keeps this name for itself")))
+            Err(invalid(format!("topic '{name}': this name is reserved for PrkDB")))
         }
         None => Ok(name),
     }

@@ -102,7 +102,7 @@ fn epoch(row: &Row) -> i16 {
 fn partition_of(route: &Route, index: i32) -> Result<Partition> {
     if route.collection.has_ranges() {
         // A split would have to divide the pending keys of a transaction.
-        warn!(topic = %route.collection.name, "a transaction is refused: a collection with ranges takes none");
+        warn!(topic = %route.collection.name, "a transaction is refused: collections with ranges do not support Kafka transactions");
         return Err(Code::InvalidTopicException.into());
     }
     Ok(Partition {

@@ -21,7 +21,8 @@ const OPEN_SEGMENTS_MIN: u64 = 16;
 /// `status` warns when so much of a limit is used.
 const WARNING_PERCENT: u128 = 80;
 
-pub(crate) const FILES_HINT: &str = "let the node open more files (LimitNOFILE=, ulimit -n)";
+pub(crate) const FILES_HINT: &str =
+    "raise the node's limit of open files (LimitNOFILE=, ulimit -n)";
 pub(crate) const MAPS_HINT: &str = "remove records, or raise vm.max_map_count and restart the node";
 
 impl Config {
@@ -100,6 +101,9 @@ pub(crate) fn usages(node: &Node) -> Vec<Usage> {
         usage("cache_memory", (budget.used(MemoryUse::Caches), budget.cache_bytes_max()), None),
         usage("compaction_memory", budget.cleaning_bytes(), None),
         usage("read_buffers", node.cold_reads().buffers.bytes(), None),
+        usage("read_stream_pages", node.read_memory.page_bytes(), None),
+        usage("read_stream_caches", node.read_memory.caches.bytes(), None),
+        usage("watch_versions", node.read_memory.versions.bytes(), None),
         usage("open_segments", budget.files().open_segments(), None),
         usage(
             "memory_maps",
@@ -109,7 +113,11 @@ pub(crate) fn usages(node: &Node) -> Vec<Usage> {
         usage(
             "partitions",
             (catalog.live_partitions(), LIVE_PARTITIONS_MAX),
-            Some(["partitions", "none can be added", "drop collections: prkdb collection list"]),
+            Some([
+                "partitions",
+                "no partition can be added",
+                "drop collections: prkdb collection list",
+            ]),
         ),
         usage(
             "partition_numbers",
@@ -117,7 +125,7 @@ pub(crate) fn usages(node: &Node) -> Vec<Usage> {
             Some([
                 "numbers of partitions",
                 "no partition can be added or moved",
-                "a number is never used again: copy the collections to a new cluster",
+                "partition numbers are never reused: copy the collections to a new cluster",
             ]),
         ),
     ];

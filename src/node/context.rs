@@ -275,7 +275,8 @@ impl Context {
         self.authorise(action, Resource::Collection(collection))?;
         let route = self.node.route(collection)?;
         if action == Action::Write && route.collection.name.is_system() {
-            let message = format!("collection '{collection}' is written by the node alone");
+            let message =
+                format!("collection '{collection}' is internal, and clients cannot write to it");
             return Err(Failure::new(ErrorCode::InvalidArgument, message));
         }
         Ok(route)

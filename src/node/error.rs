@@ -165,8 +165,7 @@ impl NodeError {
                 _ => "",
             },
             Self::Directory(DirError::WrongKind { found: Kind::Embedded, .. }) => {
-                "it belongs to an embedded database (PrkDb): let that program copy its data into a node through a \
-                 client, and give the node a directory of its own"
+                "it belongs to an embedded database (PrkDb): give the node its own directory, and copy the data with a client"
             }
             Self::Directory(DirError::Io { action: "create", source, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -174,7 +173,7 @@ impl NodeError {
                 "its parent directory is missing: create that first"
             }
             Self::Directory(DirError::OtherNode { .. }) => {
-                "name the directory of this node, or leave --node-id out: the directory knows its node"
+                "specify the data directory of this node, or omit --node-id, which is stored in the directory"
             }
             Self::FewFiles { .. } => "raise it: ulimit -n 65536, or LimitNOFILE= of the service",
             _ if is_read_only(self) => {

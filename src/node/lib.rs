@@ -50,6 +50,7 @@ mod proposer;
 pub mod quotas;
 mod raft;
 pub mod read;
+mod read_memory;
 mod repeats;
 pub mod reshape;
 pub mod router;

@@ -16,6 +16,7 @@ use super::{
     cold::ColdReads,
     core::Node,
     outcome::Failure,
+    read_memory::ReadMemory,
     router::{Route, not_served},
     scrub,
     shards::{ShardHandle, not_here},
@@ -103,6 +104,7 @@ pub struct Reader {
     /// The shard with the catalogue of the cluster.
     metadata: Arc<ShardHandle>,
     cold_reads: Arc<ColdReads>,
+    memory: Arc<ReadMemory>,
     collection_id: u32,
     collection: String,
     cursors: BTreeMap<u32, Cursor>,
@@ -129,6 +131,7 @@ impl Reader {
         let mut reader = Self {
             metadata: node.shard(0)?,
             cold_reads: Arc::clone(node.cold_reads()),
+            memory: Arc::clone(&node.read_memory),
             collection_id: route.collection.id,
             collection: route.collection.name.as_str().to_owned(),
             cursors: BTreeMap::new(),
@@ -214,7 +217,7 @@ impl Reader {
         self.failed.pop_front()
     }
 
-    /// Reads the next piece of about `bytes_max` bytes. `None`: there is nothing at present.
+    /// Reads the next piece of about `bytes_max` bytes, or less if memory is short. `None`: there is nothing at present.
     ///
     /// A partition fails with [`ErrorCode::PartitionNotFound`] if it was dropped, with [`ErrorCode::NoLeader`] while it is
     /// being created or after it has moved, with [`ErrorCode::OffsetOutOfRange`] if its records were removed, and with the errors of reading.
@@ -260,7 +263,8 @@ impl Reader {
     ) -> Result<Fetched, Failure> {
         self.check_served(partition, cursor)?;
         let (number, shard, from) = (cursor.number, &cursor.handle.shard, cursor.next_offset);
-        let fetch = Fetch::new(partition, from, bytes_max);
+        let reserved = self.memory.reserve().await;
+        let fetch = Fetch::new(partition, from, bytes_max.min(reserved.page_bytes));
         let fetched = self.cold_reads.fetch(shard, fetch).await;
         // The partition may have left while the fetch waited, and then looks empty.
         self.check_served(partition, cursor)?;

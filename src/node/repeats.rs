@@ -87,7 +87,7 @@ pub(crate) async fn admit(context: &Context, attempt: Attempt) -> Result<(), Fai
     if noted.is_some_and(|(last, _)| last > attempt.number) && !bug!(LateAttemptApplied) {
         return Err(Failure::new(
             ErrorCode::Deadline,
-            "the request arrived after its client had repeated it or given up",
+            "the request arrived after its client had retried it or given up",
         ));
     }
     Ok(())
@@ -106,7 +106,7 @@ pub(crate) async fn note(
     if !node.cluster().has_level(LEVEL_OF_PROPERTIES) {
         match node
             .cluster()
-            .require_level(&Turn::take(node).await?, LEVEL_OF_PROPERTIES, "a note of a repeat")
+            .require_level(&Turn::take(node).await?, LEVEL_OF_PROPERTIES, "recording a retry")
             .await
         {
             // A node of the oldest release keeps no rows in the metadata shard.

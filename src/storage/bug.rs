@@ -93,6 +93,14 @@ pub enum Bug {
     InstallRevives,
     /// A checkpoint is taken while cleaning updates the positions in the key index.
     CheckpointInRelocation,
+    /// The copy of a restored collection does not have the headers of users.
+    CopyDropsHeaders,
+    /// The copy of a restored collection gets neither the default time to live nor the retention by size.
+    CopyLosesLimits,
+    /// A direct write omits its last whole block.
+    DirectWriteShort,
+    /// A Kafka fetch with `read_committed` returns the records of open and aborted transactions.
+    IsolationIgnored,
     /// Readers ignore the expiry of keys.
     ExpiryNotRead,
     /// A record that a split or a move has copied begins its time to live again.

@@ -58,7 +58,7 @@ pub enum StorageError {
         found: String,
     },
     /// An earlier write or sync failed; nothing is accepted after it.
-    #[error("log {} failed earlier and accepts nothing", path.display())]
+    #[error("log {} failed earlier and does not accept writes", path.display())]
     Failed {
         /// The log's directory.
         path: PathBuf,

@@ -39,6 +39,16 @@ impl ValueReader {
         Self { segments: segments.clone(), kept: VecDeque::new() }
     }
 
+    /// Returns the size of the decompressed batches that it keeps.
+    pub fn cached_bytes(&self) -> usize {
+        self.kept.iter().map(Kept::bytes).sum()
+    }
+
+    /// Frees those batches.
+    pub fn clear_cache(&mut self) {
+        self.kept.clear();
+    }
+
     /// Reads the record at a leaf.
     ///
     /// # Errors
@@ -56,7 +66,7 @@ impl ValueReader {
         let Some(records) = records else { return found };
         let kept = Kept { segment, position: leaf.position, records };
         self.kept.truncate(KEPT_MAX - 1);
-        while self.kept.iter().map(Kept::bytes).sum::<usize>() > KEPT_BYTES_MAX {
+        while self.cached_bytes() > KEPT_BYTES_MAX {
             self.kept.pop_back();
         }
         self.kept.push_front(kept);

@@ -68,7 +68,7 @@ async fn event_streams_end_at_a_node_that_is_cut_off() {
     });
     readers.iter().for_each(|reader| reader.wait_for("before"));
     cluster.wires().cut([(2, 0), (0, 2), (2, 1), (1, 2)]);
-    readers.iter().for_each(|reader| reader.wait_for("node 3 reaches no majority"));
+    readers.iter().for_each(|reader| reader.wait_for("node 3 cannot reach a majority"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

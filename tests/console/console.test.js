@@ -141,7 +141,7 @@ test("every page shows the problems of the cluster, with their nodes and hints",
   await page.waitForSelector("td .badge >> text=down");
   await page.screenshot({ path: join(process.env.PRKDB_PICTURES ?? node.cwd, "node-down.png") });
   await node.stop();
-  await page.waitForSelector("text=The node does not answer.");
+  await page.waitForSelector("text=The node does not respond.");
 });
 
 test("the tail merges partitions by time, and a chart draws single points", async (t) => {

@@ -36,8 +36,8 @@ test("a frozen node is one banner, and its figures are marked as old", async (t)
     await go(address, "tbody tr, .chart");
     await healthy(page);
     node.signal("SIGSTOP");
-    await timed(t, "a frozen node is shown", 5000, () => page.waitForSelector("text=The node does not answer."));
-    assert.match((await banners(page)).join("\n"), /^The node does not answer\. All figures are old: they are from [\d:]+ UTC\.$/);
+    await timed(t, "a frozen node is shown", 5000, () => page.waitForSelector("text=The node does not respond."));
+    assert.match((await banners(page)).join("\n"), /^The node does not respond\. All data is out of date. It was loaded at [\d:]+ UTC\.$/);
     assert.doesNotMatch(await page.innerText("main"), /healthy/);
     assert.match(await page.$eval(".card", (card) => getComputedStyle(card).filter), /grayscale/);
     await picture(page, node, `frozen-${name}`);
@@ -101,7 +101,7 @@ test("seven tabs have tails, and one that has rested goes on without a gap", asy
     await tabs.at(-1).goto(`${node.url}/#/collections/default/tail`);
     await tabs.at(-1).waitForSelector("text=0 received");
   }
-  await tabs[0].waitForSelector("text=Other tabs follow records now");
+  await tabs[0].waitForSelector("text=other tabs are following records");
   await node.prkdb("put k meanwhile");
   await tabs[6].waitForSelector("td >> text=meanwhile");
   await tabs[0].click("h1");

@@ -8,7 +8,7 @@ use super::{root, rust_files, shown};
 const LAYERS: &[&[&str]] = &[
     &["append_notifier", "error", "layout", "log_time", "machine", "metrics", "outcome", "wake"],
     &["config", "fatal", "peers", "router", "tasks", "threads", "timeouts"],
-    &["budget", "cold", "fence", "rows"],
+    &["budget", "cold", "fence", "read_memory", "rows"],
     &["raft"],
     &["proposer"],
     &["shards"],

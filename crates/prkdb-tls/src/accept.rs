@@ -11,7 +11,7 @@ use rustls::{
     },
     sign::CertifiedKey,
 };
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
@@ -51,7 +51,7 @@ impl Acceptor {
     /// The handshake failed. If a certificate was refused, the cause is a [`crate::Refusal`].
     pub async fn accept(
         &self,
-        tcp: TcpStream,
+        tcp: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         protocols: &[&[u8]],
     ) -> io::Result<(Stream, Vec<Certificate>)> {
         let witness = Witness::new(Arc::clone(&self.all));

@@ -6,15 +6,12 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use tokio::{
-    io::{AsyncRead, AsyncWrite, BufReader, ReadBuf},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
 /// rustls reads 4 KiB at a time. A buffer below it saves most of these system calls.
 const READ_BYTES: usize = 32 << 10;
 
-pub(crate) fn buffered(tcp: TcpStream) -> BufReader<TcpStream> {
+pub(crate) fn buffered<T: AsyncRead>(tcp: T) -> BufReader<T> {
     BufReader::with_capacity(READ_BYTES, tcp)
 }
 

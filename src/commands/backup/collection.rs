@@ -188,6 +188,9 @@ async fn set_limits(
     (cluster, target): Place<'_>,
     settings: latest::CollectionSettings,
 ) -> std::result::Result<(), ClientError> {
+    if prkdb_storage::bug!(CopyLosesLimits) {
+        return Ok(());
+    }
     let ttl = (settings.ttl_ms > 0).then_some(Ttl::Ms(settings.ttl_ms));
     let mut changes = prkdb_types::CollectionChanges { ttl, ..Default::default() };
     if let limit @ 1.. = settings.retention_bytes {

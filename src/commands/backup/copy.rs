@@ -91,6 +91,9 @@ pub(super) async fn copy(from: Place<'_>, to: Place<'_>, clock: &dyn Clock) -> R
         let kept = record.headers().filter(|(name, _)| ttl.is_none() || *name != headers::TTL_MS);
         let mut headers: Vec<_> =
             kept.map(|(name, value)| (name, value.unwrap_or_default())).collect();
+        headers.retain(|(name, _)| {
+            !prkdb_storage::bug!(CopyDropsHeaders) || name.starts_with("prkdb.")
+        });
         headers.extend(ttl.as_ref().map(|ttl| (headers::TTL_MS, ttl.as_bytes())));
         let copied = Record {
             key: record.key.as_deref(),

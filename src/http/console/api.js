@@ -24,7 +24,7 @@ export class ApiError extends Error {
   }
 }
 
-export const noAnswer = () => new ApiError({ code: "unreachable", message: "The node does not answer.", hint: "prkdb status", retryable: true });
+export const noAnswer = () => new ApiError({ code: "unreachable", message: "The node does not respond.", hint: "prkdb status", retryable: true });
 
 /** @param {Query} query */
 export function search(query) {
@@ -44,7 +44,7 @@ export async function request(path, query = {}, options = {}) {
     throw noAnswer();
   });
   if (response.ok) return response;
-  const other = { code: "http", message: `The answer has status ${response.status}.`, retryable: response.status >= 500 };
+  const other = { code: "http", message: `The response has status ${response.status}.`, retryable: response.status >= 500 };
   throw new ApiError((await response.json().catch(() => null))?.error ?? other);
 }
 

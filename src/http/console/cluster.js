@@ -32,7 +32,7 @@ function part(signal, { title, path, order }, list) {
     /** @type {import("./api.js").List<Item> & { silent_nodes?: string[] }} */
     const { items, silent_nodes: silent = [] } = await call(path);
     lacking.hidden = silent.length === 0;
-    refresh(lacking, `Without the rows of node ${silent.join(", ")}, which did not answer.`);
+    refresh(lacking, `Without the rows of node ${silent.join(", ")}, which did not respond.`);
     list.show(items.sort(order).slice(0, ROWS_MAX));
     more.hidden = items.length <= ROWS_MAX;
     refresh(more, `The first ${ROWS_MAX} of ${count(String(items.length))}.`);

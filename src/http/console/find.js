@@ -27,7 +27,7 @@ async function bounds(name, asked, signal) {
   const { partitions } = await response.json().catch(() => Promise.reject(noAnswer()));
   const chosen = partitions.filter((item) => !asked.partition || Number(item.partition) === Number(asked.partition));
   if (!chosen.length) throw wrong(`The collection has the partitions 0 to ${partitions.length - 1}.`);
-  if (chosen.length > PARTITIONS_MAX) throw wrong(`Name a partition: a search reads at most ${count(String(PARTITIONS_MAX))}.`);
+  if (chosen.length > PARTITIONS_MAX) throw wrong(`Select a partition: a search reads at most ${count(String(PARTITIONS_MAX))}.`);
   /** @param {"log_start" | "log_end"} bound */
   const position = (bound) => new Map(chosen.map((item) => [Number(item.partition), Number(item[bound])]));
   return { id: response.headers.get(ID) ?? "", first: position("log_start"), end: position("log_end") };

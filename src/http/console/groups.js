@@ -76,7 +76,7 @@ async function planned(name, collection, to) {
 
 /** @type {(view: View, name: string) => HTMLElement[]} */
 export function group({ signal }, name) {
-  const partitions = table("The group has committed nothing.", place, [
+  const partitions = table("The group has no committed offsets.", place, [
     ["Partition", (item) => h("a", { href: `#/${collectionPath(item.collection)}/tail` }, place(item)), "wide"],
     ["Member", (item) => [item.member, item.transaction && `waits for transaction ${item.transaction}`].filter(Boolean).join(", ") || null],
     ["Last commit", (item) => time(item.committed), "long"],

@@ -54,7 +54,7 @@ async function showWhileAdmitted() {
   const refusal = await followStatus();
   isAdmitted = false;
   shown.abort();
-  replace(page, h("h1", {}, "This cluster asks who you are"), isSignedIn() && problem("degraded", refusal.message), signInForm());
+  replace(page, h("h1", {}, "This cluster requires authentication"), isSignedIn() && problem("degraded", refusal.message), signInForm());
   addEventListener(PASSWORD_KEPT, showWhileAdmitted, { once: true });
 }
 

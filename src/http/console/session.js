@@ -16,7 +16,7 @@ export const isSignedIn = () => sessionStorage.getItem(TOKEN) !== null;
 
 /** @param {string} line */
 export const insteadType = (line) =>
-  h("div", {}, h("p", { class: "note" }, "The console changes nothing unless you sign in. This command does it:"), command(line));
+  h("div", {}, h("p", { class: "note" }, "Sign in to make changes in the console, or run this command:"), command(line));
 
 export function signInForm() {
   const secret = h("input", { type: "password", required: true, autofocus: true, autocomplete: "current-password" });

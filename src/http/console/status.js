@@ -54,7 +54,7 @@ function show(status, banners) {
 /** @param {unknown} error */
 function showUnknown(error) {
   const element = failure(error);
-  if (latest) element.firstElementChild?.append(` All figures are old: they are from ${clock(updated)}.`);
+  if (latest) element.firstElementChild?.append(` All data is out of date. It was loaded at ${clock(updated)}.`);
   const nodes = latest?.nodes.map((node) => ({ ...node, health: "unknown" })) ?? [];
   show(latest && { ...latest, cluster: { ...latest.cluster, state: "unknown" }, nodes }, [element]);
 }

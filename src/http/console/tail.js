@@ -123,7 +123,7 @@ export function tail({ signal }, name) {
   (async () => {
     for (let turn; !signal.aborted; ) {
       if (!turn || turn.aborted) {
-        const waiting = h("p", { class: "old" }, "Other tabs follow records now. Click on this page to continue here.");
+        const waiting = h("p", { class: "old" }, "Paused because other tabs are following records. Click on this page to resume.");
         turn = await streamTurn(signal, () => refresh(errors, waiting));
         refresh(errors);
       }

@@ -37,7 +37,7 @@ export function failure(error) {
 export function poll(signal, load) {
   const errors = h("div", { role: "alert" });
   let updated = 0;
-  const old = () => h("p", { class: "old" }, updated ? `These figures are old: they are from ${clock(updated)}.` : "This page cannot be loaded at present.");
+  const old = () => h("p", { class: "old" }, updated ? `This data is out of date. It was loaded at ${clock(updated)}.` : "This page cannot be loaded at present.");
   async function once() {
     const late = setTimeout(() => errors.hasChildNodes() || refresh(errors, old()), LATE_MS);
     try {

@@ -171,7 +171,9 @@ impl<'a> Translator<'a> {
             return Ok(None);
         };
         if least > most || most > REPEATS_MAX {
-            return Err(format!("counts of a repetition that fall, or exceed {REPEATS_MAX},"));
+            return Err(format!(
+                "repetition counts that are in the wrong order, or exceed {REPEATS_MAX},"
+            ));
         }
         self.rest = rest;
         Ok(Some(format!("{{{counts}}}")))

@@ -43,7 +43,7 @@ impl Config {
         let KafkaConfig { listen, advertise, .. } = &self.kafka;
         if advertise.len() > listen.len() {
             return Some(
-                "kafka-advertise needs kafka: an address to listen on for each advertised one"
+                "kafka-advertise needs kafka: each advertised address needs an address to listen on"
                     .to_owned(),
             );
         }
@@ -57,7 +57,7 @@ impl Config {
         }
         let is_too_large = !listen.is_empty() && i32::try_from(self.node_id).is_err();
         is_too_large.then(|| {
-            format!("node-id is {}: Kafka clients take ids up to {}", self.node_id, i32::MAX)
+            format!("node-id is {}: Kafka clients support IDs up to {}", self.node_id, i32::MAX)
         })
     }
 }

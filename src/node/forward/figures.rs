@@ -163,7 +163,8 @@ pub(crate) async fn ask(
     .await?;
     if reply.items.len() != asks.items.len() {
         let (id, got, wanted) = (holder.node_id, reply.items.len(), asks.items.len());
-        let message = format!("node {id} sent the figures of {got} partitions instead of {wanted}");
+        let message =
+            format!("node {id} sent the statistics of {got} partitions instead of {wanted}");
         return Err(Failure::new(ErrorCode::Internal, message).with_hint("prkdb status"));
     }
     let mut known = lock(&node.figures.partitions);

@@ -1,9 +1,9 @@
 //! Reads of shards that this node lacks. It asks a node that has one for that shard's *part* of the answer, by the same call
 //! and in the name of the same caller. A part is never passed on again.
 
-use std::pin::Pin;
+use std::{pin::Pin, sync::Arc};
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, stream};
 use prkdb_proto::v1::{self, admin_client::AdminClient, groups_client::GroupsClient};
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
@@ -121,7 +121,14 @@ impl Context {
         call: impl AsyncFnOnce(Channel, Request<Q>) -> Result<Response<Streaming<R>>, Status>,
     ) -> Result<PartReplies<R>, Failure> {
         let deadline = self.deadline.min(Instant::now() + self.node.timeouts().of(ANSWER_TIME_MAX));
-        self.open_part_by(deadline, (holder, part), message, call).await
+        let replies = self.open_part_by(deadline, (holder, part), message, call).await?;
+        let state = (replies, Arc::clone(&self.node.read_memory));
+        let paced = stream::unfold(state, |(mut replies, memory)| async move {
+            // Wait for memory as a local reader does. The reservation is not held, because the other node may be idle.
+            drop(memory.reserve().await);
+            Some((replies.next().await?, (replies, memory)))
+        });
+        Ok(Box::pin(paced.fuse()))
     }
 
     async fn open_part_by<Q, R: 'static>(

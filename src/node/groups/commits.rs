@@ -331,7 +331,8 @@ pub(super) fn check_owner(
         None => Ok(()),
         Some(key) => {
             let (name, partition) = (route.collection.name.as_str(), key.partition);
-            let message = format!("{name}/{partition} is not the member's; nothing was committed");
+            let message =
+                format!("{name}/{partition} is not assigned to this member; nothing was committed");
             Err(Failure::new(ErrorCode::NotOwner, message).with_hint("join the group again"))
         }
     }

@@ -125,7 +125,7 @@ impl Consumed {
                     "the group has processed {name}/{partition} up to offset {offset}, and the batch begins at {from}; nothing was committed"
                 );
                 return Err(Failure::new(ErrorCode::NotOwner, message)
-                    .with_hint("go on with the next batch"));
+                    .with_hint("continue with the next batch"));
             }
         }
         Ok(())

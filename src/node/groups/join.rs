@@ -54,7 +54,7 @@ pub async fn join(
     let begin = first.ok().and_then(Result::ok).flatten().and_then(|request| request.begin);
     let group = begin.as_ref().map_or("", |begin| &begin.group);
     context.authorise(Action::Commit, Resource::Group(group))?;
-    let begin = begin.ok_or_else(|| invalid("the first request must say which group"))?;
+    let begin = begin.ok_or_else(|| invalid("the first request must specify the group"))?;
     check_name(&begin.group)?;
     check_coordinates(&context.node, Some(&begin.group))?;
     context.node.catch_up_catalog().await?;

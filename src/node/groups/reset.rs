@@ -278,7 +278,8 @@ pub async fn reset(
             check_inactive(&request.group, &group)?;
         }
         if request.created_ms.is_some_and(|planned| planned != group.created_ms) {
-            let message = format!("group '{}' is not the one of the plan", request.group);
+            let message =
+                format!("group '{}' is not the group for which the plan was made", request.group);
             return Err(moved(&message));
         }
         let mut routes = Vec::with_capacity(request.offsets.len());

@@ -49,7 +49,7 @@ async fn lower(node: &Arc<Node>, names: Vec<String>, event: &str) -> Result<Vec<
             if offset > end {
                 warn!(group = name, collection = %row.name, partition, offset, end, "a committed offset is beyond the end of its partition: it is set to the end");
                 lines.push(format!(
-                    "group '{name}' goes back from offset {offset} to {end} in {}:{partition}",
+                    "group '{name}' is moved back from offset {offset} to {end} in {}:{partition}",
                     row.name
                 ));
                 commits.push(Change { key, offset: Some(end) });

@@ -8,6 +8,8 @@ pub const NODE_BYTES: &str = "node-in-flight-bytes";
 pub const NODE_ANSWERS: &str = "node-answer-bytes";
 /// Bytes of answers in flight of a connection.
 pub const CONNECTION_ANSWERS: &str = "connection-answer-bytes";
+/// Unsent pages of gRPC scans, watches and fetches.
+pub const READ_STREAM_BYTES: &str = "read-stream-bytes";
 /// Bytes in flight of a connection.
 pub const CONNECTION_BYTES: &str = "connection-in-flight-bytes";
 /// Connections to the HTTP port.
@@ -37,12 +39,13 @@ pub const USER_RATE: &str = "user-rate";
 /// Memory of the requests that wait for a user's rate.
 pub const USER_WAITING_BYTES: &str = "user-waiting-bytes";
 /// All of them.
-pub const ALL: [&str; 18] = [
+pub const ALL: [&str; 19] = [
     CONNECTIONS,
     NODE_BYTES,
     CONNECTION_BYTES,
     NODE_ANSWERS,
     CONNECTION_ANSWERS,
+    READ_STREAM_BYTES,
     HTTP_CONNECTIONS,
     HTTP_STREAMS,
     HTTP_BYTES,

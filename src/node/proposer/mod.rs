@@ -374,7 +374,7 @@ impl Proposer {
 
 /// The failure of a write that a leader would have taken.
 pub(super) fn no_leader() -> Failure {
-    Failure::new(ErrorCode::NoLeader, "the shard has no leader that takes writes at present")
+    Failure::new(ErrorCode::NoLeader, "the shard has no leader that currently accepts writes")
 }
 
 /// Returns whether a write is allowed on a full disk: because it may free space, or because it is small and there is
@@ -407,15 +407,18 @@ fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) 
 
 fn disk_full(shard: &Shard) -> Failure {
     let (message, remedy) = if shard.lacks_files() {
-        ("the node may open no more files (open-files)", FILES_HINT)
+        ("the node has reached its limit of open files (open-files)", FILES_HINT)
     } else {
-        ("the disk has no room for more of the log", "free space on the disk of the data directory")
+        (
+            "the disk does not have enough free space for the log",
+            "free space on the disk of the data directory",
+        )
     };
-    let hint = format!("{remedy}; writes then go on by themselves");
+    let hint = format!("{remedy}; writes then resume automatically");
     Failure::new(ErrorCode::DiskFull, message).with_hint(hint)
 }
 
 fn no_maps(limit: u64) -> Failure {
-    let message = format!("the node's segments have all {limit} memory maps (vm.max_map_count)");
+    let message = format!("the node's segments use all {limit} memory maps (vm.max_map_count)");
     Failure::new(ErrorCode::DiskFull, message).with_hint(MAPS_HINT)
 }

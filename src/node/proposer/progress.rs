@@ -73,7 +73,7 @@ impl Progress {
     pub(super) fn give_up(&self) {
         let waiting = std::mem::take(&mut *lock(&self.waiting));
         for reply in waiting.into_values().flat_map(Waiters::into_replies) {
-            reply(Err(Failure::unknown("the leader was cut off before the write was applied")));
+            reply(Err(Failure::unknown("the leader lost its quorum before the write was applied")));
         }
     }
 

@@ -244,7 +244,7 @@ impl Client {
             }
             NoTurn::QueueFull => (
                 names::USER_WAITING_BYTES,
-                format!("{} MiB of requests wait already", WAITING_BYTES_MAX >> 20),
+                format!("{} MiB of requests are already waiting", WAITING_BYTES_MAX >> 20),
             ),
         };
         node.metrics().limit(limit);

@@ -125,7 +125,7 @@ fn read<T: Message + Default + Copy + PartialEq>(
     let Some(leaf) = snapshot.leaf(collection, key) else { return rows.remove(&name).is_some() };
     let row = snapshot.values().read(leaf).ok().and_then(|found| T::decode(found.value).ok());
     let row = row.unwrap_or_else(|| {
-        tracing::error!(quota = name, "the quota's row is damaged: set the quota again");
+        tracing::error!(quota = name, "the stored quota is damaged: set the quota again");
         T::default()
     });
     let stored = Stored { row, version: leaf.version };
@@ -173,7 +173,7 @@ pub async fn set(
     let name = match (user.is_empty(), collections.is_empty(), has_rates, space_bytes) {
         (false, true, true, None) => rate_user(user),
         (true, false, false, Some(_)) => space_pattern(collections),
-        _ => Err("a quota is a user with a rate, or collections with a space".to_owned()),
+        _ => Err("a quota needs either a user and a rate, or collections and a space".to_owned()),
     };
     let name = name.map_err(invalid)?;
     if *dry_run {
@@ -249,7 +249,7 @@ async fn set_space(
         let stored = users.quotas.spaces.get(pattern).copied();
         if stored.is_none() && bytes > 0 && users.quotas.spaces.len() >= SPACES_MAX {
             let message = format!("the cluster has {SPACES_MAX} space quotas (space-quotas)");
-            return Err(invalid(message).with_hint("let one pattern cover several collections"));
+            return Err(invalid(message).with_hint("use one pattern for several collections"));
         }
         let row = (bytes > 0).then_some(SpaceRow { bytes, is_exceeded: used.bytes >= bytes });
         let changed = stored.map(|it| it.row.bytes) != row.map(|row| row.bytes);

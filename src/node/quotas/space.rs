@@ -106,7 +106,7 @@ pub(crate) fn refuse_if_full(node: &Node, write: &mut Submission) {
         adds_records(node, &write.request, route).then(|| {
             let bytes = space.row.bytes;
             let message = format!(
-                "collection '{name}' takes no more records: the space quota '{pattern}' of {bytes} bytes is used up"
+                "collection '{name}' does not accept new records: the space quota '{pattern}' of {bytes} bytes is used up"
             );
             Refusal::new(ErrorCode::QuotaExceeded, message)
         })
@@ -117,7 +117,7 @@ pub(crate) fn refuse_if_full(node: &Node, write: &mut Submission) {
     write.reply = Box::new(move |written| {
         reply(written.map_err(|failure| match failure.code {
             ErrorCode::QuotaExceeded => failure.with_hint(
-                "drop or truncate a collection, or ask an admin for more space; prkdb quota list shows the use",
+                "drop or truncate a collection, or ask an admin for more space; prkdb quota list shows the usage",
             ),
             _ => failure,
         }));

@@ -76,9 +76,9 @@ async fn principal(
     );
     if !origin.is_private() && (has_secret || !keys.config.allow_insecure) {
         return Err(unauthenticated(
-            "this cluster takes only encrypted connections from other machines",
+            "this cluster accepts only encrypted connections from other machines",
         )
-        .with_hint("connect with TLS: set PRKDB_TOKEN, with a client that knows tokens"));
+        .with_hint("connect with TLS: set PRKDB_TOKEN, and use a client that supports tokens"));
     }
     let is_user = has_secret || matches!(origin.certificate, Some((Holder::User(_), _)));
     // This makes a role that was granted a moment ago valid on every node.
@@ -114,8 +114,12 @@ pub(super) async fn catch_up(node: &Node) -> Result<(), Failure> {
     if node.phase() == Phase::Replaying {
         return Err(node.not_open());
     }
-    let late =
-        |_| Failure::new(ErrorCode::NoLeader, "no leader answers, so new tokens are not known");
+    let late = |_| {
+        Failure::new(
+            ErrorCode::NoLeader,
+            "new tokens cannot be verified, because no leader is reachable",
+        )
+    };
     timeout(node.timeouts().of(CATCH_UP_TIME_MAX), Box::pin(Users::latest(node)))
         .await
         .map_err(late)?

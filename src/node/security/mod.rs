@@ -12,6 +12,7 @@ mod principal;
 mod rights;
 mod role;
 mod scram;
+mod socket;
 mod store;
 mod transport;
 pub(super) mod upkeep;
@@ -147,7 +148,7 @@ impl fmt::Debug for Security {
 pub fn random<const N: usize>() -> Result<[u8; N], Failure> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| {
-        Failure::new(ErrorCode::Internal, format!("draw random bytes: {error}"))
+        Failure::new(ErrorCode::Internal, format!("generate random bytes: {error}"))
     })?;
     Ok(bytes)
 }

@@ -162,6 +162,7 @@ pub struct Origin {
     pub(super) anonymous_call: OnceLock<String>,
     /// Whether the node has asked the leader for the newest users since the connection was opened.
     pub(super) has_caught_up: AtomicBool,
+    pub(super) socket: OnceLock<super::socket::Observer>,
 }
 
 impl Origin {
@@ -176,12 +177,21 @@ impl Origin {
             certificate,
             anonymous_call: OnceLock::new(),
             has_caught_up: AtomicBool::new(false),
+            socket: OnceLock::new(),
         })
     }
 
     /// Returns the address of the other end.
     pub fn address(&self) -> IpAddr {
         self.address
+    }
+
+    /// Returns whether the client has closed the connection.
+    ///
+    /// HTTP and Kafka clients close a connection before they retry its request. A change that has not begun by then must
+    /// be discarded, because it could otherwise be applied after its retry and after later changes.
+    pub fn is_abandoned(&self) -> bool {
+        self.socket.get().is_some_and(super::socket::Observer::is_closed)
     }
 
     /// Returns whether it has shown a trusted certificate.

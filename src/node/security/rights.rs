@@ -54,7 +54,7 @@ impl Users {
                 .filter(|user| user.row.password.as_ref().is_some_and(|now| now.salt == *salt))
                 .ok_or_else(|| unauthenticated(format!("the password of {name} has changed"))),
             Proof::Certificate => user.ok_or_else(|| {
-                unauthenticated(format!("the certificate is for '{name}', who is no user"))
+                unauthenticated(format!("the certificate is for '{name}', who is not a user"))
             }),
         }?;
         let Some(expired) = expires_ms.filter(|at| *at <= now_ms).map(date) else {
@@ -72,12 +72,12 @@ impl Users {
 
 /// The refusal of a caller without credentials.
 pub fn no_credentials() -> Failure {
-    unauthenticated("this cluster asks who you are")
+    unauthenticated("this cluster requires authentication")
         .with_hint("set PRKDB_TOKEN, or: prkdb profile create NAME --server ADDR")
 }
 
 pub(super) fn unknown_token(id: &str) -> Failure {
-    unauthenticated(format!("the token {id} is not known: it was revoked, or never was one"))
+    unauthenticated(format!("the token {id} is not known: it was revoked, or never existed"))
 }
 
 pub(super) fn denied(principal: &Principal, action: Action, resource: Resource<'_>) -> Failure {

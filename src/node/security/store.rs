@@ -146,7 +146,7 @@ impl Users {
                 let row = row.unwrap_or_else(|| {
                     tracing::error!(
                         user = name,
-                        "the user's row is damaged: the user has no rights"
+                        "the stored user is damaged, and has no permissions"
                     );
                     UserRow::default()
                 });

@@ -12,7 +12,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Caller, Origin, Principal, Security, audit::shortened, lock, unauthenticated};
+use super::{
+    Caller, Origin, Principal, Security, audit::shortened, lock, socket::Socket, unauthenticated,
+};
 use crate::{limits::HANDSHAKE_TIME_MAX, raft::Dial};
 
 /// The first byte of a TLS handshake. No request of HTTP, gRPC or Kafka begins with it.
@@ -39,14 +41,18 @@ impl Security {
 
     async fn handshake(
         self: &Arc<Self>,
-        mut tcp: TcpStream,
+        tcp: TcpStream,
         protocols: &[&[u8]],
     ) -> io::Result<(Stream, Arc<Origin>)> {
+        // tokio assumes that an accepted socket is readable. Registering it again makes the first read wait for an event,
+        // which also reports whether the client has already closed the connection.
+        let tcp = TcpStream::from_std(tcp.into_std()?)?;
         tcp.set_nodelay(true)?;
         let address = tcp.peer_addr()?.ip();
         let mut first = [0];
         tcp.peek(&mut first).await?;
         let (is_encrypted, keys) = (first == [TLS_HANDSHAKE], self.keys());
+        let (mut tcp, observer) = Socket::new(tcp);
         let (stream, chain) = match &keys {
             _ if !is_encrypted => (Stream::new(tcp), Vec::new()),
             Some(keys) => {
@@ -63,6 +69,7 @@ impl Security {
         let holder = keys.as_ref().and_then(|keys| keys.acceptor.holder(&chain));
         let origin =
             Origin::new(address, is_encrypted, holder.map(|holder| (holder, expiry_ms(&chain))));
+        origin.socket.get_or_init(|| observer);
         let key = keys.map(|keys| keys.cluster_key().fingerprint());
         let closing = Arc::clone(self).distrusts(Arc::clone(&origin), key, chain);
         Ok((stream.until(closing), origin))

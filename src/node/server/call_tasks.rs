@@ -13,7 +13,9 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use futures_util::task::AtomicWaker;
+use futures_util::{FutureExt as _, future::abortable, task::AtomicWaker};
+
+use crate::service::CALL;
 
 /// A task that is still woken after this many polls in a row is busy indeed, and yields.
 const POLLS_MAX: usize = 2;
@@ -30,7 +32,8 @@ pub(super) struct CallTasks;
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallTasks {
     fn execute(&self, call: F) {
         // Boxed, or the task would have room for it twice.
-        tokio::spawn(polled_again(Box::pin(call)));
+        let (call, abort) = abortable(Box::pin(call));
+        tokio::spawn(CALL.scope(abort, polled_again(call.map(drop))));
     }
 }
 

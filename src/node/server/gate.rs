@@ -28,7 +28,7 @@ use crate::{
     outcome::{Failure, Outcome, to_status},
     quotas::Protocol,
     security::{Action, Credential, Origin, Policy as _, Principal, Resource, Users},
-    service::{AnswerBytes, Identified, parse_timeout},
+    service::{AnswerBytes, EncodedBody, Identified, parse_timeout},
 };
 
 /// A large answer is handed over in pieces of this size, each when the client has taken the one before.
@@ -181,6 +181,9 @@ fn let_out(
 ) -> http::Response<Body> {
     if let Some(failure) = of_transport(&answer) {
         return to_status(&failure).into_http();
+    }
+    if let Some(encoded) = answer.extensions_mut().remove::<EncodedBody>() {
+        return answer.map(|_| encoded.take());
     }
     let Some(AnswerBytes(bytes)) = answer.extensions_mut().remove::<AnswerBytes>() else {
         return answer;

@@ -27,7 +27,7 @@ pub(super) fn ttl(ttl_ms: u64) -> Result<Ttl, Failure> {
     }
     let message = format!("a time to live of {ttl_ms} ms, limit {MAX_TTL_MS} ms (max-ttl)");
     Err(Failure::new(ErrorCode::InvalidArgument, message)
-        .with_hint("leave it out for a value that does not expire"))
+        .with_hint("omit the time to live for a value that does not expire"))
 }
 
 fn check_version(version: u64, wanted: Option<u64>) -> Result<(), Failure> {
@@ -106,6 +106,6 @@ pub(super) async fn serve(
             Err(failure) => return Err(failure),
         }
     }
-    let message = format!("the key was written to {TRIES} times meanwhile");
+    let message = format!("the key was changed concurrently {TRIES} times");
     Err(Failure::new(ErrorCode::Overloaded, message).with_hint("try again"))
 }

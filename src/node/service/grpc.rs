@@ -168,7 +168,7 @@ struct Unanswered<'a>(&'a Context);
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        self.0.audit(Some(&Failure::unknown("the caller did not wait for the answer")));
+        self.0.audit(Some(&Failure::unknown("the caller did not wait for the response")));
     }
 }
 

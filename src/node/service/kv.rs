@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     convert::{self, ReplyShape, Routed, write_reply},
-    exchange, expire, gathered,
+    exchange, expire, gathered, pages,
     produce::{self, BatchCall},
     scan,
     split_repeats::Change,
@@ -399,8 +399,8 @@ impl Kv for KvService {
             let stop = self.stop.clone();
             let stream = scan::serve(&context, request.into_inner(), stop).await?;
             context.check_deadline()?;
-            Ok(context.at_read_rate(stream))
+            Ok(stream)
         };
-        context.open_read(Method::Scan, opened).await
+        pages::respond(&context, Method::Scan, opened).await
     }
 }

@@ -63,7 +63,8 @@ impl PeerService {
 
     /// Returns the replica that a message is for.
     fn group(&self, to: Option<&v1::ReplicaAddress>) -> Result<Arc<Group>, Status> {
-        let to = to.ok_or_else(|| Status::invalid_argument("the message is for no replica"))?;
+        let to =
+            to.ok_or_else(|| Status::invalid_argument("the message does not specify a replica"))?;
         let node = &self.admission.node;
         if to.cluster_id != node.cluster_id().as_slice() {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
@@ -336,7 +337,8 @@ impl Peer for PeerService {
         self.admit(&request)?;
         let v1::ReshapeRequest { to, partition, step } = request.into_inner();
         self.group(to.as_ref())?;
-        let step = step.ok_or_else(|| Status::invalid_argument("the request names no step"))?;
+        let step =
+            step.ok_or_else(|| Status::invalid_argument("the request does not specify a step"))?;
         let place = (to.map_or(0, |to| to.shard), partition);
         let reply = crate::reshape::answer(&self.admission.node, place, step).await;
         Ok(Response::new(reply.unwrap_or_else(|failure| v1::ReshapeReply {

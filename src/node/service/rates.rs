@@ -1,13 +1,9 @@
 //! How calls of gRPC wait for their user's rate, and are charged.
 
-use std::sync::Arc;
-
-use futures_util::StreamExt as _;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::kv::Replies;
 use crate::{
     context::Context,
     metrics::Method,
@@ -50,20 +46,12 @@ impl Context {
         }
     }
 
-    /// Charges each reply of a stream, and holds it back while the caller has a debt.
-    pub(super) fn at_read_rate<T: Message + 'static>(&self, replies: Replies<T>) -> Replies<T> {
-        let Some(client) = self.client() else { return replies };
-        let paying = Arc::new((Arc::clone(client), Arc::clone(&self.node)));
-        Box::pin(replies.then(move |reply| {
-            let paying = Arc::clone(&paying);
-            async move {
-                let ((client, node), reply) = (&*paying, reply?);
-                // A stream has one reply in memory whether it waits here or for its reader.
-                let sizes = (reply.encoded_len(), 0);
-                let waited = client.wait_and_charge(node, Direction::Read, sizes, None).await;
-                waited.map(|()| reply).map_err(|failure| to_status(&of_a_read(failure)))
-            }
-        }))
+    /// Waits while the caller has a debt, and charges replies of a stream.
+    pub(super) async fn charge_replies(&self, bytes: usize) -> Result<(), Status> {
+        let Some(client) = self.client() else { return Ok(()) };
+        // The replies count towards the memory of read streams, and not towards that of waiting requests.
+        let waited = client.wait_and_charge(&self.node, Direction::Read, (bytes, 0), None).await;
+        waited.map_err(|failure| to_status(&of_a_read(failure)))
     }
 
     /// Returns how large an answer should be: `usual`, or one second of the caller's read rate if that is less.

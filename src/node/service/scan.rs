@@ -7,27 +7,26 @@ use std::{
     cmp::Ordering,
     collections::BTreeSet,
     ops::Bound,
-    sync::{Arc, Mutex, Weak},
-    time::Duration,
+    sync::{Arc, Weak},
 };
 
 use futures_util::stream;
-use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_storage::{KeyRange, Shard, ValueReader, after_prefix, kv::tree::Leaf};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
-use tokio::time::Instant;
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     convert::expiry,
     gathered,
     kv::{Replies, consistency, keyed, stopping},
+    paused::{Paused, REMOVED_BYTES_MAX},
 };
 use crate::{
     Node,
     context::Context,
     outcome::{Failure, to_status},
+    read_memory::Share,
     router::Route,
     security::Action,
 };
@@ -39,10 +38,6 @@ pub(super) const PAGE_BYTES: usize = 768 << 10;
 pub(super) const ROW_OVERHEAD_BYTES: usize = 72;
 /// A page has at most this many rows.
 pub(super) const PAGE_ROWS: usize = 1000;
-/// A scan is ended if its client has not read for this long (`scan-stall`), and it keeps so many bytes of removed files.
-const STALL_TIME_MAX: Duration = Duration::from_mins(1);
-const REMOVED_BYTES_MAX: u64 = 32 << 20;
-const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One shard's part of the range: its next key, and the rest.
 struct Part {
@@ -62,6 +57,8 @@ struct Scan {
     order: Order,
     keys_only: bool,
     page_bytes: usize,
+    /// The memory of the decompressed batches that the parts keep.
+    cached: Share,
     left: u64,
     found: u64,
     revisions: Vec<v1::scan_reply::ShardRevision>,
@@ -164,6 +161,7 @@ pub(super) async fn serve_here(
         order,
         keys_only: request.keys_only,
         page_bytes: context.answer_bytes(PAGE_BYTES),
+        cached: context.node.read_memory.caches.share(),
         left: limit,
         found: 0,
         revisions,
@@ -171,59 +169,39 @@ pub(super) async fn serve_here(
     Ok(context.while_readable(pages(Arc::clone(&context.node), scan, stop), route))
 }
 
-/// A scan between two pages, and since when its client has had the last one; or why the scan was ended.
-type Paused = Mutex<Result<(Scan, Instant), Failure>>;
-
 fn pages(node: Arc<Node>, scan: Scan, stop: CancellationToken) -> Replies<v1::ScanReply> {
-    let paused: Arc<Paused> = Arc::new(Mutex::new(Ok((scan, Instant::now()))));
-    let state = Some((paused, None, stop, node));
-    Box::pin(stream::unfold(state, |state| async move {
-        let (paused, watcher, stop, node) = state?;
-        // Between pages others get their turn.
-        tokio::task::yield_now().await;
-        let page = match &mut *lock(&paused) {
-            _ if stop.is_cancelled() => Err(stopping()),
-            Ok((scan, since)) => {
-                *since = Instant::now();
-                scan.page()
-            }
-            Err(failure) => Err(failure.clone()),
-        };
-        let page = page.map_err(|failure| to_status(&node.read_failed(failure)));
-        // Only the last page has a count.
-        let rest = page.as_ref().is_ok_and(|page| page.count.is_none()).then(|| {
-            let watch =
-                || AbortOnDropHandle::new(tokio::spawn(end_if_stalled(Arc::clone(&paused))));
-            let watcher = watcher.unwrap_or_else(watch);
-            (paused, Some(watcher), stop, node)
-        });
-        Some((page, rest))
+    let state = Some((Paused::Unwatched(scan), stop, node));
+    Box::pin(stream::try_unfold(state, |state| async move {
+        let Some((paused, stop, node)) = state else { return Ok(None) };
+        let next = stop.run_until_cancelled(next_page(&node, paused)).await;
+        match next.unwrap_or_else(|| Err(stopping())) {
+            Ok((page, rest)) => Ok(Some((page, rest.map(|paused| (paused, stop, node))))),
+            Err(failure) => Err(to_status(&node.read_failed(failure))),
+        }
     }))
 }
 
-/// Ends a scan whose client has stopped reading, once the scan keeps removed files on the disk.
-async fn end_if_stalled(paused: Arc<Paused>) {
-    loop {
-        tokio::time::sleep(STALL_CHECK_INTERVAL).await;
-        let mut paused = lock(&paused);
-        let Ok((scan, since)) = &*paused else { return };
-        if since.elapsed() >= STALL_TIME_MAX
-            && let bytes @ REMOVED_BYTES_MAX.. = scan.parts.iter().map(Part::removed_bytes).sum()
-        {
-            let message = format!(
-                "the scan was not read for {} s, and kept {bytes} bytes of removed files on the disk (scan-stall)",
-                since.elapsed().as_secs()
-            );
-            let hint =
-                "scan again from the last key that was read; write to a file instead of a pager";
-            let ended = std::mem::replace(
-                &mut *paused,
-                Err(Failure::new(ErrorCode::SnapshotGone, message).with_hint(hint)),
-            );
-            // Closing the files frees their blocks, which takes time.
-            tokio::task::spawn_blocking(move || drop(ended));
-        }
+/// Returns a page, and the scan unless that page is its last.
+async fn next_page(
+    node: &Node,
+    paused: Paused<Scan>,
+) -> Result<(v1::ScanReply, Option<Paused<Scan>>), Failure> {
+    // Between pages others get their turn.
+    tokio::task::yield_now().await;
+    let reserved = node.read_memory.reserve().await;
+    let mut scan = paused.resume("scan").map_err(|message| {
+        Failure::new(ErrorCode::SnapshotGone, message).with_hint(
+            "scan again from the last key that was read; write to a file instead of a pager",
+        )
+    })?;
+    let page = scan.page(reserved.page_bytes.min(scan.page_bytes))?;
+    if !scan.cached.resize(scan.parts.iter().map(|part| part.values.cached_bytes()).sum()) {
+        scan.parts.iter_mut().for_each(|part| part.values.clear_cache());
     }
+    let removed_bytes = |scan: &Scan| scan.parts.iter().map(Part::removed_bytes).sum();
+    // Only the last page has a count.
+    let rest = page.count.is_none().then(|| Paused::watched(scan, removed_bytes));
+    Ok((page, rest))
 }
 
 fn belongs(key: &[u8], behind: Option<&(Arc<Route>, u32)>) -> bool {
@@ -269,10 +247,10 @@ impl Scan {
         chosen.map(|(at, _)| at)
     }
 
-    fn page(&mut self) -> Result<v1::ScanReply, Failure> {
+    fn page(&mut self, page_bytes: usize) -> Result<v1::ScanReply, Failure> {
         let mut rows = Vec::with_capacity(64);
         let mut bytes = 0;
-        while rows.len() < PAGE_ROWS && bytes < self.page_bytes && self.left > 0 {
+        while rows.len() < PAGE_ROWS && bytes < page_bytes && self.left > 0 {
             let Some(part) = self.next_part().and_then(|at| self.parts.get_mut(at)) else { break };
             let Some((key, leaf)) = part.next.take() else { break };
             part.advance(self.order);

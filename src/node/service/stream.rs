@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     gathered,
     kv::{Replies, stopping},
+    pages,
     produce::{self, BatchCall},
 };
 use crate::{
@@ -78,13 +79,13 @@ fn check_history(
         }
         Some(_) => (
             format!("a recovery may have lost records of '{name}' that were read"),
-            "start the reader again: a group goes on at its committed offsets",
+            "restart the reader: a group resumes at its committed offsets",
         ),
         None => (
             format!(
                 "another cluster answers at this address: the offsets of '{name}' are not those that were read"
             ),
-            "a restored backup is another cluster: start again there",
+            "a restored backup is a new cluster: restart the reader",
         ),
     };
     Err(Failure::new(ErrorCode::CollectionNotFound, message).with_hint(hint))
@@ -383,10 +384,9 @@ impl Stream for StreamService {
         let opened = async {
             context.check_deadline()?;
             // The clone counts references.
-            let replies = self.open(context.clone(), request.into_inner()).await?;
-            Ok(context.at_read_rate(replies))
+            self.open(context.clone(), request.into_inner()).await
         };
-        context.open_read(Method::Fetch, opened).await
+        pages::respond(&context, Method::Fetch, opened).await
     }
 
     async fn list_offsets(

@@ -4,12 +4,15 @@ use std::sync::Arc;
 
 use futures_util::stream;
 use prkdb_proto::v1::{self, watch_event::Type, watch_server::Watch};
+use prkdb_types::ErrorCode;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::{
     gathered,
     kv::{Replies, stopping},
+    pages,
+    paused::Paused,
 };
 use crate::{
     context::{Admission, Context},
@@ -48,14 +51,13 @@ impl Watch for WatchService {
         let opened = async {
             let (request, stop) = (request.into_inner(), self.stop.child_token());
             let route = context.current_route(Action::Read, &request.collection).await?;
-            let replies = if context.must_gather(&route, route.shards().into_iter())? {
-                Box::pin(gathered::watch::serve(&context, route, request, stop)).await?
+            if context.must_gather(&route, route.shards().into_iter())? {
+                Box::pin(gathered::watch::serve(&context, route, request, stop)).await
             } else {
-                watch_here(&context, route, request, stop).await?
-            };
-            Ok(context.at_read_rate(replies))
+                watch_here(&context, route, request, stop).await
+            }
         };
-        context.open_read(Method::Watch, opened).await
+        pages::respond(&context, Method::Watch, opened).await
     }
 }
 
@@ -79,17 +81,32 @@ pub(super) async fn watch_here(
         shard: context.part.map(|it| it.shard),
     };
     let watcher = Watcher::open(&context.node, Arc::clone(&route), options).await?;
-    let state = Box::new((watcher, context.clone(), route, stop));
-    Ok(Box::pin(stream::try_unfold(state, async |mut state| {
-        let (watcher, context, route, stop) = &mut *state;
-        let page = stop.run_until_cancelled(watcher.next()).await;
+    let state = (pause(Box::new(watcher)), Box::new((context.clone(), route, stop)));
+    Ok(Box::pin(stream::try_unfold(state, async |(paused, call)| {
+        let (context, route, stop) = &*call;
+        let page = stop.run_until_cancelled(next_page(paused)).await;
         // A watch can last for days: it ends when its right is revoked, or its collection renamed.
         let allowed = context.check_readable(route);
         match allowed.and(page.unwrap_or_else(|| Err(stopping()))) {
-            Ok(page) => Ok(Some((reply(page), state))),
+            Ok((page, paused)) => Ok(Some((reply(page), (paused, call)))),
             Err(failure) => Err(to_status(&context.node.read_failed(failure))),
         }
     })))
+}
+
+fn pause(watcher: Box<Watcher>) -> Paused<Box<Watcher>> {
+    if watcher.has_snapshot() {
+        Paused::watched(watcher, |watcher| watcher.removed_bytes())
+    } else {
+        Paused::Unwatched(watcher)
+    }
+}
+
+async fn next_page(paused: Paused<Box<Watcher>>) -> Result<(Page, Paused<Box<Watcher>>), Failure> {
+    // After this code, clients reopen the watch with their last token.
+    let ended = |message| Failure::new(ErrorCode::NoLeader, message);
+    let mut watcher = paused.resume("watch").map_err(ended)?;
+    Ok((watcher.next().await?, pause(watcher)))
 }
 
 fn reply(page: Page) -> v1::WatchReply {

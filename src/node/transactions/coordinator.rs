@@ -115,7 +115,7 @@ pub(super) fn cluster(node: &Node) -> u32 {
 /// Returns a random producer id, so that nodes need not agree on a counter.
 pub(super) fn new_producer() -> Result<i64, Failure> {
     let bits = getrandom::u64()
-        .map_err(|error| Failure::new(ErrorCode::Internal, format!("draw an id: {error}")))?;
+        .map_err(|error| Failure::new(ErrorCode::Internal, format!("generate an ID: {error}")))?;
     Ok((bits >> 1).cast_signed())
 }
 
@@ -176,7 +176,7 @@ pub(super) async fn change(
             return Ok(next);
         }
     };
-    let late = || Failure::unknown("the transaction's change did not end in time").into();
+    let late = || Failure::unknown("the transaction's state could not be changed in time").into();
     timeout_at(deadline, changing).await.unwrap_or_else(|_| Err(late()))
 }
 

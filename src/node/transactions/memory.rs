@@ -37,8 +37,10 @@ impl Room {
             return Ok(());
         }
         node.metrics().limit(names::TRANSACTIONAL_ID_MEMORY);
-        let failure =
-            Failure::new(ErrorCode::Overloaded, "there is no room for a transactional id");
+        let failure = Failure::new(
+            ErrorCode::Overloaded,
+            "there is not enough memory for another transactional id",
+        );
         Err(failure.with_hint("raise --transactional-id-memory"))
     }
 }

@@ -232,7 +232,7 @@ pub(crate) async fn abort(
         Err(Refusal::Failed(failure)) => Err(failure),
         Err(_) => {
             let message =
-                format!("the transaction of '{id}' has ended by itself; nothing was aborted");
+                format!("the transaction of '{id}' has already ended; nothing was aborted");
             Err(Failure::new(ErrorCode::VersionMismatch, message)
                 .with_hint("prkdb transaction list"))
         }

@@ -241,6 +241,9 @@ impl Row {
         match self.phase() {
             Phase::Open => self.set_phase(decided),
             phase if phase == done && self.writer == self.current => {}
+            // The request that would have begun the transaction was lost, so there is nothing to abort. After a commit
+            // in this epoch, the client may mean that transaction instead, and must not be told that it was aborted.
+            _ if !is_commit && (self.number == 0 || self.writer != self.current) => {}
             _ => return Err(Refusal::InvalidState),
         }
         Ok(self)

@@ -149,10 +149,10 @@ pub(crate) fn stuck(node: &Node) -> Option<v1::Reason> {
     };
     let (id, seconds) = (id.escape_debug(), row.overdue_ms(now_ms) / 1000);
     let message = format!(
-        "transaction '{id}' has outlived its timeout by {seconds} s, and waits for shard {shard}{others}"
+        "transaction '{id}' has exceeded its timeout by {seconds} s, and waits for shard {shard}{others}"
     );
     let hint =
-        format!("it ends when shard {shard} takes writes again: prkdb shard describe {shard}");
+        format!("it ends when shard {shard} accepts writes again: prkdb shard describe {shard}");
     Some(node.reason(v1::Severity::Degraded, "transaction_stuck", Some(shard), message, &hint))
 }
 

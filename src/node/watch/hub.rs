@@ -23,7 +23,9 @@ use super::{
     pace::{PAUSE_MAX, Pace},
     source::{READ_BYTES, Source, event},
 };
-use crate::{append_notifier::Subscriber, outcome::Failure, timeouts::PeerTimeout};
+use crate::{
+    append_notifier::Subscriber, outcome::Failure, read_memory::Share, timeouts::PeerTimeout,
+};
 
 /// Events that wait for one watcher (`watch-inbox-bytes`).
 const INBOX_BYTES_MAX: usize = 1 << 20;
@@ -63,10 +65,11 @@ struct State {
     to_wake: Vec<Arc<Notify>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Inbox {
     events: Vec<Event>,
     bytes: usize,
+    memory: Share,
     /// `None`: events were dropped, and none are collected until the watcher asks again.
     since: Option<Vec<u64>>,
     wake: Arc<Notify>,
@@ -118,7 +121,7 @@ impl Hubs {
         state.failure = None;
         state.next_id += 1;
         let id = state.next_id;
-        let wake = Arc::clone(&state.inboxes.entry(id).or_default().wake);
+        let wake = Arc::clone(&state.inboxes.entry(id).or_insert_with(|| Inbox::new(source)).wake);
         let of_length = state.by_prefix.entry(prefix.len()).or_default();
         of_length.entry(prefix.clone()).or_default().insert(id);
         drop(state);
@@ -139,7 +142,7 @@ impl Subscription {
         if let Some(failure) = &state.failure {
             return Err(failure.clone());
         }
-        let inbox = state.inboxes.entry(self.id).or_default();
+        let inbox = state.inboxes.entry(self.id).or_insert_with(|| Inbox::new(&self.hub.source));
         let since = inbox.since.get_or_insert_with(|| state.offsets.clone());
         let behind = (0..).zip(offsets.iter().zip(&*since)).filter(|(_, (own, since))| own < since);
         let behind: Vec<u32> = behind.map(|(number, _)| number).collect();
@@ -147,7 +150,15 @@ impl Subscription {
             return Ok(Delivery::Behind(behind));
         }
         inbox.bytes = 0;
+        inbox.memory.clear();
         Ok(Delivery::Events(std::mem::take(&mut inbox.events), state.offsets.clone()))
+    }
+
+    /// Makes the watcher read the log again from its own offsets, after it has dropped events that it had taken.
+    pub(super) fn rewind(&self) {
+        if let Some(inbox) = lock(&self.hub.state).inboxes.get_mut(&self.id) {
+            inbox.reset();
+        }
     }
 
     /// Returns a time of the log, and offsets that are past every record that was appended before it.
@@ -172,7 +183,13 @@ impl Drop for Subscription {
 }
 
 impl Inbox {
+    fn new(source: &Source) -> Self {
+        let memory = source.memory.caches.share();
+        Self { events: Vec::new(), bytes: 0, memory, since: None, wake: Arc::default() }
+    }
+
     fn reset(&mut self) {
+        self.memory.clear();
         (self.events, self.bytes, self.since) = (Vec::new(), 0, None);
         self.wake.notify_one();
     }
@@ -219,7 +236,9 @@ impl State {
             }
             inbox.bytes += event.bytes();
             inbox.events.push(event);
-            if inbox.bytes >= INBOX_BYTES_MAX / 4 {
+            if !inbox.memory.resize(inbox.bytes) {
+                inbox.reset();
+            } else if inbox.bytes >= INBOX_BYTES_MAX / 4 {
                 inbox.wake.notify_one();
             }
         }

@@ -33,6 +33,20 @@ impl Unchanged {
         Ok(Self(parts))
     }
 
+    /// Returns the size of the removed files that the snapshot keeps on the disk.
+    pub(super) fn removed_bytes(&self, source: &Source) -> u64 {
+        let parts = source.shards.values().zip(&self.0);
+        parts.map(|(handle, (_, values))| handle.shard.removed_bytes_held_by(values)).sum()
+    }
+
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.0.iter().map(|(_, values)| values.cached_bytes()).sum()
+    }
+
+    pub(super) fn clear_cache(&mut self) {
+        self.0.iter_mut().for_each(|(_, values)| values.clear_cache());
+    }
+
     /// Returns the next key, its leaf, and the reader of its value.
     pub(super) fn next_key(
         &mut self,

@@ -14,7 +14,7 @@ use super::{
     source::{READ_BYTES, Source},
     token::Token,
 };
-use crate::outcome::Failure;
+use crate::{outcome::Failure, read_memory::Share};
 
 /// Memory for the versions of one watch (`watch-previous-bytes`).
 const BYTES_MAX: usize = 64 << 20;
@@ -29,6 +29,7 @@ pub(super) struct Previous {
     /// Partition and offset of each key's value; `None` for a deleted key that the search could otherwise find.
     versions: BTreeMap<Bytes, Option<(u32, u64)>>,
     bytes: usize,
+    memory: Share,
     /// The offsets of the token at the opening.
     starts: Vec<u64>,
     /// For the keys of each partition, the partition and the offset down to which the log was searched. The search
@@ -38,6 +39,7 @@ pub(super) struct Previous {
     ends: Vec<u64>,
     /// The values of the batch that was read last.
     batch: BTreeMap<(u32, u64), Bytes>,
+    batch_bytes: usize,
 }
 
 impl Previous {
@@ -47,10 +49,12 @@ impl Previous {
             prefix,
             versions: BTreeMap::new(),
             bytes: 0,
+            memory: source.memory.versions.share(),
             starts: token.offsets.clone(),
             searched: (0..).zip(token.offsets.iter().copied()).collect(),
             ends: source.log_ends()?,
             batch: BTreeMap::new(),
+            batch_bytes: 0,
         };
         while let Some((key, leaf, _)) = unchanged.next_key(source, token) {
             let origin = Some(source.origin(&leaf)).filter(|origin| source.watches(*origin));
@@ -131,6 +135,8 @@ impl Previous {
                 self.batch
                     .extend(record.value_bytes().map(|value| ((place.0, record.offset), value)));
             });
+            self.batch_bytes =
+                self.batch.values().map(|value| value.len() + KEY_OVERHEAD_BYTES).sum();
             if let Some(failure) =
                 read.err().filter(|failure| failure.code != ErrorCode::TokenTooOld)
             {
@@ -138,6 +144,15 @@ impl Previous {
             }
         }
         Ok(self.batch.get(&place).map(|value| Bytes::copy_from_slice(value)))
+    }
+
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.batch_bytes
+    }
+
+    pub(super) fn clear_cache(&mut self) {
+        self.batch_bytes = 0;
+        self.batch.clear();
     }
 
     fn is_before_snapshot(&self, event: &Event) -> bool {
@@ -148,7 +163,13 @@ impl Previous {
         self.bytes += key.len() + KEY_OVERHEAD_BYTES;
         self.versions.insert(key, version);
         if self.bytes <= BYTES_MAX {
-            return Ok(());
+            if self.memory.resize(self.bytes) {
+                return Ok(());
+            }
+            let message = "watches with previous values have used up their memory on this node (node-watch-previous-bytes)";
+            return Err(Failure::new(ErrorCode::Overloaded, message).with_hint(
+                "watch a longer prefix, omit --prev-value, or raise: prkdb serve --memory SIZE",
+            ));
         }
         let message = format!(
             "a watch with previous values covers {} keys, which take more than {BYTES_MAX} bytes \
@@ -156,6 +177,6 @@ impl Previous {
             self.versions.len()
         );
         Err(Failure::new(ErrorCode::InvalidArgument, message)
-            .with_hint("watch a longer prefix, or leave out --prev-value"))
+            .with_hint("watch a longer prefix, or omit --prev-value"))
     }
 }

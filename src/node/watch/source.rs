@@ -24,8 +24,8 @@ use prkdb_types::{
 
 use super::{Event, EventKind, Token};
 use crate::{
-    Node, cold::ColdReads, outcome::Failure, router::Route, scrub, shards::ShardHandle,
-    timeouts::Timeouts,
+    Node, cold::ColdReads, outcome::Failure, read_memory::ReadMemory, router::Route, scrub,
+    shards::ShardHandle, timeouts::Timeouts,
 };
 
 /// One read decodes about this many bytes.
@@ -42,6 +42,7 @@ pub(super) struct Source {
     start: Option<Token>,
     metadata: Arc<ShardHandle>,
     cold_reads: Arc<ColdReads>,
+    pub(super) memory: Arc<ReadMemory>,
 }
 
 /// The result of one read.
@@ -65,7 +66,8 @@ impl Source {
         let shards = shards.map(handle).collect::<Result<_, Failure>>()?;
         let only = shard.map(|shard| part_of(&route, shard, start));
         let (metadata, cold_reads) = (node.shard(0)?, Arc::clone(node.cold_reads()));
-        Ok(Self { route, shards, only, start: start.cloned(), metadata, cold_reads })
+        let memory = Arc::clone(&node.read_memory);
+        Ok(Self { route, shards, only, start: start.cloned(), metadata, cold_reads, memory })
     }
 
     pub(super) fn timeouts(&self) -> &Timeouts {
@@ -110,7 +112,7 @@ impl Source {
             row.partitions.len() > own.partitions.len()
                 || (row.is_movable() && row.version > own.version)
         }) {
-            let message = format!("collection '{}' has got other partitions", self.name());
+            let message = format!("the partitions of collection '{}' have changed", self.name());
             return Err(Failure::new(ErrorCode::NoLeader, message));
         }
         Ok(())

@@ -15,7 +15,7 @@ use super::{
     source::{Source, event},
     token::Token,
 };
-use crate::{Node, outcome::Failure, router::Route};
+use crate::{Node, outcome::Failure, read_memory::Share, router::Route};
 
 /// A page is full with this many bytes.
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
@@ -33,6 +33,8 @@ pub struct Watcher {
     /// Events that were read and not returned, and the offsets after them.
     unsent: VecDeque<Event>,
     read_to: Vec<u64>,
+    /// The memory of those events, and of the batches that `initial` and `previous` keep.
+    cached: Share,
     /// Counts reads of the log, so that partitions take turns.
     turn: usize,
     /// The ends of the partitions at the opening.
@@ -84,6 +86,7 @@ impl Watcher {
         Ok(Self {
             subscription: node.watch_hubs.subscribe(&source, prefix.clone(), &source.ends()?),
             read_to: token.offsets.clone(),
+            cached: source.memory.caches.share(),
             source,
             prefix,
             token,
@@ -111,8 +114,11 @@ impl Watcher {
         self.source.check_partitions()?;
         loop {
             tokio::task::coop::consume_budget().await;
+            let reserved = self.source.memory.reserve().await;
             let is_live = self.initial.is_none() && self.unsent.is_empty() && self.read().await?;
-            let events = self.take_events()?;
+            let events = self.take_events(reserved.page_bytes.min(PAGE_BYTES))?;
+            self.limit_caches();
+            drop(reserved);
             if !events.is_empty() || self.is_synced() != was_synced || Instant::now() >= progress_at
             {
                 return Ok(self.page(events));
@@ -122,6 +128,37 @@ impl Watcher {
             } else {
                 tokio::task::yield_now().await;
             }
+        }
+    }
+
+    /// Returns whether it is still reading the initial keys.
+    pub(crate) fn has_snapshot(&self) -> bool {
+        self.initial.is_some()
+    }
+
+    /// Returns the size of the removed files that it keeps on the disk.
+    pub(crate) fn removed_bytes(&self) -> u64 {
+        self.initial.as_ref().map_or(0, |initial| initial.removed_bytes(&self.source))
+    }
+
+    /// Drops whatever can be read from the log again, unless the node has memory for it.
+    fn limit_caches(&mut self) {
+        if self.unsent.is_empty() {
+            self.unsent = VecDeque::new();
+        }
+        let bytes = self.unsent.iter().map(Event::bytes).sum::<usize>()
+            + (self.unsent.capacity() - self.unsent.len()) * size_of::<Event>()
+            + self.initial.as_ref().map_or(0, Unchanged::cached_bytes)
+            + self.previous.as_ref().map_or(0, Previous::cached_bytes);
+        if self.cached.resize(bytes) {
+            return;
+        }
+        self.initial.iter_mut().for_each(Unchanged::clear_cache);
+        self.previous.iter_mut().for_each(Previous::clear_cache);
+        if !self.unsent.is_empty() {
+            self.unsent = VecDeque::new();
+            self.read_to.clone_from(&self.token.offsets);
+            self.subscription.rewind();
         }
     }
 
@@ -165,10 +202,10 @@ impl Watcher {
         Ok(false)
     }
 
-    fn take_events(&mut self) -> Result<Vec<Event>, Failure> {
+    fn take_events(&mut self, page_bytes: usize) -> Result<Vec<Event>, Failure> {
         let (mut events, mut bytes) =
-            (Vec::with_capacity(self.unsent.len().min(PAGE_BYTES / size_of::<Event>())), 0);
-        while bytes < PAGE_BYTES
+            (Vec::with_capacity(self.unsent.len().min(page_bytes / size_of::<Event>())), 0);
+        while bytes < page_bytes
             && let Some(mut event) = self.take_event()?
         {
             event.token = self.token.text();
@@ -239,7 +276,7 @@ fn checked(mut token: Token, now: &Token, source: &Source) -> Result<Token, Fail
             source.name()
         );
         return Err(Failure::new(ErrorCode::TokenTooOld, message)
-            .with_hint("name the token's collection, or start again with --initial"));
+            .with_hint("specify the token's collection, or start again with --initial"));
     }
     for (number, offset) in (0..).zip(&token.offsets) {
         if *offset < source.bounds(number)?.log_start {

@@ -138,7 +138,7 @@ impl DataDir {
 
     fn free_bytes(&self, disk: &dyn Disk) -> Result<u64, DirError> {
         let space = disk.space(&self.path).map(|space| space.free);
-        space.map_err(|source| io_error("ask for room on", &self.path, source))
+        space.map_err(|source| io_error("check the free space of", &self.path, source))
     }
 
     /// Removes the file, and returns whether it was there.

@@ -107,10 +107,10 @@ pub const PARTITIONS_EVER_MAX: u64 = (1 << 31) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NumbersGone {
     /// Ids of collections.
-    #[error("all ids of collections are given out")]
+    #[error("all collection IDs have been used")]
     Collections,
     /// Numbers of partitions.
-    #[error("partition numbers up to {PARTITIONS_EVER_MAX} are given out (partitions-ever)")]
+    #[error("all partition numbers up to {PARTITIONS_EVER_MAX} have been used (partitions-ever)")]
     Partitions,
     /// Room for partitions.
     #[error(

@@ -71,7 +71,7 @@ impl DirectWriter {
             for slice in job.slices(start..end) {
                 io::Write::write_all(&mut room, &slice)?;
             }
-            let unused = room.len();
+            let unused = room.len() + if crate::bug!(DirectWriteShort) { 4096 } else { 0 };
             match file.write_all_at(buffer.split_at(buffer.len() - unused).0, start) {
                 // No failure of the disk: the kernel refuses an alignment that it did not report.
                 Err(reason) if Errno::from_io_error(&reason) == Some(Errno::INVAL) => {

@@ -100,7 +100,7 @@ impl Sequencer {
             WindowVerdict::Fenced(epoch) => (
                 ErrorCode::OutOfOrder,
                 format!(
-                    "epoch {} of the producer is over, it is at {epoch}",
+                    "epoch {} of the producer is fenced; its current epoch is {epoch}",
                     header.producer_epoch
                 ),
             ),
@@ -150,7 +150,7 @@ impl Sequencer {
                 format!("the key has version {version}, not {wanted}")
             }
             (Condition::IfVersion(wanted), None) => {
-                format!("the key has no value, and not version {wanted}")
+                format!("the key has no value, but version {wanted} was expected")
             }
             _ => return Ok(()),
         };

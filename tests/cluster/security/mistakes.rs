@@ -34,7 +34,7 @@ fn each_refusal_of_a_client_says_what_helps() {
     let cluster = Cluster::secured(1);
     let token = cluster.user("shop", "writer:orders.*");
     let (shop, id, at) = (&holder(&token), &token[4..12], cluster.addresses[0]);
-    let ask = "this cluster asks who you are\nhint: set PRKDB_TOKEN, or: prkdb profile create NAME --server ADDR";
+    let ask = "this cluster requires authentication\nhint: set PRKDB_TOKEN, or: prkdb profile create NAME --server ADDR";
     for line in ["put k v", "get k", "status", "consume default", "batch-put -"] {
         cluster.refused(NOBODY, line, 6, ask);
     }
@@ -50,7 +50,7 @@ fn each_refusal_of_a_client_says_what_helps() {
         cluster.refused(shop, line, 6, "hint: no role allows it");
     }
     cluster.refused(shop, "put -c __access user/shop x", 6, "hint: no role allows it");
-    cluster.refused(ADMIN, "put -c __access user/shop x", 1, "written by the node alone");
+    cluster.refused(ADMIN, "put -c __access user/shop x", 1, "clients cannot write to it");
     cluster.refused(ADMIN, "user revoke shop writer:orders.eu", 1, "does not have the role");
     cluster.refused(ADMIN, "user create shop", 7, "user 'shop' exists");
     cluster.refused(
@@ -74,7 +74,7 @@ fn each_refusal_of_a_client_says_what_helps() {
     let brief = cluster.ok(shop, "token create --expires 1ms");
     let words = format!("the token {} of shop expired on 20", &brief[4..12]);
     cluster.refused(&holder(&brief), "get k", 6, &words);
-    let unknown = format!("the token {id} is not known: it was revoked, or never was one");
+    let unknown = format!("the token {id} is not known: it was revoked, or never existed");
     cluster.refused(&holder(&brief.replace(&brief[4..12], id)), "get k", 6, &unknown);
     cluster.ok(shop, &format!("token revoke {id}"));
     cluster.refused(shop, "get k", 6, &unknown);

@@ -50,7 +50,7 @@ async fn an_open_cluster_is_secured_without_a_failed_operation() {
     let without = load(anonymous.clone(), "without");
     cluster.write("server.toml", &format!("{WITH_KEY}allow_insecure = true"));
     reload(&cluster, LOADED);
-    cluster.refused(NOBODY, "user create me --role admin", 6, "asks who you are");
+    cluster.refused(NOBODY, "user create me --role admin", 6, "requires authentication");
     let token = cluster.user("shop", "writer:default");
     let with = load(cluster.connect(Some(&token)).await, "with");
     wait_until("nodes encrypt among themselves", || !cluster.ok(ADMIN, STATUS).contains("Peer/"));
@@ -64,7 +64,7 @@ async fn an_open_cluster_is_secured_without_a_failed_operation() {
     assert!(!cluster.ok(ADMIN, STATUS).contains("insecure_callers"));
     cluster.write("server.toml", "");
     reload(&cluster, "stays secured");
-    cluster.refused(NOBODY, "get with", 6, "asks who you are");
+    cluster.refused(NOBODY, "get with", 6, "requires authentication");
     with.await;
 }
 

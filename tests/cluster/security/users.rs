@@ -142,7 +142,7 @@ fn a_profile_keeps_the_token_and_the_comments_of_the_file() {
     assert_eq!(stored.metadata().unwrap().mode() & 0o777, 0o600);
     cluster.refused(NOBODY, "profile create open", 7, "exists");
     cluster.ok(NOBODY, "profile use open");
-    cluster.refused(NOBODY, "get k", 6, "asks who you are");
+    cluster.refused(NOBODY, "get k", 6, "requires authentication");
     cluster.ok(NOBODY, "profile delete prod.eu");
     assert_eq!(cluster.ok(NOBODY, "profile list --columns profile"), "open");
     assert!(!stored.exists() && cluster.read(file).starts_with("# mine\n"));

@@ -100,7 +100,7 @@ fn beside_kafka_members<T>(
         return Ok((Arc::default(), answer));
     }
     let message = format!(
-        "group '{name}' has Kafka clients with the classic protocol as members, and takes no others beside them"
+        "group '{name}' has Kafka clients with the classic protocol as members, so other clients cannot join it"
     );
     Err(Failure::new(ErrorCode::GroupActive, message).with_hint(format!(
         "stop them first: prkdb consumer members {}",

@@ -128,8 +128,10 @@ impl Merge {
         };
         if self.last_page.is_some() && !self.is_whole() && self.parts.iter().any(grows) {
             // The client opens the watch again with the token of the last page, and then gets the child of a split.
-            let message =
-                format!("collection '{}' has got other partitions", self.route.collection.name);
+            let message = format!(
+                "the partitions of collection '{}' have changed",
+                self.route.collection.name
+            );
             return Err(to_status(&of_a_read(Failure::new(ErrorCode::NoLeader, message))));
         }
         loop {

@@ -115,7 +115,7 @@ fn offsets_elsewhere(group: &str, shard: u32) -> Failure {
         "the offsets of group '{group}' are in shard {shard}, and the transaction's keys or events in another"
     );
     Failure::new(ErrorCode::CrossShard, message).with_hint(
-        "create the collections with --colocate; if the cluster spreads its groups over shards, use a group of another name",
+        "create the collections with --colocate; if the cluster spreads its groups over shards, use a different group name",
     )
 }
 
@@ -124,7 +124,7 @@ fn check_takes_events(route: &Route) -> Result<(), Failure> {
     let name = route.collection.name.as_str();
     if route.collection.has_ranges() {
         return Err(invalid(format!(
-            "collection '{name}' has ranges: a transaction can put its keys, and append no events"
+            "collection '{name}' has ranges: a transaction can put its keys, but cannot append events to it"
         )));
     }
     if !route.collection.is_movable() {

@@ -104,7 +104,7 @@ impl Snapshots {
     /// Stores a snapshot; returns its number.
     pub(super) fn keep(&self, kept: Kept, now: Instant) -> Result<u64, Failure> {
         let drawn = getrandom::u64().map_err(|error| {
-            Failure::new(ErrorCode::Internal, format!("draw the number of a snapshot: {error}"))
+            Failure::new(ErrorCode::Internal, format!("generate a snapshot ID: {error}"))
         })?;
         let id = drawn.max(1);
         let mut open = lock(&self.0);

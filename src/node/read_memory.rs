@@ -1,0 +1,247 @@
+//! The memory of gRPC scans, watches and fetches.
+//!
+//! A reader reserves memory before it builds a page, and the encoded page counts until the transport has sent it. Readers
+//! wait for memory in the order of their arrival. While memory is short, pages shrink and stalled streams are aborted.
+//!
+//! State that a reader keeps between two pages has separate limits, for which nobody waits: readers that waited for each
+//! other's state would deadlock.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::future::AbortHandle;
+use prkdb_driver::signal::lock;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
+
+/// The reservation for one page. It does not shrink with the page, because a page always has a whole value or batch.
+const RESERVATION_BYTES: usize = 1 << 20;
+/// A page may use one of so many parts of the memory that unsent pages have left free.
+const FREE_BYTES_PER_PAGE_BYTE: usize = 48;
+const PAGE_BYTES_MIN: usize = 32 << 10;
+/// While memory is short, a stream is aborted if one of its pages has been unsent for this long.
+const STALL_TIME_MAX: Duration = Duration::from_secs(10);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A [`Share`] changes in steps of this size, so that most changes do not touch the shared counter.
+const SHARE_STEP_BYTES: usize = 4096;
+
+/// The memory of all gRPC read streams of a node.
+#[derive(Debug)]
+pub(crate) struct ReadMemory {
+    page_bytes_max: usize,
+    pages: Mutex<Pages>,
+    /// Decoded events and decompressed batches. A reader that cannot keep them reads them from the log again.
+    pub(crate) caches: Arc<Pool>,
+    /// The versions that watches remember in order to report previous values.
+    pub(crate) versions: Arc<Pool>,
+}
+
+#[derive(Debug, Default)]
+struct Pages {
+    reserved_bytes: usize,
+    unsent_bytes: usize,
+    next_id: u64,
+    /// The oldest page first, each with its creation time and its stream.
+    unsent: BTreeMap<u64, (Instant, AbortHandle)>,
+    waiting: VecDeque<oneshot::Sender<Reservation>>,
+}
+
+/// The permission to build one page. Do not hold it while waiting for records or for another reservation.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    memory: Arc<ReadMemory>,
+    /// The size at which the page should end.
+    pub(crate) page_bytes: usize,
+}
+
+/// An encoded page, which counts until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Unsent {
+    memory: Arc<ReadMemory>,
+    id: u64,
+    bytes: Vec<u8>,
+}
+
+impl ReadMemory {
+    /// Derives its limits from the node's limit for responses.
+    pub(crate) fn new(response_bytes: u64) -> Arc<Self> {
+        let bytes = usize::try_from(response_bytes).unwrap_or(usize::MAX);
+        Arc::new(Self {
+            page_bytes_max: (bytes / 4).max(RESERVATION_BYTES),
+            pages: Mutex::default(),
+            caches: Pool::new(bytes / 8),
+            versions: Pool::new(bytes / 2),
+        })
+    }
+
+    /// Waits for the memory of one page.
+    ///
+    /// Cancel safety: the caller loses its place in the queue.
+    pub(crate) async fn reserve(self: &Arc<Self>) -> Reservation {
+        let mut granted = {
+            let mut pages = lock(&self.pages);
+            self.abort_stalled(&mut pages);
+            if pages.waiting.is_empty() && self.has_room(&pages) {
+                return self.grant(&mut pages);
+            }
+            let (sender, receiver) = oneshot::channel();
+            pages.waiting.push_back(sender);
+            receiver
+        };
+        loop {
+            match timeout(STALL_CHECK_INTERVAL, &mut granted).await {
+                Ok(reservation) => {
+                    return reservation.expect("a waiting reader stays in the queue");
+                }
+                Err(_) => self.abort_stalled(&mut lock(&self.pages)),
+            }
+        }
+    }
+
+    /// Counts an encoded page of a stream.
+    pub(crate) fn hold(self: &Arc<Self>, bytes: Vec<u8>, stream: AbortHandle) -> Unsent {
+        let mut pages = lock(&self.pages);
+        let id = pages.next_id;
+        pages.next_id += 1;
+        pages.unsent_bytes += bytes.capacity();
+        pages.unsent.insert(id, (Instant::now(), stream));
+        Unsent { memory: Arc::clone(self), id, bytes }
+    }
+
+    /// Returns the memory of pages, and its limit.
+    pub(crate) fn page_bytes(&self) -> (u64, u64) {
+        let pages = lock(&self.pages);
+        ((pages.reserved_bytes + pages.unsent_bytes) as u64, self.page_bytes_max as u64)
+    }
+
+    fn has_room(&self, pages: &Pages) -> bool {
+        pages.reserved_bytes + pages.unsent_bytes + RESERVATION_BYTES <= self.page_bytes_max
+    }
+
+    fn grant(self: &Arc<Self>, pages: &mut Pages) -> Reservation {
+        pages.reserved_bytes += RESERVATION_BYTES;
+        let part = (self.page_bytes_max - pages.unsent_bytes) / FREE_BYTES_PER_PAGE_BYTE;
+        Reservation { memory: Arc::clone(self), page_bytes: part.max(PAGE_BYTES_MIN) }
+    }
+
+    fn abort_stalled(&self, pages: &mut Pages) {
+        // Reservations count too: a stalled read of several shards may hold one for each shard.
+        if pages.reserved_bytes + pages.unsent_bytes < self.page_bytes_max / 4 * 3 {
+            return;
+        }
+        while let Some(oldest) = pages.unsent.first_entry()
+            && oldest.get().0.elapsed() >= STALL_TIME_MAX
+        {
+            oldest.remove().1.abort();
+        }
+    }
+
+    /// Frees memory, and passes it to waiting readers.
+    fn release(self: &Arc<Self>, free: impl FnOnce(&mut Pages)) {
+        let mut granted = Vec::new();
+        let mut pages = lock(&self.pages);
+        free(&mut pages);
+        while self.has_room(&pages)
+            && let Some(waiter) = pages.waiting.pop_front()
+        {
+            if !waiter.is_closed() {
+                granted.push((waiter, self.grant(&mut pages)));
+            }
+        }
+        // A reservation that nobody receives is dropped, which takes the lock.
+        drop(pages);
+        for (waiter, reservation) in granted {
+            drop(waiter.send(reservation));
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.memory.release(|pages| pages.reserved_bytes -= RESERVATION_BYTES);
+    }
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.memory.release(|pages| {
+            pages.unsent_bytes -= self.bytes.capacity();
+            pages.unsent.remove(&self.id);
+        });
+    }
+}
+
+/// Memory for the state that readers keep between two pages.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    used: AtomicUsize,
+    limit: usize,
+}
+
+/// One reader's part of a [`Pool`]; released on drop.
+#[derive(Debug)]
+pub(crate) struct Share {
+    pool: Arc<Pool>,
+    bytes: usize,
+}
+
+impl Pool {
+    fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { used: AtomicUsize::new(0), limit })
+    }
+
+    /// Returns an empty share.
+    pub(crate) fn share(self: &Arc<Self>) -> Share {
+        Share { pool: Arc::clone(self), bytes: 0 }
+    }
+
+    /// Returns the used bytes, and the limit.
+    pub(crate) fn bytes(&self) -> (u64, u64) {
+        (self.used.load(Ordering::Relaxed) as u64, self.limit as u64)
+    }
+}
+
+impl Share {
+    /// Changes the size of the share. If the pool is too full, the share becomes empty and the result is false.
+    #[must_use]
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+        let bytes = bytes - bytes % SHARE_STEP_BYTES;
+        if bytes == self.bytes {
+            return true;
+        }
+        let Pool { used, limit } = &*self.pool;
+        let resized = |used| Some(used - self.bytes + bytes).filter(|sum| sum <= limit);
+        if used.try_update(Ordering::Relaxed, Ordering::Relaxed, resized).is_err() {
+            self.clear();
+            return false;
+        }
+        self.bytes = bytes;
+        true
+    }
+
+    pub(crate) fn clear(&mut self) {
+        if self.bytes > 0 {
+            self.pool.used.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
