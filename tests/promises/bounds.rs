@@ -29,6 +29,9 @@ fn check_memory_and_files(page: &str) -> Verdict {
     {
         at_most(resource, of("used", resource), of("limit", resource))?;
     }
+    for resource in ["read_stream_pages", "read_stream_caches", "watch_versions"] {
+        at_most(resource, of("used", resource), 0.0)?;
+    }
     let (segments, open) = (sum(page, "prkdb_segment_count"), of("used", "open_segments"));
     at_most("open files", of("used", "open_files"), open + OTHER_FILES)?;
     at_most("maps", of("used", "memory_maps"), segments + open)?;

@@ -6,7 +6,7 @@ use prkdb_client::{
     Client, ClientError, Compression, Consumer, ConsumerOptions, MultiGet, Row, Scan, ScanStream,
 };
 use prkdb_testkit::{
-    model::{Model, Reading, Record, Seen, Table, Verdict},
+    model::{Found, Model, Reading, Record, Seen, Table, Verdict, key_bytes, key_name},
     wait_until_async, within_limit,
 };
 use tokio::time::{Instant, sleep};
@@ -15,7 +15,7 @@ use crate::{
     plan::key,
     readers::{records, text},
     run::{OUTPUT, PROBE, Run, hold},
-    writes::send,
+    writes::{BINARY, send},
 };
 
 /// A scan that lasts for several steps, and the collection as it was when the scan began.
@@ -46,37 +46,59 @@ pub(crate) async fn export(
 }
 
 fn add_row(table: &mut Table, row: &Row) {
-    let key = text(&row.key);
+    let key = key_name(&row.key);
     assert!(
         table.last_key_value().is_none_or(|(last, _)| *last < key),
         "scan: {key} is out of order"
     );
-    table.insert(key, (row.timestamp_ms, row.value.to_vec()));
+    let found = Found {
+        stamp: Some(row.timestamp_ms),
+        value: row.value.to_vec(),
+        version: row.version,
+        time_left: row.ttl_ms,
+    };
+    table.insert(key, found);
 }
 
 /// Checks that a reader who builds a table from the log gets the same keys as a scan.
-fn check_same(log: Vec<Seen>, table: &Table) -> Verdict {
-    let mut built = Table::new();
-    for Seen { id: (stamp, key), value, .. } in log {
-        match value {
-            Some(value) => built.insert(key, (stamp, value)),
-            None => built.remove(&key),
-        };
-    }
-    let other = built.keys().chain(table.keys()).find(|key| built.get(*key) != table.get(*key));
-    other.map_or(Ok(()), |key| {
-        let [log, scan] = [&built, table].map(|it| it.get(key).map(|(stamp, _)| stamp));
+fn check_same(log: &[Seen], table: &Table) -> Verdict {
+    let built: BTreeMap<_, _> = log.iter().map(|seen| (&seen.id.1, seen)).collect();
+    built.keys().copied().chain(table.keys()).try_for_each(|key| {
+        let in_log = built.get(key).and_then(|seen| Some((Some(seen.id.0), seen.value.as_ref()?)));
+        let in_scan = table.get(key).map(|found| (found.stamp, &found.value));
+        if in_log == in_scan {
+            return Ok(());
+        }
+        let [log, scan] = [in_log, in_scan].map(|it| it.and_then(|(stamp, _)| stamp));
         Err(format!("key {key} has the value of {log:?} in the log, and of {scan:?} in a scan"))
     })
 }
 
+/// A collection that was read whole.
+pub(crate) struct Compared {
+    log: Vec<Seen>,
+    reading: Reading,
+    /// Whether the log and the keys agree, which they need not while the node removes records.
+    agreement: Verdict,
+}
+
 impl Run {
     pub(crate) async fn get(&self, first: usize) {
-        let keys: Vec<String> = (first..).take(20).map(key).collect();
-        let get =
-            MultiGet::new(&self.expected.name, keys.iter().cloned().map(Into::into).collect());
+        let keys: Vec<String> =
+            (first..).take(20).flat_map(|it| [key(it), key(it) + BINARY]).collect();
+        let get = MultiGet::new(
+            &self.expected.name,
+            keys.iter().map(|key| key_bytes(key).into()).collect(),
+        );
         for (key, read) in keys.iter().zip(self.client.multi_get(get).await.unwrap()) {
-            let found = read.value.map(|it| (it.timestamp_ms, it.value.to_vec()));
+            let found = read.value.map(|it| Found {
+                stamp: Some(it.timestamp_ms),
+                value: it.value.to_vec(),
+                version: it.version,
+                time_left: it
+                    .expires
+                    .map(|expiry| expiry.remaining.as_millis().try_into().unwrap()),
+            });
             hold("a get", self.expected.model.check_key(key, found.as_ref()));
         }
     }
@@ -101,8 +123,7 @@ impl Run {
 
     /// Writes batches to the probe in each shard, and waits until retention has removed all but the last.
     pub(crate) async fn wait_for_retention(&self, batches: usize, bytes: usize) {
-        let record =
-            Record { id: (0, String::new()), value: Some(vec![0; bytes].into()), ttl: None };
+        let record = Record::new((0, String::new()), Some(vec![0; bytes].into()));
         let all =
             [0, 1].repeat(batches).into_iter().map(|partition| (partition, vec![record.clone()]));
         send(&self.client, PROBE, &all.collect(), Compression::None).await;
@@ -115,15 +136,14 @@ impl Run {
         .await;
     }
 
-    /// Reads the log and the keys, and fails for what is lost or wrong. Also returns whether the two agree, which they
-    /// need not while the node removes records.
-    async fn compare(&self, name: &str, model: &Model) -> (Reading, Verdict) {
+    /// Reads the log and the keys, and fails for what is lost or wrong.
+    pub(crate) async fn compare(&self, name: &str, model: &Model) -> Compared {
         let (mut log, mut reading) = (Vec::new(), model.reading(0));
         export(&self.client, name, &mut log).await.unwrap();
         let read = log.iter().try_for_each(|seen| reading.take(model, seen));
         hold(("the log of", name), read.and_then(|()| reading.check_whole(model)));
         if !self.is_keyed {
-            return (reading, Ok(()));
+            return Compared { log, reading, agreement: Ok(()) };
         }
         let (mut rows, mut table) =
             (self.client.scan(Scan::new(name)).await.unwrap(), Table::new());
@@ -131,7 +151,7 @@ impl Run {
             add_row(&mut table, &row);
         }
         hold(("a scan of", name), model.check_table(&table));
-        (reading, check_same(log, &table))
+        Compared { agreement: check_same(&log, &table), log, reading }
     }
 
     pub(crate) async fn settle(&self) {
@@ -144,7 +164,7 @@ impl Run {
         }
         loop {
             self.wait_for_retention(2, 0).await;
-            let (reading, agreement) = self.compare(name, model).await;
+            let Compared { reading, agreement, .. } = self.compare(name, model).await;
             let verdict = model.check_removed(&reading).and(agreement);
             if verdict.is_ok() || Instant::now() > deadline {
                 return hold("at rest", verdict);
@@ -152,10 +172,9 @@ impl Run {
         }
     }
 
-    pub(crate) async fn check_copy(&self, name: &str, model: &Model) {
-        self.wait_for_retention(2, 0).await;
-        // Ages count anew in a copy, so it need not have removed anything.
-        let _at_rest = self.compare(name, model).await;
+    /// Compares the log and the keys with the model, and returns the log.
+    pub(crate) async fn check_log(&self) -> Vec<Seen> {
+        self.compare(&self.expected.name, &self.expected.model).await.log
     }
 
     /// The worker's output has one record for each input of its commits, and nothing else.

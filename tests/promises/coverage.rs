@@ -63,7 +63,7 @@ fn never_drawn(seeds: u64) -> BTreeSet<String> {
     let mut left = Compression::ALL.iter().map(|it| it.name().to_owned()).collect();
     protocol.add_all(CREATE, &mut left);
     protocol.add_all(ALTER, &mut left);
-    for Plan { create, steps } in (1..=seeds).map(Plan::of) {
+    for Plan { create, steps, .. } in (1..=seeds).map(Plan::of) {
         protocol.remove_set(CREATE, &create.encode_to_vec(), &mut left);
         for step in steps {
             match step {

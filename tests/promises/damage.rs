@@ -9,7 +9,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use prkdb_client::{Client, ClientError, Compression, ErrorCode, Expire, Get, Scan, Watch};
+use prkdb_client::{
+    Client, ClientError, Compression, ErrorCode, Expire, Get, Scan, Watch, latest::next_event,
+};
 use prkdb_proto::v1::CollectionSettings;
 use prkdb_testkit::{
     Rng,
@@ -70,11 +72,7 @@ impl Filled {
         let client = node.client().await;
         let record = |number: usize, times| {
             let value = format!("value of {number};").repeat(times).into_bytes();
-            Record {
-                id: (node.stamps.next(), format!("k{number}")),
-                value: Some(value.into()),
-                ttl: None,
-            }
+            Record::new((node.stamps.next(), format!("k{number}")), Some(value.into()))
         };
         for name in ["c", "filler"] {
             let settings = CollectionSettings { partitions: 1, ..CollectionSettings::default() };
@@ -154,7 +152,7 @@ impl Filled {
         let watch = async {
             let mut events = client.watch(Watch::new("c", "").initial()).await?;
             while !events.is_synced() {
-                lines.extend(events.next_or_progress().await?.map(|event| line(&change(&event))));
+                lines.extend(next_event(&mut events).await?.map(|event| line(&change(&event))));
             }
             Ok(())
         };
@@ -238,7 +236,7 @@ async fn the_node_learns_of_damage_from_a_kafka_fetch_a_renewal_and_a_backup() {
                 let renewal = Expire::after("c", "k0", std::time::Duration::from_secs(60));
                 assert!(!is_whole(filled.client.expire(renewal).await.map(drop)));
             }
-            _ => filled.node.must("backup create backup --skip-damaged").await,
+            _ => drop(filled.node.must("backup create backup --skip-damaged").await),
         }
         filled.wait_until_damage_is_known().await;
     }

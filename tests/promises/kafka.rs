@@ -9,17 +9,20 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     ResponseError,
     messages::{
-        FetchRequest, FetchResponse, RequestHeader, ResponseHeader,
+        FetchRequest, RequestHeader, ResponseHeader,
         fetch_request::{FetchPartition, FetchTopic},
     },
-    protocol::{Decodable as _, Encodable as _, Request as _, StrBytes},
+    protocol::{Decodable as _, Encodable as _, HeaderVersion as _, Request, StrBytes},
 };
 use prkdb_testkit::{TIME_LIMIT, model::Seen};
 use prkdb_types::{Batch, BatchHeader, DecompressLimit};
 
 use crate::readers::seen;
 
-const VERSION: i16 = 11;
+const FETCH_VERSION: i16 = 11;
+const READ_COMMITTED: i8 = 1;
+/// The attribute of a batch that marks the end of a transaction.
+const CONTROL: i16 = 0x20;
 
 /// Returns the next records of a partition, and advances the offset.
 pub(crate) fn fetch(
@@ -32,8 +35,10 @@ pub(crate) fn fetch(
         .with_fetch_offset(offset.cast_signed())
         .with_partition_max_bytes(100_000);
     let topic = FetchTopic::default().with_topic(StrBytes::from_string(topic.into()).into());
-    let request = FetchRequest::default().with_topics(vec![topic.with_partitions(vec![asked])]);
-    let data = exchange(node, &request).responses.remove(0).partitions.remove(0);
+    let request = FetchRequest::default()
+        .with_isolation_level(READ_COMMITTED)
+        .with_topics(vec![topic.with_partitions(vec![asked])]);
+    let data = exchange(node, FETCH_VERSION, &request).responses.remove(0).partitions.remove(0);
     if let Some(error) = ResponseError::try_from_code(data.error_code) {
         return Err(error);
     }
@@ -41,29 +46,33 @@ pub(crate) fn fetch(
     while let Some(header) = BatchHeader::peek(&rest) {
         let batch = rest.split_to(12 + usize::try_from(header.length).unwrap());
         // An empty batch carries a reader over offsets that compaction has removed.
-        if header.count > 0 {
+        if header.count > 0 && header.attributes & CONTROL == 0 {
             let records =
                 Batch::parse(batch).unwrap().records(DecompressLimit::new(1 << 24)).unwrap();
             let new = records.iter().map(Result::unwrap).filter(|record| record.offset >= *offset);
-            found.extend(new.map(|record| seen(&record)));
+            found.extend(new.map(|record| seen(partition, &record)));
         }
         *offset = header.base_offset.cast_unsigned() + u64::from(header.offset_count());
     }
     Ok(found)
 }
 
-fn exchange(node: SocketAddr, request: &FetchRequest) -> FetchResponse {
+/// Sends a request on a new connection.
+pub(crate) fn exchange<R: Request>(node: SocketAddr, version: i16, request: &R) -> R::Response {
     let (mut socket, mut bytes) = (TcpStream::connect(node).unwrap(), BytesMut::new());
     socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
-    let header = RequestHeader::default().with_request_api_key(FetchRequest::KEY);
-    header.with_request_api_version(VERSION).encode(&mut bytes, 1).unwrap();
-    request.encode(&mut bytes, VERSION).unwrap();
+    let header = RequestHeader::default().with_request_api_key(R::KEY);
+    header
+        .with_request_api_version(version)
+        .encode(&mut bytes, R::header_version(version))
+        .unwrap();
+    request.encode(&mut bytes, version).unwrap();
     let mut length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
     socket.write_all(&[&length, &*bytes].concat()).unwrap();
     socket.read_exact(&mut length).unwrap();
     let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
     socket.read_exact(&mut bytes).unwrap();
     let mut bytes = Bytes::from(bytes);
-    ResponseHeader::decode(&mut bytes, 0).unwrap();
-    FetchResponse::decode(&mut bytes, VERSION).unwrap()
+    ResponseHeader::decode(&mut bytes, R::Response::header_version(version)).unwrap();
+    R::Response::decode(&mut bytes, version).unwrap()
 }

@@ -15,19 +15,30 @@ mod checks;
 mod coverage;
 mod damage;
 mod kafka;
+mod kafka_writes;
+mod large;
+mod limits;
 mod node;
+mod offsets;
 mod operator;
+mod paths;
 mod plan;
 mod readers;
+mod restores;
+mod retries;
 mod run;
 mod script;
 mod writes;
 
 use std::{
+    io::Write as _,
     ops::Range,
     sync::atomic::{AtomicU64, Ordering},
     thread,
 };
+
+/// A run with so many seeds must enter every counted path. Its temporary directory must be on a disk, not in memory.
+const LONG_RUN_SEEDS: u64 = 60;
 
 fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
@@ -39,7 +50,7 @@ fn failures(seeds: Range<u64>) -> Vec<String> {
     let work = || {
         let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let own = own.take_while(|seed| seeds.contains(seed));
-        own.filter_map(|seed| run::seed_with(seed, None, seed % 4 >= 2).err()).collect::<Vec<_>>()
+        own.filter_map(|seed| run::wide_seed(seed, None).err()).collect::<Vec<_>>()
     };
     thread::scope(|scope| {
         let jobs: Vec<_> = (0..number("PRKDB_JOBS", 8)).map(|_| scope.spawn(work)).collect();
@@ -51,11 +62,17 @@ fn failures(seeds: Range<u64>) -> Vec<String> {
 fn a_node_keeps_its_promises_through_random_steps() {
     let (first, count) = (number("PRKDB_SEED", 1), number("PRKDB_SEEDS", 4));
     let failures = failures(first..first + count);
+    let paths = paths::counts();
+    writeln!(std::io::stdout(), "paths entered: {paths:?}").unwrap();
     assert!(
         failures.is_empty(),
         "{}\n{} of {count} seeds failed",
         failures.concat(),
         failures.len()
+    );
+    assert!(
+        count < LONG_RUN_SEEDS || paths.values().all(|times| *times > 0),
+        "a path was never entered"
     );
 }
 

@@ -23,31 +23,40 @@ use prkdb_client::{Client, ClientOptions, Clock};
 use prkdb_testkit::{Process, TIME_LIMIT, command, free_addresses, print_log, serve};
 use tempfile::TempDir;
 
-use crate::plan::DAY;
+use crate::{
+    limits::SMALL_INDEX,
+    plan::{DAY, Limit, Options},
+    readers::text,
+};
 
 /// How long ago the time of the logs begins.
 pub(crate) const BEGAN: u64 = 30 * 365 * DAY;
 /// The first timestamp. It is later than those of the node's own tombstones, which a search by time thus passes over.
-pub(crate) const FIRST_STAMP: i64 = 9_000_000_000_000;
+const FIRST_STAMP: i64 = 9_000_000_000_000;
+/// The first timestamp of a user who loads old events. It precedes the time of the logs.
+const OLD_FIRST_STAMP: i64 = 500_000_000_000;
 
 /// The shards of the node with shard 0, and the size of their segments, for comparisons with metrics.
 pub(crate) const SHARDS: f64 = 3.0;
 pub(crate) const SEGMENT_BYTES: f64 = 65_536.0;
 
 /// The clock of the clients, which gives each write its own timestamp.
-#[derive(Debug, Default)]
-pub(crate) struct Stamps(AtomicI64);
+#[derive(Debug)]
+pub(crate) struct Stamps {
+    pub(crate) first: i64,
+    count: AtomicI64,
+}
 
 impl Stamps {
     pub(crate) fn next(&self) -> i64 {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.count.fetch_add(1, Ordering::Relaxed);
         self.now_ms()
     }
 }
 
 impl Clock for Stamps {
     fn now_ms(&self) -> i64 {
-        FIRST_STAMP + self.0.load(Ordering::Relaxed)
+        self.first + self.count.load(Ordering::Relaxed)
     }
 }
 
@@ -56,7 +65,10 @@ pub(crate) struct Node {
     home: TempDir,
     binary: String,
     bug: Option<String>,
-    options: &'static str,
+    arguments: &'static str,
+    options: Options,
+    /// How often the node was replaced by a restored one.
+    pub(crate) restores: usize,
     pub(crate) grpc: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) kafka: SocketAddr,
@@ -68,11 +80,16 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a node with two data shards and the smallest segments.
     pub(crate) fn new(bug: Option<&str>) -> Self {
-        Self::with_options(bug, "")
+        Self::with_options(bug, "", Options::default())
     }
 
     /// As [`Node::new`], with further options of `serve`.
-    pub(crate) fn with_options(bug: Option<&str>, options: &'static str) -> Self {
+    pub(crate) fn with_options(
+        bug: Option<&str>,
+        arguments: &'static str,
+        options: Options,
+    ) -> Self {
+        let first = if options.has_old_stamps { OLD_FIRST_STAMP } else { FIRST_STAMP };
         let [grpc, http, kafka] = free_addresses(3).try_into().unwrap();
         let mut node = Self {
             process: None,
@@ -80,17 +97,22 @@ impl Node {
             binary: std::env::var("PRKDB_BIN")
                 .unwrap_or_else(|_| env!("CARGO_BIN_EXE_prkdb").into()),
             bug: bug.map(String::from).or_else(|| std::env::var("PRKDB_PLANTED_BUG").ok()),
+            arguments,
             options,
+            restores: 0,
             grpc,
             http,
             kafka,
-            stamps: Arc::default(),
+            stamps: Arc::new(Stamps { first, count: AtomicI64::new(0) }),
             now: 0,
         };
         // A node refuses a directory that has the file `CLOCK` and no identity.
         let wanted = Wanted { kind: Kind::Node, node_id: 1, cluster_id: None };
         let (clock, rng) = (&SystemClock::new(), &mut OsRng::new().unwrap());
         DataDir::open(&RealDisk, &node.data(), &wanted, clock, rng).unwrap();
+        if options.limit == Some(Limit::SpaceQuota) {
+            assert!(node.command("auth init").output().unwrap().status.success(), "auth init");
+        }
         node.start();
         node
     }
@@ -108,9 +130,48 @@ impl Node {
         // Heartbeats are most of the work of an idle node, and a single node needs none.
         let options = options + " --heartbeat 1s --election-timeout 5s..6s";
         let mut command = serve(&self.binary, home.path(), &home.path().join("log"));
-        command.args(self.options.split_whitespace());
+        command.args(self.drawn_arguments().split_whitespace());
         command.args(options.split(' ')).envs(self.bug.iter().map(|it| ("PRKDB_PLANTED_BUG", it)));
         self.process.insert(Process::spawn(&mut command)).ready();
+    }
+
+    fn drawn_arguments(&self) -> String {
+        let archive =
+            format!("--archive {} --archive-interval 1s --archive-window 3650d", self.archive());
+        let mut all = vec![self.arguments];
+        all.extend(self.options.has_archive.then_some(archive.as_str()));
+        all.extend(
+            self.options
+                .writes_directly
+                .then_some("--direct-writes --log-level warn,prkdb_driver::writer=trace"),
+        );
+        all.extend(self.options.limit.map(|limit| match limit {
+            Limit::SpaceQuota => "--cluster-key cluster.key --allow-insecure",
+            Limit::KeyIndex => SMALL_INDEX,
+        }));
+        all.join(" ")
+    }
+
+    /// Returns the URL of the archive. Each restored cluster has its own.
+    pub(crate) fn archive(&self) -> String {
+        format!("file://{}/archive{}", self.home.path().display(), self.restores)
+    }
+
+    pub(crate) fn has_written_directly(&self) -> bool {
+        let log = fs::read_to_string(self.home.path().join("log")).unwrap();
+        log.contains("direct=true") || log.contains("\"direct\":true")
+    }
+
+    /// Removes the files of the shards from the page cache. The node may delete some of them meanwhile.
+    pub(crate) fn evict_segments(&self) {
+        let mut paths = vec![self.data()];
+        while let Some(path) = paths.pop() {
+            if let Ok(entries) = fs::read_dir(&path) {
+                paths.extend(entries.flatten().map(|entry| entry.path()));
+            } else if let Ok(file) = fs::File::open(path) {
+                rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+            }
+        }
     }
 
     pub(crate) async fn stop(&mut self, kills: bool) {
@@ -130,11 +191,16 @@ impl Node {
         command
     }
 
-    /// Runs a command, which must succeed.
-    pub(crate) async fn must(&self, line: &str) {
+    /// Runs a command, which must succeed. Returns its output, followed by its messages.
+    pub(crate) async fn must(&self, line: &str) -> String {
+        succeed(self.command(line), line).await
+    }
+
+    /// As [`Node::must`], with the cluster key.
+    pub(crate) async fn must_as_admin(&self, line: &str) -> String {
         let mut command = self.command(line);
-        let done = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
-        assert!(done.status.success(), "{line}: {}", String::from_utf8_lossy(&done.stderr));
+        command.env("PRKDB_CLUSTER_KEY", "cluster.key");
+        succeed(command, line).await
     }
 
     /// Connects a client to which the node sends little ahead, so that a slow reader is behind in the node too.
@@ -146,6 +212,12 @@ impl Node {
         };
         Client::connect(options.with_window(64 << 10)).await.unwrap()
     }
+}
+
+async fn succeed(mut command: Command, line: &str) -> String {
+    let done = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+    assert!(done.status.success(), "{line}: {}", text(&done.stderr));
+    text(&[done.stdout, done.stderr].concat())
 }
 
 impl Drop for Node {

@@ -1,19 +1,19 @@
 //! The steps of an operator.
 
-use std::fs;
-
-use prkdb_client::{ClientError, Clock as _, ErrorCode, wire};
+use prkdb_client::{ClientError, Clock as _, ErrorCode};
 use prkdb_proto::v1::{
     AlterCollectionRequest, Cleanup, PartitionActivity, PartitionState,
     collections_client::CollectionsClient,
-    plan_offset_reset_request::{Destination, Scope},
 };
-use prkdb_testkit::{model::Rules, wait_until_async};
+use prkdb_testkit::{
+    model::{Rules, key_bytes},
+    wait_until_async,
+};
 
 use crate::{
-    node::{FIRST_STAMP, metric},
-    plan::{KINDS, Kind, Reset, key},
-    run::{Expected, Run, limit},
+    node::metric,
+    plan::{KINDS, key},
+    run::{Run, limit},
 };
 
 /// Returns whether a change of the layout was made. The guide lists those that a node refuses.
@@ -34,19 +34,20 @@ impl Run {
         .await;
     }
 
-    async fn follow_ranges(&mut self) {
+    pub(crate) async fn follow_ranges(&mut self) {
         if self.partitions.has_ranges() {
             // The usual client must find out by itself.
             let fresh = self.node.client().await;
             self.partitions = fresh.partitions(&self.expected.name).await.unwrap();
-            self.expected.model.place(|key| self.partitions.of(key.as_bytes()));
+            self.expected.model.place(|key| self.partitions.of(&key_bytes(key)));
         }
     }
 
     /// Returns the timestamp before which a part of all writes were made.
     pub(crate) fn stamp_at(&self, percent: usize) -> i64 {
         let percent = i64::try_from(percent.min(100)).unwrap();
-        let stamp = FIRST_STAMP + (self.node.stamps.now_ms() + 1 - FIRST_STAMP) * percent / 100;
+        let first = self.node.stamps.first;
+        let stamp = first + (self.node.stamps.now_ms() + 1 - first) * percent / 100;
         stamp.max(self.expected.model.searchable_from())
     }
 
@@ -81,6 +82,7 @@ impl Run {
         let parent = self.partitions.of(&at);
         self.client.split_partition(&self.expected.name, parent, Some(&at)).await.unwrap();
         self.follow_ranges().await;
+        self.watch_new_partitions().await;
         if waits {
             self.wait_for_layout().await;
         }
@@ -99,19 +101,6 @@ impl Run {
         }
     }
 
-    pub(crate) async fn truncate(&mut self, of_key: Option<usize>, percent: usize) {
-        self.wait_for_layout().await;
-        let partition = of_key.map(|number| self.partitions.of(key(number).as_bytes()));
-        let stamp = self.stamp_at(percent);
-        let request = wire::TruncateCollectionRequest {
-            name: self.expected.name.clone(),
-            partition,
-            before: Some(wire::truncate_collection_request::Before::TimestampMs(stamp)),
-        };
-        self.client.truncate_collection(request).await.unwrap();
-        self.expected.model.truncate(partition, stamp);
-    }
-
     pub(crate) async fn rename(&mut self) {
         for kind in KINDS {
             self.disconnect(kind).await;
@@ -120,41 +109,6 @@ impl Run {
         let name = format!("{}c", self.expected.name);
         self.client.rename_collection(&self.expected.name, &name).await.unwrap();
         self.expected.name = name;
-    }
-
-    pub(crate) async fn reset(&mut self, kind: Kind, to: Reset) {
-        self.disconnect(kind).await;
-        let (destination, from) = match to {
-            Reset::Earliest => (Destination::Earliest(true), Some(0)),
-            Reset::Latest => (Destination::Latest(true), Some(self.stamp_at(100))),
-            Reset::Current => (Destination::Current(true), None),
-            Reset::Time(at) => {
-                (Destination::TimestampMs(self.stamp_at(at)), Some(self.stamp_at(at)))
-            }
-        };
-        let request = wire::PlanOffsetResetRequest {
-            group: format!("{kind:?}"),
-            scopes: vec![Scope { collection: self.expected.name.clone(), partitions: Vec::new() }],
-            destination: Some(destination),
-            allow_new: true,
-            strict: false,
-        };
-        // A plan is refused if retention has passed it meanwhile.
-        wait_until_async("the group is reset", async || {
-            let offsets = self.client.plan_offset_reset(request.clone()).await.unwrap().offsets;
-            let group = request.group.clone();
-            let reset = wire::ResetConsumerOffsetRequest {
-                group,
-                offsets,
-                force: true,
-                ..Default::default()
-            };
-            let done = self.client.reset_consumer_offset(reset).await;
-            done.inspect_err(|error| assert_eq!(error.code(), ErrorCode::OffsetsMoved, "{error}"))
-                .is_ok()
-        })
-        .await;
-        self.expected.readings.extend(from.map(|from| (kind, self.expected.model.reading(from))));
     }
 
     /// Fills segments with garbage, so that the node seals and cleans those of the collection too.
@@ -179,47 +133,5 @@ impl Run {
         self.node.start();
         // A read replaces the broken connection. A change that meets it first has an unknown outcome.
         self.describe().await;
-    }
-
-    pub(crate) async fn back_up(&mut self) {
-        if self.backup.replace(self.expected.clone()).is_some() {
-            fs::remove_file(self.node.data().with_file_name("backup")).unwrap();
-        }
-        self.node.must("backup create backup").await;
-    }
-
-    async fn last_backup(&mut self) -> Expected {
-        if self.backup.is_none() {
-            self.back_up().await;
-        }
-        self.backup.clone().unwrap()
-    }
-
-    /// Replaces the node by its backup. That is a new cluster, in which only groups continue.
-    pub(crate) async fn restore_node(&mut self) {
-        self.expected = self.last_backup().await;
-        self.expected
-            .readings
-            .retain(|kind, _| matches!(kind, Kind::Group | Kind::Worker | Kind::Script));
-        self.expected.model.pass_to(self.node.now);
-        self.readers.clear();
-        self.scan = None;
-        self.node.stop(true).await;
-        fs::remove_dir_all(self.node.data()).unwrap();
-        self.node.must("backup restore backup --data-dir data").await;
-        self.node.start();
-        self.client = self.node.client().await;
-        self.follow_ranges().await;
-    }
-
-    /// The copy must be the collection as it was at the time of the backup.
-    pub(crate) async fn restore_collection(&mut self) {
-        let Expected { name, mut model, .. } = self.last_backup().await;
-        // A key of the copy expires when its original does.
-        model.pass_to(self.node.now);
-        let copy = format!("copy{}", self.node.stamps.next());
-        self.node.must(&format!("backup restore backup --collection {name} --as {copy}")).await;
-        self.check_copy(&copy, &model).await;
-        self.client.drop_collection(&copy).await.unwrap();
     }
 }

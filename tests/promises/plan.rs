@@ -1,11 +1,14 @@
 //! Draws the settings of a collection and the steps of a run. The plan depends on nothing but the seed.
 
+mod wide;
+
 use prkdb_client::Compression;
 use prkdb_proto::v1::{
     AlterCollectionRequest, Cleanup, CollectionSettings, Compaction, CreateCollectionRequest,
     Durability, KeyIndex, Partitioner, Placement, SplitKeys,
 };
 use prkdb_testkit::Rng;
+pub(crate) use wide::{Limit, Options, Seek};
 
 const HOUR: u64 = 3_600_000;
 pub(crate) const DAY: u64 = 24 * HOUR;
@@ -101,12 +104,43 @@ pub(crate) enum Step {
     Scan(usize),
     /// Waits for the retention, and compares everything.
     Settle,
+    /// Another step runs while the transaction is open.
+    KafkaTransaction {
+        keys: Keys,
+        commits: bool,
+        meanwhile: Box<Step>,
+    },
+    /// Another step runs between a write and its retry.
+    KafkaRetry {
+        keys: Keys,
+        meanwhile: Box<Step>,
+    },
+    BatchRetry {
+        keys: Keys,
+        meanwhile: Box<Step>,
+    },
+    PutRetry {
+        keys: Keys,
+        meanwhile: Box<Step>,
+    },
+    IdleProducer {
+        keys: Keys,
+        kills: bool,
+        pause: u64,
+    },
+    KillDuringWrite(Keys),
+    LargeValues(usize),
+    Compact(usize),
+    TruncateAtOffset,
+    Seek(Seek),
+    Reach(Limit),
 }
 
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) create: CreateCollectionRequest,
     pub(crate) steps: Vec<Step>,
+    pub(crate) options: Options,
 }
 
 struct Draw {
@@ -118,7 +152,12 @@ struct Draw {
 }
 
 impl Plan {
+    /// Returns the basic plan of a seed.
     pub(crate) fn of(seed: u64) -> Self {
+        Self::draw(seed).0
+    }
+
+    fn draw(seed: u64) -> (Self, Draw) {
         let mut rng = Rng::new(seed);
         let (is_keyed, has_ranges) =
             rng.pick(&[(false, false), (true, false), (true, true), (true, true)]);
@@ -126,7 +165,8 @@ impl Plan {
         let mut draw = Draw { rng, is_keyed, has_ranges, usual };
         let create = draw.create();
         let steps = std::iter::repeat_with(|| draw.step()).flatten().take(STEPS);
-        Self { create, steps: steps.chain([Step::Settle]).collect() }
+        let steps = steps.chain([Step::Settle]).collect();
+        (Self { create, steps, options: Options::default() }, draw)
     }
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::ResponseError;
 use prkdb_client::{
-    Client, ClientError, Consumer, ConsumerOptions, ErrorCode, EventType, FetchedBatch,
-    GroupConsumer, Isolation, Record, RecordView, StartAt, Watch, WatchEvent, WatchStream,
+    Client, ClientError, Consumer, ConsumerOptions, ErrorCode, FetchedBatch, GroupConsumer,
+    Isolation, Record, RecordView, StartAt, Watch, WatchStream, latest::next_event,
 };
-use prkdb_testkit::model::Seen;
+use prkdb_proto::v1::{WatchEvent, watch_event::Type as EventType};
+use prkdb_testkit::model::{Seen, key_name};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -39,9 +40,16 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-pub(crate) fn seen(record: &RecordView<'_>) -> Seen {
+pub(crate) fn seen(partition: u32, record: &RecordView<'_>) -> Seen {
+    let headers = record.headers().filter(|(name, _)| !name.starts_with("prkdb."));
     Seen {
-        id: (record.timestamp_ms, text(record.key.unwrap_or_default())),
+        partition,
+        offset: record.offset,
+        time_left: None,
+        headers: Some(
+            headers.map(|(name, value)| (name.to_owned(), value.map(Vec::from))).collect(),
+        ),
+        id: (record.timestamp_ms, key_name(record.key.unwrap_or_default())),
         value: record.value.map(Vec::from),
         is_from_node: record.value.is_none()
             && record.headers().any(|(name, _)| name == "prkdb.op"),
@@ -49,12 +57,16 @@ pub(crate) fn seen(record: &RecordView<'_>) -> Seen {
 }
 
 pub(crate) fn records(batch: &FetchedBatch) -> Vec<Seen> {
-    batch.records().map(|record| seen(&record.unwrap())).collect()
+    batch.records().map(|record| seen(batch.partition, &record.unwrap())).collect()
 }
 
 pub(crate) fn change(event: &WatchEvent) -> Seen {
     Seen {
-        id: (event.timestamp_ms, text(&event.key)),
+        id: (event.timestamp_ms, key_name(&event.key)),
+        partition: event.partition,
+        offset: event.version,
+        headers: None,
+        time_left: event.ttl_ms,
         value: (event.event_type() == EventType::Put).then(|| event.value.to_vec()),
         is_from_node: event.event_type() == EventType::Expired,
     }
@@ -73,6 +85,7 @@ impl Run {
                 model.reading(0).until(self.node.stamps.next())
             }
             Kind::Watch => {
+                reader.offsets = ends(&self.client, &self.expected.name).await;
                 reader.link = Some(self.connect(kind, &reader).await.unwrap());
                 model.reading(self.node.stamps.next())
             }
@@ -154,7 +167,9 @@ impl Run {
                     // Nothing was committed, and the worker gets the batch again.
                     ErrorCode::NotOwner => {}
                     ErrorCode::OffsetOutOfRange if reader.link.is_none() => {}
-                    ErrorCode::TokenTooOld if model.may_lack_records() => return,
+                    ErrorCode::TokenTooOld if model.may_lack_records() => {
+                        return self.check_removed_after(&reader.offsets).await;
+                    }
                     _ => assert!(error.is_retryable(), "{kind:?}: {error}"),
                 },
             }
@@ -171,7 +186,8 @@ impl Run {
     ) -> Result<Option<Vec<Seen>>, ClientError> {
         if reader.link.is_none() {
             // A consumer does not open at an offset that was removed.
-            for it in self.client.list_offsets(&self.expected.name, Vec::new()).await? {
+            let all = self.client.list_offsets(&self.expected.name, Vec::new()).await?;
+            for it in all.iter().filter(|_| kind != Kind::Watch) {
                 reader.offsets.entry(it.partition).and_modify(|at| *at = it.log_start.max(*at));
             }
             reader.link = Some(self.connect(kind, reader).await?);
@@ -182,7 +198,9 @@ impl Run {
                 records(&batch)
             }),
             Link::Watch(watch) => {
-                Some(watch.next_or_progress().await?.iter().map(change).collect())
+                let event = next_event(watch).await?;
+                reader.offsets.extend(event.iter().map(|it| (it.partition, it.version + 1)));
+                Some(event.iter().map(change).collect())
             }
             Link::Member(member, client) => {
                 let batch = member.next_batch().await?.expect("a member has no end");
@@ -201,6 +219,44 @@ impl Run {
             }
             Link::Kafka => Some(self.fetch_each(&mut reader.offsets).await),
         })
+    }
+
+    /// Notes where the watch begins to read the child of a split.
+    pub(crate) async fn watch_new_partitions(&mut self) {
+        let Some(watch) = self.readers.get_mut(&Kind::Watch) else { return };
+        for bounds in self.client.list_offsets(&self.expected.name, Vec::new()).await.unwrap() {
+            watch.offsets.entry(bounds.partition).or_insert(bounds.log_start);
+        }
+    }
+
+    /// A token is too old only if a record after it was removed.
+    async fn check_removed_after(&self, offsets: &BTreeMap<u32, u64>) {
+        let ends = ends(&self.client, &self.expected.name).await;
+        let log = self.check_log().await;
+        let has_gap = ends.into_iter().any(|(partition, end)| {
+            let unread = offsets[&partition]..end;
+            let kept =
+                log.iter().filter(|it| it.partition == partition && unread.contains(&it.offset));
+            (kept.count() as u64) < end - unread.start
+        });
+        assert!(has_gap, "a watch at {offsets:?} is too old, although no later record was removed");
+    }
+
+    /// Reads the whole log as a Kafka consumer with `read_committed`, until a fetch returns nothing more.
+    pub(crate) async fn check_kafka_log(&self) {
+        let model = &self.expected.model;
+        let mut reading = model.reading(0).unordered();
+        let mut offsets = BTreeMap::new();
+        let deadline = Instant::now() + self.patience;
+        loop {
+            let before = offsets.clone();
+            let records = self.fetch_each(&mut offsets).await;
+            hold(Kind::Kafka, records.iter().try_for_each(|it| reading.take(model, it)));
+            let whole = reading.check_whole(model);
+            if offsets == before && (whole.is_ok() || Instant::now() > deadline) {
+                return hold(Kind::Kafka, whole);
+            }
+        }
     }
 
     async fn fetch_each(&self, offsets: &mut BTreeMap<u32, u64>) -> Vec<Seen> {

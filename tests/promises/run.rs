@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::LocalBoxFuture;
 use prkdb_client::{Client, Clock as _, Partitions, Put, SystemClock};
 use prkdb_proto::v1::{Cleanup, CollectionSettings, CreateCollectionRequest, KeyIndex, Placement};
 use prkdb_testkit::{
@@ -18,9 +19,11 @@ use prkdb_testkit::{
 use crate::{
     bounds::TIGHT,
     checks::SlowScan,
+    kafka_writes::{Mode, Producer},
     node::{BEGAN, Node},
-    plan::{DAY, KINDS, Kind, Plan, Reset, Step},
+    plan::{DAY, KINDS, Kind, Options, Plan, Reset, Step},
     readers::Reader,
+    restores::Saved,
     script::Script,
 };
 
@@ -48,7 +51,9 @@ pub(crate) struct Run {
     /// Where keys are written. It ignores added partitions of a hashed collection, which would end the order of keys.
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) expected: Expected,
-    pub(crate) backup: Option<Expected>,
+    pub(crate) options: Options,
+    pub(crate) backup: Option<Saved>,
+    pub(crate) producers: BTreeMap<Mode, Producer>,
     pub(crate) readers: BTreeMap<Kind, Reader>,
     pub(crate) scan: Option<SlowScan>,
     /// The state of a run whose steps also go through the command line and HTTP.
@@ -62,25 +67,36 @@ pub(crate) fn hold(reader: impl std::fmt::Debug, verdict: Verdict) {
     verdict.unwrap_or_else(|broken| panic!("{reader:?}: {broken}"));
 }
 
-/// Runs a seed, on a node with a planted defect if one is named. A failure lists the steps that led to it.
+/// Runs the basic plan of a seed, on a node with a planted defect if one is named. A failure lists the steps that led to it.
 pub(crate) fn seed(seed: u64, bug: Option<&str>) -> Result<(), String> {
-    seed_with(seed, bug, false)
+    follow(Plan::of(seed), seed, bug)
 }
 
-/// As [`seed`]. With `has_script`, most steps go through the command line or HTTP, and others are added between them.
-pub(crate) fn seed_with(seed: u64, bug: Option<&str>, has_script: bool) -> Result<(), String> {
-    let Plan { create, steps } = Plan::of(seed);
-    let mut done = format!("  {create:?}\n");
+/// As [`seed`], with the wide plan.
+pub(crate) fn wide_seed(seed: u64, bug: Option<&str>) -> Result<(), String> {
+    let result = follow(Plan::wide(seed), seed, bug);
+    // A long run shows a failure before its end.
+    if let (Err(report), None) = (&result, bug) {
+        let line = report.split_inclusive('\n').next().unwrap();
+        std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
+    }
+    result
+}
+
+fn follow(plan: Plan, seed: u64, bug: Option<&str>) -> Result<(), String> {
+    let Plan { create, steps, options } = plan;
+    let has_script = options.has_script;
+    let mut done = format!("  {create:?}\n  {options:?}\n");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let all = Box::pin(async {
-        let mut run = Run::begin(seed, create, bug).await;
+        let mut run = Run::begin(seed, create, options, bug).await;
         if has_script {
             run.begin_script().await;
         }
         for step in steps {
             writeln!(done, "  after {}: {step:?}", run.node.stamps.now_ms()).unwrap();
             if !(has_script && Box::pin(run.step_by_script(&step)).await) {
-                Box::pin(run.step(step)).await;
+                run.step(step).await;
             }
             if has_script {
                 Box::pin(run.extra_step()).await;
@@ -97,9 +113,9 @@ pub(crate) fn seed_with(seed: u64, bug: Option<&str>, has_script: bool) -> Resul
 }
 
 /// Starts a node whose logs stay in the past.
-async fn start(bug: Option<&str>, options: &'static str) -> (Node, Client) {
+async fn start(bug: Option<&str>, arguments: &'static str, options: Options) -> (Node, Client) {
     loop {
-        let node = Node::with_options(bug, options);
+        let node = Node::with_options(bug, arguments, options);
         let client = node.client().await;
         let probe = CollectionSettings {
             partitions: 2,
@@ -118,8 +134,13 @@ async fn start(bug: Option<&str>, options: &'static str) -> (Node, Client) {
 }
 
 impl Run {
-    async fn begin(seed: u64, create: CreateCollectionRequest, bug: Option<&str>) -> Self {
-        let (node, client) = start(bug, if seed % 2 == 1 { TIGHT } else { "" }).await;
+    async fn begin(
+        seed: u64,
+        create: CreateCollectionRequest,
+        options: Options,
+        bug: Option<&str>,
+    ) -> Self {
+        let (node, client) = start(bug, if seed % 2 == 1 { TIGHT } else { "" }, options).await;
         let mut output = CollectionSettings { partitions: 1, ..CollectionSettings::default() };
         output.set_placement(Placement::Colocated);
         client.create_collection(OUTPUT, output).await.unwrap();
@@ -143,7 +164,9 @@ impl Run {
             rng: Rng::new(seed),
             is_keyed: settings.key_index() == KeyIndex::On,
             expected,
+            options,
             backup: None,
+            producers: BTreeMap::new(),
             readers: BTreeMap::new(),
             scan: None,
             script: Script::new(seed),
@@ -154,7 +177,12 @@ impl Run {
         run
     }
 
-    async fn step(&mut self, step: Step) {
+    /// The future is boxed, because some steps contain another step.
+    pub(crate) fn step(&mut self, step: Step) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.dispatch(step))
+    }
+
+    async fn dispatch(&mut self, step: Step) {
         match step {
             Step::Puts(keys) => self.puts(keys).await,
             Step::Batches { keys, each, compression, has_keys } => {
@@ -176,6 +204,21 @@ impl Run {
             Step::Read(kind, count) => self.read(kind, count).await,
             Step::Scan(rows) => self.scan_on(rows).await,
             Step::Settle => self.settle().await,
+            Step::KafkaTransaction { keys, commits, meanwhile } => {
+                self.kafka_transaction(keys, commits, *meanwhile).await;
+            }
+            Step::KafkaRetry { keys, meanwhile } => self.kafka_retry(keys, *meanwhile).await,
+            Step::BatchRetry { keys, meanwhile } => self.batch_retry(keys, *meanwhile).await,
+            Step::PutRetry { keys, meanwhile } => self.put_retry(keys, *meanwhile).await,
+            Step::IdleProducer { keys, kills, pause } => {
+                self.idle_producer(keys, kills, pause).await;
+            }
+            Step::KillDuringWrite(keys) => self.kill_during_write(keys).await,
+            Step::LargeValues(first) => self.large_values(first).await,
+            Step::Compact(key) => self.compact(key).await,
+            Step::TruncateAtOffset => self.truncate_at_offset().await,
+            Step::Seek(to) => self.seek(to).await,
+            Step::Reach(limit) => self.reach(limit).await,
         }
     }
 
@@ -194,6 +237,10 @@ impl Run {
             self.scan_on(usize::MAX).await;
         }
         self.check_output().await;
+        self.check_kafka_log().await;
+        if self.node.has_written_directly() {
+            crate::paths::Path::DirectWrite.enter();
+        }
         self.check_bounds().await;
     }
 }

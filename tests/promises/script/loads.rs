@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prkdb_client::Compression;
-use prkdb_testkit::model::{NEVER, Record};
+use prkdb_testkit::model::{NEVER, Record, key_bytes, key_name};
 use serde_json::{Value, json};
 
 use super::{base64, bytes_of, puts::ttl_text};
@@ -11,7 +11,7 @@ use crate::{
     plan::{Keys, key},
     readers::text,
     run::Run,
-    writes::{Batches, size_of},
+    writes::{Batches, all_headers, size_of},
 };
 
 /// The size of the header of a batch.
@@ -22,7 +22,9 @@ fn line_of(record: &Record) -> Value {
         Some(value) => json!({"value_b64": base64(value)}),
         None => json!({"value": null}),
     };
-    if !record.id.1.is_empty() {
+    if !record.id.1.is_ascii() {
+        line["key_b64"] = base64(&key_bytes(&record.id.1)).into();
+    } else if !record.id.1.is_empty() {
         line["key"] = record.id.1.clone().into();
     }
     line
@@ -71,8 +73,14 @@ impl Run {
         let input = joined(records.map(|(partition, record)| {
             let mut line = line_of(record);
             line["timestamp"] = record.id.0.into();
-            line["headers"] =
-                record.ttl.iter().map(|ttl| json!(["prkdb.ttl-ms", ttl.to_string()])).collect();
+            let headers = all_headers(record);
+            let is_text =
+                headers.iter().filter_map(|(_, value)| value.as_ref()).all(|it| it.is_ascii());
+            let shown = if is_text { text } else { base64 };
+            line[if is_text { "headers" } else { "headers_b64" }] = headers
+                .iter()
+                .map(|(name, value)| json!([name, value.as_deref().map(shown)]))
+                .collect();
             if names_partition {
                 line["partition"] = partition.into();
             }
@@ -96,7 +104,8 @@ impl Run {
         let (stamp, is_conditional) = (self.node.stamps.next(), self.script.one_in(3));
         let (option, mut records) = (self.vary_ttl(None), Vec::new());
         let keys = Keys { deletions: keys.deletions.max(1), ..keys };
-        for key in (keys.first..).take(keys.count).map(key) {
+        for number in (keys.first..).take(keys.count) {
+            let key = self.draw_key(number);
             let keys = Keys { ttl: self.vary_ttl(keys.ttl), ..keys };
             let record = self.record(keys, stamp, key);
             // The outcome of a condition is unknown if retention may have removed the key.
@@ -136,12 +145,11 @@ impl Run {
         let (rows, stamp) = (self.scan_rows(&prefix, false).await, self.node.stamps.next());
         self.check_rows(&prefix, &rows);
         let record = |row: &Value| {
-            let key = text(&bytes_of(row, "key").unwrap());
+            let key = key_name(&bytes_of(row, "key").unwrap());
             let live = self.expected.model.live(&key).unwrap();
             Record {
-                id: (stamp, key),
-                value: Some(live.value),
                 ttl: live.time_left.or(Some(NEVER)),
+                ..Record::new((stamp, key), Some(live.value))
             }
         };
         let records: Vec<Record> = rows.iter().map(record).collect();

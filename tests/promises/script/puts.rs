@@ -43,7 +43,7 @@ impl Run {
     }
 
     /// Returns a key from `number` on. It prefers one that has a value, where a condition or a deletion has an effect.
-    pub(super) fn used_key(&self, number: usize) -> usize {
+    pub(crate) fn used_key(&self, number: usize) -> usize {
         let is_used = |number: &usize| self.expected.model.live(&key(*number)).is_some();
         (number..number + crate::plan::KEYS).find(is_used).unwrap_or(number)
     }

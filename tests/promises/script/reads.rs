@@ -2,59 +2,69 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_testkit::model::Seen;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use prkdb_testkit::model::{Found, Headers, Seen, key_name};
 use serde_json::Value;
 
 use super::bytes_of;
 use crate::{
-    plan::{KEYS, key},
-    readers::text,
+    plan::key,
     run::{Run, hold},
 };
 
-/// A run takes less real time than this, and times to live differ by more.
-const REAL_TIME_MS: u64 = 20 * 60_000;
+fn headers_of(document: &Value) -> Headers {
+    let encoded = document["headers_b64"].as_array();
+    let bytes =
+        |text: &str| if encoded.is_some() { STANDARD.decode(text).unwrap() } else { text.into() };
+    let pairs = encoded.or(document["headers"].as_array()).into_iter().flatten();
+    pairs.map(|pair| (pair[0].as_str().unwrap().to_owned(), pair[1].as_str().map(bytes))).collect()
+}
+
+fn stamp_of(document: &Value) -> Option<i64> {
+    Some(
+        chrono::DateTime::parse_from_rfc3339(document["timestamp"].as_str()?)
+            .unwrap()
+            .timestamp_millis(),
+    )
+}
+
+fn key_of(document: &Value) -> String {
+    key_name(&bytes_of(document, "key").unwrap_or_default())
+}
 
 pub(super) fn seen(document: &Value) -> Seen {
-    let time = chrono::DateTime::parse_from_rfc3339(document["timestamp"].as_str().unwrap());
-    let (key, value) = (bytes_of(document, "key").unwrap_or_default(), bytes_of(document, "value"));
-    let mut headers = document["headers"].as_array().into_iter().flatten();
+    let value = bytes_of(document, "value");
+    let headers = headers_of(document);
     Seen {
-        id: (time.unwrap().timestamp_millis(), text(&key)),
-        is_from_node: value.is_none() && headers.any(|header| header[0] == "prkdb.op"),
+        id: (stamp_of(document).unwrap(), key_of(document)),
+        is_from_node: value.is_none() && headers.iter().any(|(name, _)| name == "prkdb.op"),
         value,
+        partition: document["partition"].as_u64().unwrap().try_into().unwrap(),
+        offset: document["offset"].as_u64().unwrap(),
+        headers: Some(
+            headers.into_iter().filter(|(name, _)| !name.starts_with("prkdb.")).collect(),
+        ),
+        time_left: None,
     }
 }
 
 impl Run {
-    /// Checks the value and the remaining time to live of a key.
     fn check_row(&self, key: &str, row: Option<&Value>) {
-        match (self.expected.model.live(key), row) {
-            (None, None) => {}
-            (None, Some(_)) => panic!("key {key} has a value that it must not have"),
-            (Some(live), None) => assert!(live.may_be_gone, "key {key} has lost its value"),
-            (Some(live), Some(row)) => {
-                assert!(
-                    bytes_of(row, "value").unwrap() == *live.value,
-                    "key {key} has another value"
-                );
-                let (found, left) = (row["ttl_ms"].as_u64(), live.time_left);
-                let is_close = found.zip(left).is_some_and(|(a, b)| a.abs_diff(b) < REAL_TIME_MS);
-                assert!(
-                    is_close || found == left,
-                    "key {key} expires in {found:?}, instead of {left:?}"
-                );
-            }
-        }
+        let found = row.map(|row| Found {
+            stamp: stamp_of(row),
+            value: bytes_of(row, "value").unwrap(),
+            version: row["version"].as_u64().unwrap(),
+            time_left: row["ttl_ms"].as_u64(),
+        });
+        hold("a row", self.expected.model.check_key(key, found.as_ref()));
     }
 
     /// Checks the rows of a scan of a prefix.
     pub(super) fn check_rows(&self, prefix: &str, rows: &[Value]) {
-        let mut found: BTreeMap<_, _> =
-            rows.iter().map(|row| (row["key"].as_str().unwrap(), row)).collect();
+        let mut found: BTreeMap<_, _> = rows.iter().map(|row| (key_of(row), row)).collect();
         assert!(found.values().copied().eq(rows), "a scan repeats a key, or is out of order");
-        for key in (0..KEYS).map(key).filter(|key| key.starts_with(prefix)) {
-            self.check_row(&key, found.remove(key.as_str()));
+        for key in self.expected.model.keys().filter(|key| key.starts_with(prefix)) {
+            self.check_row(key, found.remove(key));
         }
         assert!(found.is_empty(), "a scan of {prefix} has the keys {:?}", found.keys());
     }

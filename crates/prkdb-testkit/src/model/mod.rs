@@ -4,17 +4,18 @@
 //! says of each record whether readers must, may or must not get it. It uses no code of the node, no clock and no network,
 //! and knows nothing of splits, moves, segments or restarts: none of these may change what a reader gets.
 
+mod offsets;
 mod reading;
 mod table;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 pub use reading::{Reading, Seen};
-pub use table::{Live, Table};
+pub use table::{Found, Live, Table};
 
 /// The broken promise, if there is one.
 pub type Verdict = Result<(), String>;
@@ -42,6 +43,22 @@ pub struct Rules {
 /// Names a record: its timestamp, which must rise from write to write, and its key. An empty key stands for none.
 pub type Id = (i64, String);
 
+/// Returns the bytes of a key. Each character stands for one byte, so that a key need not be valid UTF-8.
+pub fn key_bytes(key: &str) -> Vec<u8> {
+    key.chars().map(|it| u8::try_from(it).unwrap()).collect()
+}
+
+/// The reverse of [`key_bytes`].
+pub fn key_name(bytes: &[u8]) -> String {
+    bytes.iter().copied().map(char::from).collect()
+}
+
+/// The headers of a user, in their order.
+pub type Headers = Vec<(String, Option<Vec<u8>>)>;
+
+/// A run takes less real time than this, and times to live differ by more.
+const REAL_TIME_MS: u64 = 20 * 60_000;
+
 /// A record as a user wrote it.
 #[derive(Clone, Debug)]
 pub struct Record {
@@ -51,10 +68,22 @@ pub struct Record {
     pub value: Option<Arc<[u8]>>,
     /// Its own time to live, which may be [`NEVER`].
     pub ttl: Option<u64>,
+    /// Its headers, without that of the time to live.
+    pub headers: Headers,
+}
+
+impl Record {
+    /// Returns a record without headers and without its own time to live.
+    pub fn new(id: Id, value: Option<Arc<[u8]>>) -> Self {
+        Self { id, value, ttl: None, headers: Headers::new() }
+    }
 }
 
 #[derive(Clone, Debug)]
 struct Stored {
+    headers: Headers,
+    /// Clones of the model share it, because a restored cluster has the same offsets.
+    offset: Arc<OnceLock<u64>>,
     value: Option<Arc<[u8]>>,
     batch: usize,
     expires: Option<u64>,
@@ -87,6 +116,8 @@ pub struct Model {
     limited_since: Option<u64>,
     records: BTreeMap<Id, Stored>,
     batches: Vec<Batch>,
+    /// The records of open and aborted transactions.
+    uncommitted: BTreeSet<Id>,
     /// The partitions that have been responsible for each key.
     homes: BTreeMap<String, BTreeSet<u32>>,
     /// For each program that used its own clock: when it began, when it ended, and the timestamp that names its records.
@@ -121,10 +152,13 @@ impl Model {
 
     /// Adds an acknowledged batch, whose size as stored is within `bytes`.
     pub fn append(&mut self, partition: u32, bytes: RangeInclusive<u64>, records: Vec<Record>) {
-        for Record { id, value, ttl } in records {
+        for Record { id, value, ttl, headers } in records {
+            self.uncommitted.remove(&id);
             self.homes.entry(id.1.clone()).or_default();
             let ttl = ttl.or(self.rules.ttl).filter(|_| value.is_some());
             let stored = Stored {
+                headers,
+                offset: Arc::default(),
                 value,
                 batch: self.batches.len(),
                 expires: ttl.filter(|ttl| *ttl != NEVER).map(|ttl| self.now + ttl),
@@ -136,6 +170,12 @@ impl Model {
         }
         self.batches.push(Batch { partition, appended: self.now, bytes });
         self.release();
+    }
+
+    /// Adds a batch of an open transaction, which takes space but must not be read. Append it again after a commit.
+    pub fn append_uncommitted(&mut self, partition: u32, bytes: u64, records: &[Record]) {
+        self.uncommitted.extend(records.iter().map(|record| record.id.clone()));
+        self.append(partition, 0..=bytes, Vec::new());
     }
 
     /// Adds acknowledged records of a partition, whose order and batches are unknown. Together they have `bytes`.
@@ -162,7 +202,7 @@ impl Model {
     }
 
     /// Returns the timestamp by which the model knows a record.
-    fn stamp_of(&self, real: i64) -> i64 {
+    pub fn stamp_of(&self, real: i64) -> i64 {
         let alias = self.aliases.range(..=real).next_back().map(|(_, alias)| *alias);
         alias.filter(|(end, _)| real <= *end).map_or(real, |(_, stamp)| stamp)
     }
@@ -178,7 +218,7 @@ impl Model {
 
     /// Returns whether the settings have let any record go so far.
     pub fn may_lack_records(&self) -> bool {
-        !self.records.values().all(Stored::must_be_read)
+        !(self.records.values().all(Stored::must_be_read) && self.uncommitted.is_empty())
     }
 
     /// Returns for each batch the sum of a figure over the later batches of its partition.

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Id, Model, Verdict};
+use super::{Headers, Id, Model, Verdict};
 
 /// A record as a reader got it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Seen {
     /// Its name.
     pub id: Id,
@@ -13,6 +13,14 @@ pub struct Seen {
     pub value: Option<Vec<u8>>,
     /// Whether it is a tombstone that the node wrote for expiry or retention.
     pub is_from_node: bool,
+    /// The number of its partition.
+    pub partition: u32,
+    /// Its offset there.
+    pub offset: u64,
+    /// The headers of its user; `None` if the reader does not get headers.
+    pub headers: Option<Headers>,
+    /// Its remaining time to live, which may be [`super::NEVER`]; `None` if the reader does not get that.
+    pub time_left: Option<u64>,
 }
 
 /// The progress of one reader.
@@ -22,6 +30,8 @@ pub struct Reading {
     until: Option<i64>,
     is_unordered: bool,
     truncated: BTreeSet<Id>,
+    /// The records before the offsets at which it began.
+    pub(super) skipped: BTreeSet<Id>,
     pub(super) seen: BTreeSet<Id>,
     uncommitted: BTreeSet<Id>,
     last: BTreeMap<String, i64>,
@@ -49,8 +59,10 @@ impl Reading {
         Self { is_unordered: true, ..self }
     }
 
-    fn covers(&self, stamp: i64) -> bool {
-        self.from <= stamp && self.until.is_none_or(|until| stamp < until)
+    fn covers(&self, id: &Id) -> bool {
+        self.from <= id.0
+            && self.until.is_none_or(|until| id.0 < until)
+            && !self.skipped.contains(id)
     }
 
     /// Takes the next record.
@@ -66,9 +78,14 @@ impl Reading {
             let has_cause = earlier.any(|(_, it)| it.is_released || model.is_expired(it));
             return demand(has_cause, "is a deletion by the node that no setting asks for");
         }
+        demand(!model.uncommitted.contains(id), "belongs to an open or aborted transaction")?;
         let Some(record) = model.records.get(id) else { return demand(false, "was never written") };
         demand(record.value.as_deref() == seen.value.as_deref(), "has another value")?;
-        demand(self.covers(*stamp), "is outside of what the reader asked for")?;
+        demand(seen.headers.as_ref().is_none_or(|it| *it == record.headers), "has other headers")?;
+        demand(seen.partition == model.partition_of(record), "is in another partition")?;
+        record.check_offset(id, seen.offset)?;
+        seen.time_left.map_or(Ok(()), |left| model.check_watched_time(id, left))?;
+        demand(self.covers(id), "is outside of what the reader asked for")?;
         demand(!self.truncated.contains(id), "was truncated before the reader began")?;
         if self.uncommitted.remove(&seen.id) {
             return Ok(());
@@ -91,8 +108,7 @@ impl Reading {
     /// # Errors
     /// The first missing record.
     pub fn check_whole(&self, model: &Model) -> Verdict {
-        let mut owed =
-            model.records.iter().filter(|(id, it)| it.must_be_read() && self.covers(id.0));
+        let mut owed = model.records.iter().filter(|(id, it)| it.must_be_read() && self.covers(id));
         match owed.find(|(id, _)| !self.seen.contains(id)) {
             Some((id, _)) => Err(format!("{id:?} is missing")),
             None => Ok(()),

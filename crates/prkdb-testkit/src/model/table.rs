@@ -2,10 +2,23 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Model, Stored, Verdict};
+use super::{Id, Model, NEVER, REAL_TIME_MS, Stored, Verdict};
 
-/// Keys with the timestamp and the bytes of their value.
-pub type Table = BTreeMap<String, (i64, Vec<u8>)>;
+/// Keys with their values.
+pub type Table = BTreeMap<String, Found>;
+
+/// A value as a reader of keys got it.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// Its timestamp; `None` if the reader does not get that.
+    pub stamp: Option<i64>,
+    /// Its bytes.
+    pub value: Vec<u8>,
+    /// The offset of its record.
+    pub version: u64,
+    /// The milliseconds until it expires, if it does.
+    pub time_left: Option<u64>,
+}
 
 /// The value that a key has.
 #[derive(Clone, Debug)]
@@ -29,6 +42,29 @@ impl Model {
         })
     }
 
+    /// Returns every key that was ever written.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.homes.keys().map(String::as_str)
+    }
+
+    /// Checks the time to live in an event, which the node has sent at some time since the append. That time is exact
+    /// only for the current value of a key.
+    pub(super) fn check_watched_time(&self, id: &Id, left: u64) -> Verdict {
+        let current = self
+            .latest(&id.1)
+            .filter(|(stamp, it)| *stamp == id.0 && self.is_live(it) && !it.is_released);
+        let Some((_, record)) = current else { return Ok(()) };
+        let appended = self.batches.get(record.batch).unwrap().appended;
+        let possible = record.expires.map_or(NEVER..=NEVER, |expires| {
+            (expires - self.now).saturating_sub(REAL_TIME_MS)..=expires - appended + REAL_TIME_MS
+        });
+        if possible.contains(&left) {
+            Ok(())
+        } else {
+            Err(format!("{id:?} expires in {left}, instead of {possible:?}"))
+        }
+    }
+
     fn is_live(&self, record: &Stored) -> bool {
         record.value.is_some() && !record.is_truncated && !self.is_expired(record)
     }
@@ -38,11 +74,11 @@ impl Model {
         self.records.iter().rev().find(|(id, _)| id.1 == key).map(|(id, record)| (id.0, record))
     }
 
-    /// Checks the timestamp and the value that a read of a key gave.
+    /// Checks the value that a read of a key gave.
     ///
     /// # Errors
     /// The key has another value, or none.
-    pub fn check_key(&self, key: &str, found: Option<&(i64, Vec<u8>)>) -> Verdict {
+    pub fn check_key(&self, key: &str, found: Option<&Found>) -> Verdict {
         self.compare(key, self.latest(key), found)
     }
 
@@ -57,24 +93,29 @@ impl Model {
         keys.try_for_each(|key| self.compare(key, latest.get(key).copied(), table.get(key)))
     }
 
-    fn compare(
-        &self,
-        key: &str,
-        latest: Option<(i64, &Stored)>,
-        found: Option<&(i64, Vec<u8>)>,
-    ) -> Verdict {
+    fn compare(&self, key: &str, latest: Option<(i64, &Stored)>, found: Option<&Found>) -> Verdict {
         match (latest.filter(|(_, record)| self.is_live(record)), found) {
             (None, None) => Ok(()),
             (Some((_, record)), None) if record.is_released => Ok(()),
             (Some((stamp, _)), None) => Err(format!("key {key} has lost its value of {stamp}")),
-            (Some((stamp, record)), Some((at, value)))
-                if (stamp, record.value.as_deref()) == (self.stamp_of(*at), Some(value)) =>
+            (Some((stamp, record)), Some(found))
+                if found.stamp.is_none_or(|at| self.stamp_of(at) == stamp)
+                    && record.value.as_deref() == Some(&found.value) =>
             {
-                Ok(())
+                let left = record.expires.map(|expires| expires - self.now);
+                if left.unwrap_or(NEVER).abs_diff(found.time_left.unwrap_or(NEVER)) >= REAL_TIME_MS
+                {
+                    return Err(format!(
+                        "key {key} expires in {:?}, instead of {left:?}",
+                        found.time_left
+                    ));
+                }
+                record.check_offset(&(stamp, key.to_owned()), found.version)
             }
-            (live, Some((at, _))) => {
-                Err(format!("key {key} has a value of {at}, instead of {:?}", live.map(|it| it.0)))
-            }
+            (live, Some(Found { stamp, .. })) => Err(format!(
+                "key {key} has a value of {stamp:?}, instead of {:?}",
+                live.map(|it| it.0)
+            )),
         }
     }
 }
