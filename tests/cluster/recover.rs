@@ -16,7 +16,7 @@ impl Cluster {
         let line = format!("recover {options}").trim_end().to_owned();
         self.insist(node, &format!("{line} --dry-run"));
         let said = self.says(node, 0, &format!("{line} --dry-run"));
-        format!("{line} {}", said.rsplit_once("by: ").unwrap().1.trim())
+        format!("{line} {}", said.rsplit_once("with: ").unwrap().1.trim())
     }
 
     fn consumed(&self, node: usize, options: &str) -> String {
