@@ -91,6 +91,6 @@ test("shards show their racks, transactions and clients their names as text, and
     const [nodes, shards] = [...document.querySelectorAll(".card")].map((card) => getComputedStyle(card).filter);
     return nodes === "none" && shards.includes("grayscale") && document.body.dataset.cluster === "critical";
   });
-  await page.waitForSelector("#clients >> text=node 2, 3, which did not answer");
+  await page.waitForSelector("#clients >> text=node 2, 3, which did not respond");
   await page.screenshot({ path: join(process.env.PRKDB_PICTURES ?? node.cwd, "tables-outage.png"), fullPage: true });
 });
