@@ -29,7 +29,9 @@ impl Run {
         let (key, producer, batches) = self.write_until_refused(limit, code).await;
         let retry = self.writer(Some(producer)).await.send(&batches, Compression::None).await;
         retry.expect("the retry of an applied write passes a limit");
-        if self.expected.model.live(&key).is_some_and(|live| !live.may_be_gone) {
+        // In other collections, a record without a value does not delete anything.
+        let can_delete = self.is_keyed || self.expected.model.rules().compacts;
+        if can_delete && self.expected.model.live(&key).is_some_and(|live| !live.may_be_gone) {
             if limit == Limit::KeyIndex {
                 self.append(self.single(&key, Some(b"overwritten")), Compression::None).await;
                 self.append_by_kafka(self.single(&key, Some(b"overwritten again")));

@@ -37,6 +37,8 @@ use std::{
     thread,
 };
 
+use plan::{Plan, Step};
+
 /// A run with so many seeds must enter every counted path. Its temporary directory must be on a disk, not in memory.
 const LONG_RUN_SEEDS: u64 = 60;
 
@@ -44,13 +46,20 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
 }
 
-/// Runs seeds, and returns the report of each that fails. A seed mostly waits for its node, so several run at once.
+/// Runs a seed, and prints its result at once, because a long run may be interrupted.
+fn failure(seed: u64) -> Option<String> {
+    let report = run::wide_seed(seed, None).err();
+    writeln!(std::io::stdout(), "seed {seed}: {}", report.as_deref().unwrap_or("ok")).unwrap();
+    report.map(|report| report.split_inclusive('\n').take(1).collect())
+}
+
+/// Runs seeds, and returns the error of each that fails. A seed mostly waits for its node, so several run at once.
 fn failures(seeds: Range<u64>) -> Vec<String> {
     let next = AtomicU64::new(seeds.start);
     let work = || {
         let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let own = own.take_while(|seed| seeds.contains(seed));
-        own.filter_map(|seed| run::wide_seed(seed, None).err()).collect::<Vec<_>>()
+        own.filter_map(failure).collect::<Vec<_>>()
     };
     thread::scope(|scope| {
         let jobs: Vec<_> = (0..number("PRKDB_JOBS", 8)).map(|_| scope.spawn(work)).collect();
@@ -104,4 +113,57 @@ fn planted_tombstones_that_count_towards_a_size_are_found() {
 #[test]
 fn planted_records_without_an_age_are_found() {
     find("OldPartitionUnmarked", 55, &["is kept beyond the retention by age"]);
+}
+
+/// Fails unless one of the seeds of CI reports an injected bug in these words. Only the seeds with a relevant step are run.
+fn find_in_ci(bug: &str, words: &[&str], is_relevant: fn(&Plan, &Step) -> bool) {
+    let first_step = |seed| {
+        let plan = Plan::wide(seed);
+        Some((plan.steps.iter().position(|step| is_relevant(&plan, step))?, seed))
+    };
+    let mut seeds: Vec<_> = (1..=12).filter_map(first_step).collect();
+    seeds.sort_unstable();
+    let mut reports =
+        seeds.into_iter().filter_map(|(_, seed)| run::wide_seed(seed, Some(bug)).err());
+    let report = reports.find(|report| words.iter().any(|it| report.contains(it)));
+    let report = report.unwrap_or_else(|| panic!("no seed finds {bug}"));
+    writeln!(std::io::stdout(), "{bug}: {}", report.lines().next().unwrap()).unwrap();
+}
+
+#[test]
+#[ignore = "slow"]
+fn injected_loss_of_headers_is_found() {
+    find_in_ci("CopyDropsHeaders", &["has other headers"], |_, step| {
+        matches!(step, Step::RestoreCollection)
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn injected_loss_of_settings_in_a_copy_is_found_by_later_steps() {
+    find_in_ci(
+        "CopyLosesLimits",
+        &["expires in", "is kept beyond the retention by size"],
+        |plan, step| {
+            let settings = plan.create.settings.unwrap();
+            matches!(step, Step::RestoreCollection)
+                && settings.ttl_ms + settings.retention_bytes > 0
+        },
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn injected_short_direct_write_is_found() {
+    find_in_ci("DirectWriteShort", &["a read from the disk"], |plan, step| {
+        plan.options.writes_directly && matches!(step, Step::LargeValues(_))
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn injected_read_of_an_uncommitted_transaction_is_found() {
+    find_in_ci("IsolationIgnored", &["belongs to an open or aborted transaction"], |_, step| {
+        matches!(step, Step::KafkaTransaction { .. })
+    });
 }

@@ -187,7 +187,8 @@ impl Node {
         let mut command = command(&self.binary, self.home.path());
         command
             .args(["--timeout", "2m", "-s", &self.grpc.to_string()])
-            .args(line.split_whitespace());
+            .args(line.split_whitespace())
+            .envs(self.bug.iter().map(|it| ("PRKDB_PLANTED_BUG", it)));
         command
     }
 

@@ -74,13 +74,7 @@ pub(crate) fn seed(seed: u64, bug: Option<&str>) -> Result<(), String> {
 
 /// As [`seed`], with the wide plan.
 pub(crate) fn wide_seed(seed: u64, bug: Option<&str>) -> Result<(), String> {
-    let result = follow(Plan::wide(seed), seed, bug);
-    // A long run shows a failure before its end.
-    if let (Err(report), None) = (&result, bug) {
-        let line = report.split_inclusive('\n').next().unwrap();
-        std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
-    }
-    result
+    follow(Plan::wide(seed), seed, bug)
 }
 
 fn follow(plan: Plan, seed: u64, bug: Option<&str>) -> Result<(), String> {
