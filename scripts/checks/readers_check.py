@@ -21,7 +21,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from lib import kafka_wire as wire
-from lib.nodes import Node, expect, free_addresses, memory_mib
+from lib.nodes import Node, expect, free_addresses, memory_mib, wait_until
 
 PEAK_MIB_MAX = 320
 SECONDS_MAX = 900
@@ -136,11 +136,18 @@ async def consume(socket: Socket, stalls: bool) -> str:
     return "finished"
 
 
-def prkdb(node: Node, line: str, stdin: str = "") -> None:
-    """Runs a command, which must succeed."""
+def prkdb(node: Node, line: str, stdin: str = "") -> str:
+    """Runs a command, which must succeed, and returns its output."""
     command = [node.binary, "-s", node.server, "--timeout=5m", "--connect-timeout=5m", *line.split()]
     done = subprocess.run(command, input=stdin, text=True, capture_output=True, env={"HOME": str(node.home)}, check=False)
     expect(done.returncode == 0, f"{line}: {done.stderr}")
+    return done.stdout
+
+
+def is_compacted(node: Node) -> bool:
+    """Returns whether compaction has removed the first record of every partition."""
+    line = "consume prices -n 1 --columns offset --no-headers --partition"
+    return all(int(prkdb(node, f"{line} {number}")) > 0 for number in range(PARTITIONS))
 
 
 def fill(node: Node, kafka: str) -> None:
@@ -169,6 +176,21 @@ async def load(node: Node, channels: list[Channel], reserved: list[Socket]) -> s
     return "finished"
 
 
+async def check_frozen_clients(node: Node) -> None:
+    """Clients that do not read their sockets fill the memory for pages. A scan must still finish."""
+    prkdb(node, "collection create large --no-index --partitions 1")
+    prkdb(node, "produce large --compression none --batch-bytes 7MiB --linger 1m", VALUES * 3)
+    frozen = [Channel(await connect(node.server)) for _ in range(12)]
+    for channel in frozen:
+        channel.receiver.cancel()
+        await channel.read("Stream/Fetch", b"\x0a\x05large\x12\x04\x12\x02\x08\x00\x30\x01", True)
+        channel.send(WINDOW_UPDATE, 0, 1, (1 << 30).to_bytes(4))
+    rejections = 'prkdb_limit_rejections_total{limit="read-stream-bytes"}'
+    before = node.metric(rejections)
+    wait_until("a frozen client is cancelled", lambda: node.metric(rejections) > before)
+    expect(prkdb(node, "scan -c keys").count(MARK.decode()) == KEYS, "a scan has lost keys")
+
+
 async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     """Runs the readers and the compaction."""
     name = b"\x0a\x04keys"
@@ -179,6 +201,8 @@ async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     reserved = [await connect_kafka(kafka) for _ in range(20)]
     sockets = [await connect_kafka(kafka) for _ in range(200 * times)]
     readers = [("Kafka", consume(socket, number % stall_every == 0)) for number, socket in enumerate(sockets)]
+    # These fetches stall in their last page, and together need more than all memory for pages.
+    readers += [("Stream/Fetch", channels[0].read("Stream/Fetch", name + starts + b"\x28\x01", True)) for _ in range(100)]
     for number in range(50 * times):
         channel = channels[number % len(channels)]
         readers += [(method, channel.read(method, request, number % stall_every == 0)) for method, request in requests.items()]
@@ -186,8 +210,9 @@ async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     reading = asyncio.gather(*(reader for _, reader in readers), load(node, channels, reserved))
     deadline = time.monotonic() + SECONDS_MAX
     peak = 0.0
-    while not (reading.done() and node.metric("prkdb_cleaned_bytes_total")):
+    while not (reading.done() and await asyncio.to_thread(is_compacted, node)):
         expect(time.monotonic() < deadline, f"the {'compaction' if reading.done() else 'readers'} did not finish")
+        expect(not any(channel.receiver.done() for channel in channels), "the node has closed a gRPC connection")
         for _ in range(50):
             peak = max(peak, memory_mib(node.process.pid, "RssAnon"))
             await asyncio.sleep(0.01)
@@ -216,6 +241,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as home, Node(options.binary, home, *settings) as node:
         fill(node, kafka)
         asyncio.run(check(node, kafka, options.times, options.stall_every))
+        asyncio.run(check_frozen_clients(node))
 
 
 if __name__ == "__main__":

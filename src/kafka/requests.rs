@@ -178,16 +178,10 @@ impl Request {
             versions().with_error_code(Code::UnsupportedVersion.code()).write(0, &mut frame)?;
             return Ok(Box::pin(ready(Ok(Some(frame)))));
         };
-        if !matches!(
-            api.key,
-            ApiKey::OffsetCommit | ApiKey::Heartbeat | ApiKey::ConsumerGroupHeartbeat
-        ) {
+        if !keeps_commits_open(api.key) {
             session.commits.close();
         }
-        let is_login = matches!(
-            api.key,
-            ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate
-        );
+        let is_login = is_login(api.key);
         let call = Call {
             context: if is_login {
                 session.context(Principal::Anonymous.into())
@@ -251,16 +245,30 @@ impl Request {
     }
 }
 
+fn is_login(key: ApiKey) -> bool {
+    matches!(key, ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+}
+
+/// Returns whether the commits before and after a request may share a write.
+fn keeps_commits_open(key: ApiKey) -> bool {
+    matches!(key, ApiKey::OffsetCommit | ApiKey::Heartbeat | ApiKey::ConsumerGroupHeartbeat)
+}
+
 /// Returns whether a request is discarded because its client has given it up, and may have retried it already.
 ///
-/// Clients do not wait for the response when they leave a group or produce with `acks=0`, so those requests are applied.
+/// Clients may close without waiting when they commit offsets, leave a group or produce with `acks=0`, so those requests
+/// are applied.
 fn is_late(api: &Api, message: &Message, session: &Session) -> bool {
     let may_be_retried = match message {
         Message::Produce(request) => request.acks != 0,
-        Message::OffsetCommit(_) | Message::InitProducerId(_) | Message::TxnOffsetCommit(_) => true,
+        Message::InitProducerId(_) | Message::TxnOffsetCommit(_) => true,
         _ => matches!(api.method, Method::KafkaAdmin),
     };
-    may_be_retried && session.origin.is_abandoned()
+    let is_late = may_be_retried && session.origin.is_abandoned();
+    if is_late {
+        tracing::info!(client = %session.host, request = api.name, "discarded a request whose client has closed the connection");
+    }
+    is_late
 }
 
 fn api_versions(_: &Call, _: ApiVersionsRequest) -> impl Future<Output = ApiVersionsResponse> {

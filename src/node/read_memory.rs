@@ -9,7 +9,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -18,7 +18,7 @@ use std::{
 use futures_util::future::AbortHandle;
 use prkdb_driver::signal::lock;
 use tokio::{
-    sync::oneshot,
+    sync::{Notify, oneshot},
     time::{Instant, timeout},
 };
 
@@ -27,9 +27,13 @@ const RESERVATION_BYTES: usize = 1 << 20;
 /// A page may use one of so many parts of the memory that unsent pages have left free.
 const FREE_BYTES_PER_PAGE_BYTE: usize = 48;
 const PAGE_BYTES_MIN: usize = 32 << 10;
-/// While memory is short, a stream is aborted if one of its pages has been unsent for this long.
+/// While memory is short, a stream is aborted if it has an unsent page and has made no progress for this long.
 const STALL_TIME_MAX: Duration = Duration::from_secs(10);
-const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The same, if no reader has received memory for this long. Readers must be served within a client's default timeout.
+const BLOCKED_TIME_MAX: Duration = Duration::from_secs(4);
+/// If an aborted stream still holds a page after this long, its socket is blocked, and its connection is closed.
+const RESET_TIME_MAX: Duration = Duration::from_secs(2);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A [`Share`] changes in steps of this size, so that most changes do not touch the shared counter.
 const SHARE_STEP_BYTES: usize = 4096;
 
@@ -50,7 +54,9 @@ struct Pages {
     unsent_bytes: usize,
     next_id: u64,
     /// The oldest page first, each with its creation time and its stream.
-    unsent: BTreeMap<u64, (Instant, AbortHandle)>,
+    unsent: BTreeMap<u64, (Instant, Arc<Transfer>)>,
+    stalls_checked: Option<Instant>,
+    last_grant: Option<Instant>,
     waiting: VecDeque<oneshot::Sender<Reservation>>,
 }
 
@@ -62,10 +68,49 @@ pub(crate) struct Reservation {
     pub(crate) page_bytes: usize,
 }
 
+/// The sending of one stream's pages.
+#[derive(Debug)]
+pub(crate) struct Transfer {
+    /// Resets the stream, which frees its pages.
+    pub(crate) call: AbortHandle,
+    connection: AbortHandle,
+    /// When the abort took effect.
+    pub(crate) reset: OnceLock<Instant>,
+    progressed: Mutex<Instant>,
+    unsent_pages: AtomicUsize,
+    page_sent: Notify,
+}
+
+impl Transfer {
+    pub(crate) fn new(call: AbortHandle, connection: AbortHandle) -> Arc<Self> {
+        Arc::new(Self {
+            call,
+            connection,
+            reset: OnceLock::new(),
+            progressed: Mutex::new(Instant::now()),
+            unsent_pages: AtomicUsize::new(0),
+            page_sent: Notify::new(),
+        })
+    }
+
+    /// Notes that the transport has taken more bytes.
+    pub(crate) fn note_progress(&self) {
+        *lock(&self.progressed) = Instant::now();
+    }
+
+    /// Waits until all pages are sent.
+    pub(crate) async fn flushed(&self) {
+        while self.unsent_pages.load(Ordering::Acquire) > 0 {
+            self.page_sent.notified().await;
+        }
+    }
+}
+
 /// An encoded page, which counts until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Unsent {
     memory: Arc<ReadMemory>,
+    transfer: Arc<Transfer>,
     id: u64,
     bytes: Vec<u8>,
 }
@@ -107,13 +152,14 @@ impl ReadMemory {
     }
 
     /// Counts an encoded page of a stream.
-    pub(crate) fn hold(self: &Arc<Self>, bytes: Vec<u8>, stream: AbortHandle) -> Unsent {
+    pub(crate) fn hold(self: &Arc<Self>, bytes: Vec<u8>, transfer: Arc<Transfer>) -> Unsent {
+        transfer.unsent_pages.fetch_add(1, Ordering::AcqRel);
         let mut pages = lock(&self.pages);
         let id = pages.next_id;
         pages.next_id += 1;
         pages.unsent_bytes += bytes.capacity();
-        pages.unsent.insert(id, (Instant::now(), stream));
-        Unsent { memory: Arc::clone(self), id, bytes }
+        pages.unsent.insert(id, (Instant::now(), Arc::clone(&transfer)));
+        Unsent { memory: Arc::clone(self), transfer, id, bytes }
     }
 
     /// Returns the memory of pages, and its limit.
@@ -122,11 +168,17 @@ impl ReadMemory {
         ((pages.reserved_bytes + pages.unsent_bytes) as u64, self.page_bytes_max as u64)
     }
 
+    /// Returns whether unsent pages hold so much memory that stalled streams may soon have to be aborted.
+    pub(crate) fn is_contended(&self) -> bool {
+        lock(&self.pages).unsent_bytes > self.page_bytes_max / 4
+    }
+
     fn has_room(&self, pages: &Pages) -> bool {
         pages.reserved_bytes + pages.unsent_bytes + RESERVATION_BYTES <= self.page_bytes_max
     }
 
     fn grant(self: &Arc<Self>, pages: &mut Pages) -> Reservation {
+        pages.last_grant = Some(Instant::now());
         pages.reserved_bytes += RESERVATION_BYTES;
         let part = (self.page_bytes_max - pages.unsent_bytes) / FREE_BYTES_PER_PAGE_BYTE;
         Reservation { memory: Arc::clone(self), page_bytes: part.max(PAGE_BYTES_MIN) }
@@ -134,13 +186,23 @@ impl ReadMemory {
 
     fn abort_stalled(&self, pages: &mut Pages) {
         // Reservations count too: a stalled read of several shards may hold one for each shard.
-        if pages.reserved_bytes + pages.unsent_bytes < self.page_bytes_max / 4 * 3 {
+        if pages.reserved_bytes + pages.unsent_bytes < self.page_bytes_max / 4 * 3
+            || pages.stalls_checked.is_some_and(|at| at.elapsed() < STALL_CHECK_INTERVAL)
+        {
             return;
         }
-        while let Some(oldest) = pages.unsent.first_entry()
-            && oldest.get().0.elapsed() >= STALL_TIME_MAX
+        pages.stalls_checked = Some(Instant::now());
+        let is_blocked = !self.has_room(pages)
+            && pages.last_grant.is_some_and(|at| at.elapsed() >= BLOCKED_TIME_MAX);
+        let limit = if is_blocked { BLOCKED_TIME_MAX } else { STALL_TIME_MAX };
+        for (_, transfer) in
+            pages.unsent.values().take_while(|(created, _)| created.elapsed() >= limit)
         {
-            oldest.remove().1.abort();
+            if transfer.reset.get().is_some_and(|at| at.elapsed() >= RESET_TIME_MAX) {
+                transfer.connection.abort();
+            } else if lock(&transfer.progressed).elapsed() >= limit {
+                transfer.call.abort();
+            }
         }
     }
 
@@ -182,6 +244,8 @@ impl Drop for Unsent {
             pages.unsent_bytes -= self.bytes.capacity();
             pages.unsent.remove(&self.id);
         });
+        self.transfer.unsent_pages.fetch_sub(1, Ordering::AcqRel);
+        self.transfer.page_sent.notify_one();
     }
 }
 

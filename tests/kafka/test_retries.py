@@ -138,7 +138,7 @@ def test_request_is_discarded_if_its_client_has_closed_the_connection(tmp_path: 
 
         prkdb("collection create t --partitions 1")
         put(b"first", {})
-        late = [(kafka, produce(b"late", 1) + produce(b"late", -1) + commit + truncate + drop + produce(b"unacknowledged", 0))]
+        late = [(kafka, produce(b"late", 1) + produce(b"late", -1) + truncate + drop + produce(b"unacknowledged", 0) + commit)]
         for method, path in ("PUT", "/keys/k"), ("DELETE", "/keys/k"), ("POST", "/records"), ("DELETE", "?confirm=t"):
             late.append((node.http, f"{method} /v1/collections/t{path} HTTP/1.1\r\nHost: {node.http}\r\n\r\n".encode()))
         node.process.send_signal(signal.SIGSTOP)
@@ -153,4 +153,4 @@ def test_request_is_discarded_if_its_client_has_closed_the_connection(tmp_path: 
         with pytest.raises(urllib.error.HTTPError, match="412"):
             put(b"last", {"If-Match": '"1"'})
         assert prkdb("consume t --exit-at-end --columns value --no-headers").split() == ["first", "unacknowledged", "last"]
-        assert prkdb("consumer list -o ndjson") == ""
+        until("the commit is applied, because clients do not wait for it", lambda: prkdb("consumer list -o ndjson"))

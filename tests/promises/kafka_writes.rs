@@ -73,20 +73,21 @@ impl Run {
         outcome.unwrap()
     }
 
-    fn producer(&mut self, mode: Mode) -> &mut Producer {
-        if !self.producers.contains_key(&mode) {
-            let request = InitProducerIdRequest::default()
-                .with_transactional_id(mode.id())
-                .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS);
-            let started = self.ask(4, &request, |it| it.error_code).unwrap();
-            let producer = Producer {
-                id: started.producer_id.0,
-                epoch: started.producer_epoch,
-                sequences: BTreeMap::new(),
-            };
-            self.producers.insert(mode, producer);
+    fn start_producer(&mut self, mode: Mode) -> Producer {
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(mode.id())
+            .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS);
+        let started = self.ask(4, &request, |it| it.error_code).unwrap();
+        Producer {
+            id: started.producer_id.0,
+            epoch: started.producer_epoch,
+            sequences: BTreeMap::new(),
         }
-        self.producers.get_mut(&mode).unwrap()
+    }
+
+    fn producer(&mut self, mode: Mode) -> &mut Producer {
+        let producer = self.producers.remove(&mode).unwrap_or_else(|| self.start_producer(mode));
+        self.producers.entry(mode).or_insert(producer)
     }
 
     /// Encodes batches with the next sequences of a producer.

@@ -5,6 +5,7 @@
 
 use std::{
     future::poll_fn,
+    net::IpAddr,
     pin::pin,
     sync::{
         Arc,
@@ -13,9 +14,13 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use futures_util::{FutureExt as _, future::abortable, task::AtomicWaker};
+use futures_util::{
+    FutureExt as _,
+    future::{AbortHandle, abortable},
+    task::AtomicWaker,
+};
 
-use crate::service::CALL;
+use crate::service::{CALL, CallControl};
 
 /// A task that is still woken after this many polls in a row is busy indeed, and yields.
 const POLLS_MAX: usize = 2;
@@ -26,14 +31,20 @@ const RUNNING: u8 = 1;
 const WOKEN: u8 = 2;
 
 /// Starts the tasks of a connection's calls.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CallTasks;
+#[derive(Clone, Debug)]
+pub(super) struct CallTasks {
+    pub(super) client: IpAddr,
+    /// Closes the connection.
+    pub(super) connection: AbortHandle,
+}
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallTasks {
     fn execute(&self, call: F) {
         // Boxed, or the task would have room for it twice.
         let (call, abort) = abortable(Box::pin(call));
-        tokio::spawn(CALL.scope(abort, polled_again(call.map(drop))));
+        let control =
+            CallControl { client: self.client, call: abort, connection: self.connection.clone() };
+        tokio::spawn(CALL.scope(control, polled_again(call.map(drop))));
     }
 }
 

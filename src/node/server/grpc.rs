@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{
+    FutureExt as _,
+    future::{AbortHandle, Abortable},
+};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prkdb_proto::{
@@ -86,8 +89,8 @@ pub type Services = Routes;
 pub(super) type AddServices = fn(&Admission, &CancellationToken, Services) -> Services;
 
 /// Returns a server with the windows, frames and limits of a node.
-fn builder() -> http2::Builder<CallTasks> {
-    let mut builder = http2::Builder::new(CallTasks);
+fn builder(tasks: CallTasks) -> http2::Builder<CallTasks> {
+    let mut builder = http2::Builder::new(tasks);
     builder
         .timer(TokioTimer::new())
         .initial_connection_window_size(WINDOW_BYTES)
@@ -152,7 +155,9 @@ pub async fn serve(
     let connections = TaskTracker::new();
     stop.run_until_cancelled(accept(listener, &node, |tcp, admitted| {
         let (node, services, stop) = (Arc::clone(&node), services.clone(), stop.clone());
-        connections.spawn(serve_connection(node, services, (tcp, admitted), stop));
+        let (closer, registration) = AbortHandle::new_pair();
+        let serving = serve_connection(node, services, (tcp, admitted), closer, stop);
+        connections.spawn(Abortable::new(serving, registration));
     }))
     .await;
     connections.close();
@@ -249,6 +254,7 @@ async fn serve_connection(
     node: Arc<Node>,
     services: Services,
     (tcp, admitted): (TcpStream, Admitted),
+    closer: AbortHandle,
     stop: CancellationToken,
 ) {
     let opening = Some(Opening {
@@ -262,13 +268,14 @@ async fn serve_connection(
         Some(Err(error)) => return debug!(%error, "connection closed before it began"),
         None => return,
     };
+    let tasks = CallTasks { client: origin.address(), connection: closer };
     let service = service_fn(move |request: http::Request<Incoming>| {
         let accepted = (admitted.clone(), Arc::clone(&origin));
         gate::answer(Arc::clone(&node), services.clone(), accepted, request.map(Body::new))
             .map(Ok::<_, Infallible>)
     });
     let connection = TokioIo::new(Connection { stream, opening });
-    let mut served = pin!(builder().serve_connection(connection, service));
+    let mut served = pin!(builder(tasks).serve_connection(connection, service));
     let ended = match stop.run_until_cancelled(&mut served).await {
         Some(ended) => ended,
         None => {

@@ -27,7 +27,7 @@ pub use groups::GroupsService;
 pub(crate) use grpc::parse_timeout;
 pub use grpc::{AnswerBytes, Identified};
 pub use kv::KvService;
-pub(crate) use pages::{CALL, EncodedBody};
+pub(crate) use pages::{CALL, CallControl, EncodedBody};
 pub use peer::PeerService;
 pub use stream::{StreamService, check_same};
 pub use txn::TxnService;

@@ -4,6 +4,7 @@
 //! not report when the transport has sent a message.
 
 use std::{
+    net::IpAddr,
     sync::{Arc, Mutex},
     task::Poll,
 };
@@ -17,16 +18,45 @@ use prost::Message;
 use tonic::{Response, Status, body::Body};
 
 use super::kv::Replies;
-use crate::{context::Context, limits::names, metrics::Method, outcome::Failure, quotas::Unread};
+use crate::{
+    context::Context,
+    limits::names,
+    metrics::Method,
+    outcome::Failure,
+    quotas::Unread,
+    read_memory::{Transfer, Unsent},
+};
 
 /// Replies that are ready are sent together until they have this size.
 const FRAME_BYTES_MIN: usize = 32 << 10;
+/// While memory is contended, a page is sent in pieces of this size, so that a slow client differs from a stalled one.
+const PIECE_BYTES: usize = 64 << 10;
 /// The compression flag and the length before each gRPC message.
 const PREFIX_BYTES: usize = 5;
 
 tokio::task_local! {
-    /// Aborts the task of the current call, which resets its HTTP/2 stream.
-    pub(crate) static CALL: AbortHandle;
+    pub(crate) static CALL: CallControl;
+}
+
+/// The means to end the current call from outside its task.
+#[derive(Clone, Debug)]
+pub(crate) struct CallControl {
+    pub(crate) client: IpAddr,
+    /// Aborts the task of the call, which resets its HTTP/2 stream.
+    pub(crate) call: AbortHandle,
+    pub(crate) connection: AbortHandle,
+}
+
+/// A page on its way. The list of clients shows it as unread even after the task of its call has ended.
+struct Page {
+    unsent: Unsent,
+    _unread: Arc<Unread>,
+}
+
+impl AsRef<[u8]> for Page {
+    fn as_ref(&self) -> &[u8] {
+        self.unsent.as_ref()
+    }
 }
 
 /// An extension of a response, with the body that the gate sends instead of the response's own.
@@ -47,13 +77,17 @@ pub(super) async fn respond<T: Message + 'static>(
 ) -> Result<Response<Replies<T>>, Status> {
     let mut response = context.open_read(method, opening).await?;
     // A caller within the process has no transport, and reads the replies as they are.
-    let Ok(call) = CALL.try_with(AbortHandle::clone) else { return Ok(response) };
+    let Ok(CallControl { client, call, connection }) = CALL.try_with(CallControl::clone) else {
+        return Ok(response);
+    };
     let encoder = Box::new(Encoder {
         replies: std::mem::replace(response.get_mut(), Box::pin(stream::empty())),
         end: None,
         unread: context.client().map(|client| client.open_stream()).unwrap_or_default(),
         context: context.clone(),
-        call,
+        client,
+        transfer: Transfer::new(call, connection),
+        rest: Bytes::new(),
     });
     let frames = stream::unfold(Some(encoder), |encoder| async move {
         let mut encoder = encoder?;
@@ -76,21 +110,45 @@ struct Encoder<T> {
     end: Option<Status>,
     unread: Arc<Unread>,
     context: Context,
-    call: AbortHandle,
+    client: IpAddr,
+    transfer: Arc<Transfer>,
+    /// The part of the current page that the transport does not have yet.
+    rest: Bytes,
 }
 
 impl<T: Message> Encoder<T> {
     /// Returns the next frame, or the final status.
     async fn next(&mut self) -> Result<Bytes, Status> {
-        self.unread.end();
+        self.transfer.note_progress();
+        if self.rest.is_empty() {
+            self.unread.end();
+            match self.next_page().await {
+                Ok(page) => self.rest = page,
+                Err(status) => {
+                    self.unread.begin();
+                    // The task of the call ends with the status, and the stream can then no longer be aborted.
+                    if self.context.node.read_memory.is_contended() {
+                        self.transfer.flushed().await;
+                    }
+                    return Err(status);
+                }
+            }
+        }
+        self.unread.begin();
+        if self.rest.len() > PIECE_BYTES && self.context.node.read_memory.is_contended() {
+            return Ok(self.rest.split_to(PIECE_BYTES));
+        }
+        Ok(std::mem::take(&mut self.rest))
+    }
+
+    async fn next_page(&mut self) -> Result<Bytes, Status> {
         if let Some(status) = self.end.take() {
             return Err(status);
         }
         let (encoded, cost) = std::future::poll_fn(|task| self.poll_encode(task)).await?;
-        let unsent = self.context.node.read_memory.hold(encoded, self.call.clone());
         self.context.charge_replies(cost).await?;
-        self.unread.begin();
-        Ok(Bytes::from_owner(unsent))
+        let unsent = self.context.node.read_memory.hold(encoded, Arc::clone(&self.transfer));
+        Ok(Bytes::from_owner(Page { unsent, _unread: Arc::clone(&self.unread) }))
     }
 
     /// Encodes the replies that are ready. Also returns their size without prefixes.
@@ -117,10 +175,11 @@ impl<T: Message> Encoder<T> {
 
 impl<T> Drop for Encoder<T> {
     fn drop(&mut self) {
-        if self.call.is_aborted() {
+        if self.transfer.call.is_aborted() {
+            self.transfer.reset.get_or_init(tokio::time::Instant::now);
             self.context.node.metrics().limit(names::READ_STREAM_BYTES);
             tracing::warn!(
-                client = self.context.caller().address.map(tracing::field::display),
+                client = %self.client,
                 limit = names::READ_STREAM_BYTES,
                 "cancelled a scan, watch or fetch: its client is not reading, and other readers need the memory"
             );

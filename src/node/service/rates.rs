@@ -49,8 +49,9 @@ impl Context {
     /// Waits while the caller has a debt, and charges replies of a stream.
     pub(super) async fn charge_replies(&self, bytes: usize) -> Result<(), Status> {
         let Some(client) = self.client() else { return Ok(()) };
-        // The replies count towards the memory of read streams, and not towards that of waiting requests.
-        let waited = client.wait_and_charge(&self.node, Direction::Read, (bytes, 0), None).await;
+        // Waiting replies count towards their user's memory, so that a low rate does not delay other users.
+        let waited =
+            client.wait_and_charge(&self.node, Direction::Read, (bytes, bytes), None).await;
         waited.map_err(|failure| to_status(&of_a_read(failure)))
     }
 

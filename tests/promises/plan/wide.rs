@@ -70,11 +70,13 @@ impl Draw {
             0..5 if !self.has_ranges => Step::KafkaTransaction {
                 keys,
                 commits: self.one_in(2),
-                meanwhile: self.interruption(),
+                meanwhile: Box::new(self.interruption()),
             },
-            0..7 => Step::KafkaRetry { keys, meanwhile: self.before_retry(keys) },
-            7 | 8 => Step::BatchRetry { keys, meanwhile: self.before_retry(keys) },
-            9 if self.is_keyed => Step::PutRetry { keys, meanwhile: self.before_retry(keys) },
+            0..7 => Step::KafkaRetry { keys, meanwhile: Box::new(self.before_retry(keys)) },
+            7 | 8 => Step::BatchRetry { keys, meanwhile: Box::new(self.before_retry(keys)) },
+            9 if self.is_keyed => {
+                Step::PutRetry { keys, meanwhile: Box::new(self.before_retry(keys)) }
+            }
             9 | 10 => Step::IdleProducer {
                 keys,
                 kills: self.one_in(2),
@@ -96,26 +98,23 @@ impl Draw {
     }
 
     /// Returns a step that neither writes records nor lets time pass.
-    fn interruption(&mut self) -> Box<Step> {
-        Box::new(match self.rng.below(6) {
+    fn interruption(&mut self) -> Step {
+        match self.rng.below(6) {
             0 => Step::Restart { kills: self.one_in(2), pause: 0 },
             1 => Step::Move { of_key: self.rng.below(KEYS), waits: self.one_in(2) },
             2 => Step::Clean,
             3 => Step::Backup,
             _ => Step::Read(Kind::Kafka, 100),
-        })
+        }
     }
 
     /// Returns the step between a write and its retry.
-    fn before_retry(&mut self, keys: Keys) -> Box<Step> {
+    fn before_retry(&mut self, keys: Keys) -> Step {
         match self.rng.below(5) {
-            0 => Box::new(Step::Restart { kills: self.one_in(2), pause: 3 * DAY }),
-            1 | 2 => Box::new(Step::Batches {
-                keys,
-                each: 25,
-                compression: Compression::None,
-                has_keys: true,
-            }),
+            0 => Step::Restart { kills: self.one_in(2), pause: 3 * DAY },
+            1 | 2 => {
+                Step::Batches { keys, each: 25, compression: Compression::None, has_keys: true }
+            }
             _ => self.interruption(),
         }
     }
