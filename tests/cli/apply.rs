@@ -143,7 +143,7 @@ fn an_impossible_change_names_its_line_and_changes_nothing() {
         ("keys", "colocate = true", 7, "shard 2"),
         ("keys", "cleanup = 'expire'", 7, "retention"),
         ("keys", "split_keys = ['m']", 7, "split_keys needs partitioner range"),
-        ("events", "partitions = 2", 7, "fewer"),
+        ("events", "partitions = 2", 7, "would lose records"),
         ("events", "ttl = '1h'", 7, "no key index"),
         ("ranges", "partitions = 2", 7, "excludes partitions"),
         ("ranges", "partitioner = 'kafka'", 7, "partitioner cannot be changed"),
@@ -289,7 +289,7 @@ fn a_collection_that_changes_after_the_plan_is_refused_and_a_second_run_finishes
     session.flush().unwrap();
     let (said, status) = terminal::end(session);
     assert!(
-        status.contains(", 8)") && said.contains("'b' was changed meanwhile"),
+        status.contains(", 8)") && said.contains("'b' was changed concurrently"),
         "{status}\n{said}"
     );
     let rest = "alter collection b ttl none 1h\nalter collection c ttl none 1h\n";

@@ -2,10 +2,12 @@
 
 use std::{
     fs,
+    io::BufRead as _,
+    process::Stdio,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use prkdb_testkit::wait_until;
+use prkdb_testkit::{Process, wait_until};
 use serde_json::Value;
 
 use crate::{
@@ -137,15 +139,24 @@ fn restore_removes_what_a_killed_restore_has_left() {
 #[test]
 fn restore_waits_for_an_unavailable_store_until_its_timeout() {
     let home = Home::new();
-    let mut restore = home.command("archive restore s3://b/p --data-dir d --timeout 1s".split(' '));
-    restore.envs([
-        ("AWS_ACCESS_KEY_ID", "made-up"),
-        ("AWS_SECRET_ACCESS_KEY", "made-up"),
-        ("AWS_EC2_METADATA_DISABLED", "true"),
-        ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
-    ]);
-    let said = crate::support::said(&mut restore);
-    assert!(said.code == 4 && said.stderr.contains("the store is unavailable"), "{}", said.stderr);
+    let restore = |timeout: &str| {
+        let mut restore = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home.dir.path());
+        restore.args("archive restore s3://b/p --data-dir d --timeout".split(' ')).arg(timeout);
+        restore.envs([
+            ("AWS_ACCESS_KEY_ID", "made-up"),
+            ("AWS_SECRET_ACCESS_KEY", "made-up"),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+        ]);
+        Process::spawn(restore.stderr(Stdio::piped()))
+    };
+    let (code, stderr) = restore("1s").wait_with_stderr();
+    assert!(code == Some(4) && stderr.contains("the store has been unavailable"), "{stderr}");
+
+    // On a busy machine, the first attempt can use up a short timeout, so that the command never starts to wait.
+    let mut waiting = restore("100s");
+    let notice = waiting.take_stderr().lines().next().unwrap().unwrap();
+    assert!(notice.contains("the store is unavailable"), "{notice}");
 }
 
 /// The procedure of the guide's section "Undo a wrong load".

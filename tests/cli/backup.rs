@@ -249,7 +249,7 @@ fn a_backup_that_is_cut_short_leaves_no_file() {
     let fake = Fake::new();
     let said = fake.run("backup create b.prkdb --retries 0");
     assert_eq!(said.code, 4, "{}", said.stderr);
-    assert!(said.stderr.contains("truncated"), "{}", said.stderr);
+    assert!(said.stderr.contains("ended before it was complete"), "{}", said.stderr);
     let said = fake.run("backup verify b.prkdb");
     assert_eq!(said.code, 13, "there is no such file: {}", said.stderr);
 }

@@ -153,7 +153,7 @@ fn a_checkpoint_that_does_not_fit_is_refused() {
     };
     refused(line, "exists already");
     refused(&format!("{line} --resume --separator=e"), "parsing was");
-    refused(&format!("{line} --resume").replace("50", "51"), "batch_size was 50, is 51");
+    refused(&format!("{line} --resume").replace("50", "51"), "batch_size was 50, but is now 51");
     let mut changed = many(3000);
     changed[0] = b'K';
     node.write("d.txt", changed);

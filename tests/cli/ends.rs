@@ -40,7 +40,8 @@ fn a_member_that_keeps_records_from_an_export_is_named() {
     let member = node.done("consumer members g --columns member");
     let second = node.run("consume jobs -g g --exit-at-end -f %v");
     assert_eq!((second.code, second.text().as_str()), (0, ""));
-    let warning = format!("records of jobs:0 are unread: member {}", member.trim());
+    let warning =
+        format!("records of jobs:0 are unread: they are assigned to member {}", member.trim());
     assert!(second.stderr.contains(&warning), "{}", second.stderr);
 }
 

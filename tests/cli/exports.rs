@@ -93,7 +93,7 @@ fn a_backup_is_read_through_gzip_and_other_files_are_named() {
     node.done("backup verify plain.backup.gz");
     node.done("backup verify small.backup.gz");
     node.write("other.xz", b"\xfd7zXZ\0\0\x04");
-    for (file, why) in [("text", "not a tar archive"), ("other.xz", "packed with xz")] {
+    for (file, why) in [("text", "not a tar archive"), ("other.xz", "compressed with xz")] {
         let refused = node.run(&format!("backup verify {file}"));
         assert!(refused.code == 12 && refused.stderr.contains(why), "{}", refused.stderr);
     }

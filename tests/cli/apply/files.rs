@@ -45,7 +45,7 @@ fn a_mistake_is_named_with_its_line_before_any_node_is_asked() {
         ("[users.ann]\npassword = 'secret'", "3:1: unknown key 'password'\nhint: one of: roles"),
         ("[users.ann]\nwrite_rate = '0'", "3:1: write_rate: a quota must be at least 1 byte"),
         ("[users.'*']\nroles = ['admin']", "3:1: roles: the user * can have only rate limits"),
-        ("[space]\n'*.eu' = '1GiB'", "3:1: the pattern '*.eu' is neither"),
+        ("[space]\n'*.eu' = '1GiB'", "3:1: the pattern '*.eu' must be a collection name"),
         ("[space]\nshop.orders = '1GiB'", "3:1: shop: expected a size, found table\nhint: quote"),
         ("[space]\nA = '1GiB'\na = '2GiB'", "4:1: 'a' differs from 'A' only in case"),
         ("[users.'a b']", "2:8: a user name"),

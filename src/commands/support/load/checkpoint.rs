@@ -322,7 +322,7 @@ mod tests {
         assert!(refusal(state.check(&input, &other, &args)).contains("cluster"));
         let message =
             refusal(state.check(&input, &target(), &serde_json::json!({"batch_size": 1})));
-        assert_eq!(message, "checkpoint: batch_size was 1000, is 1");
+        assert_eq!(message, "checkpoint: batch_size was 1000, but is now 1");
 
         fs::write(&data, b"a,9\nb,2\n").unwrap();
         assert!(refusal(state.check(&input, &target(), &args)).contains("has changed"));
