@@ -103,6 +103,19 @@ impl PrkDb {
         Ok(Feed { db: self.clone(), collections, by_partition, revision: after })
     }
 
+    /// Returns when a commit was appended, if the log still has it. Two copies of a database use the same revisions for
+    /// different commits, and this time tells them apart.
+    #[doc(hidden)]
+    pub fn commit_time_ms(&self, revision: u64) -> Option<i64> {
+        if revision == 0 || revision > self.shard().revision() {
+            return None;
+        }
+        match &self.shard().read(revision..revision + 1, READ_BYTES).ok()?.first()?.payload {
+            Payload::Normal(write) => Some(write.append_time_ms),
+            _ => None,
+        }
+    }
+
     /// Returns the current keys of all collections, as the starting point of a feed.
     pub fn feed_snapshot(&self) -> FeedSnapshot {
         FeedSnapshot(self.shard().snapshot())

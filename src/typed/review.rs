@@ -13,6 +13,7 @@ use bytes::Bytes;
 use prkdb_types::{
     ErrorCode,
     record::{Key, key_text},
+    transaction::Order,
 };
 
 use super::{
@@ -20,7 +21,7 @@ use super::{
     error::{is_unreadable, refused},
     indexes::{ActiveIndexes, check_key_kind},
     limits::check_entry,
-    lookup::IndexReader,
+    lookup::{IndexReader, entries_with},
     open::not_unique,
     port::View,
     schema::{Schema, declared_values},
@@ -30,7 +31,7 @@ use crate::db::DbError;
 /// Limits of the sample of records that is compared when nothing shows that the type has changed.
 const SAMPLE_RECORDS: usize = 1000;
 const SAMPLE_BYTES: usize = 4 << 20;
-/// Number of entries of each index whose records are compared too. The sample may miss a sparse index.
+/// Number of entries at each end of an index whose records are compared too. The sample may miss a sparse index.
 const SAMPLE_ENTRIES: usize = 16;
 
 impl Store {
@@ -95,9 +96,13 @@ fn review_records<T: Collection>(
     Ok(outdated)
 }
 
-/// Returns whether one of the first entries of an index leads to a record with another value.
+/// Returns whether one of the first or last entries of an index leads to a record with another value.
 fn has_wrong_entry<T: Collection>(reader: &IndexReader<'_, T>) -> Result<bool, DbError> {
-    for entry in reader.entries((Bound::Unbounded, Bound::Unbounded))?.take(SAMPLE_ENTRIES) {
+    let all = || entries_with(reader.number, (Bound::Unbounded, Bound::Unbounded));
+    let first = reader.entries_in(all())?.take(SAMPLE_ENTRIES);
+    // The first entries may all be `None`, which no change of a type affects.
+    let last = reader.ordered_entries(all(), Order::Reverse)?.take(SAMPLE_ENTRIES);
+    for entry in first.chain(last) {
         let (value, key) = entry?;
         let exists = reader.view.stamp(Schema::<T>::RECORDS, &key)?.is_some();
         if exists && matches!(reader.record(&value, key), Ok(None)) {

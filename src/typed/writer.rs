@@ -42,7 +42,7 @@ pub(super) fn mark_background_thread() {
 pub(super) type Open = Box<dyn FnOnce(&Store) -> Result<(), DbError> + Send>;
 
 /// A write and its caller.
-trait Call: Send {
+pub(super) trait Call: Send {
     fn compute(&mut self, draft: &mut Draft) -> Result<(), DbError>;
     /// Sends the result of the last computation, or the error.
     fn answer(self: Box<Self>, outcome: Result<(), DbError>, ticket: Option<Ticket>);
@@ -89,7 +89,7 @@ impl Job {
 }
 
 /// A commit is pending until this is dropped.
-struct Ticket {
+pub(super) struct Ticket {
     writer: Arc<Writer>,
     number: u64,
 }
@@ -141,11 +141,14 @@ impl Store {
         work: impl FnMut(&mut Draft) -> Result<R, DbError> + Send + 'static,
     ) -> Reply<R> {
         let (replier, reply) = Reply::waiting();
-        let call = Box::new(ClosureCall { work, result: None, replier });
+        self.submit_call(open, Box::new(ClosureCall { work, result: None, replier }));
+        reply
+    }
+
+    pub(super) fn submit_call(&self, open: Option<Open>, call: Box<dyn Call>) {
         let store = Self::unowned(Arc::clone(&self.0));
         let job = Job { store, open, call, after: 0, attempts: 0, ticket: None };
         self.0.registry().writer.submit(job);
-        reply
     }
 
     /// Completes when the writes of all earlier calls are finished.
@@ -175,6 +178,10 @@ impl Writer {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing that may panic runs under the lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        self.lock().has_backlog()
     }
 
     fn report_progress(&self, state: &State) {

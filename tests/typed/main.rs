@@ -12,6 +12,7 @@ mod history;
 mod keys;
 mod lifecycle;
 mod limits;
+mod mixed_calls;
 mod model;
 mod opening;
 mod pages;

@@ -40,12 +40,29 @@ macro_rules! seats {
                 #[index]
                 pub seat: Seat,
             }
+
+            #[derive(Collection, Serialize, Deserialize)]
+            pub(super) struct Guest {
+                pub id: u64,
+                #[index]
+                pub seat: Option<Seat>,
+            }
         }
     };
 }
 
 seats!(old { row, number });
 seats!(new { number, row });
+
+#[test]
+fn reordered_struct_is_indexed_again_if_only_late_records_have_it() {
+    let open = releases();
+    let guest =
+        |id| old::Guest { id, seat: (id > 1000).then_some(old::Seat { row: 1, number: 2 }) };
+    open().insert_batch(&(0..=1001).map(guest).collect::<Vec<_>>()).wait().unwrap();
+    let seat = new::Seat { row: 1, number: 2 };
+    assert_eq!(open().query::<new::Guest>().where_seat_eq(seat).count().wait().unwrap(), 1);
+}
 
 #[test]
 fn reordered_struct_is_refused_as_a_key_and_indexed_again_as_a_value() {
@@ -174,4 +191,57 @@ fn names_that_differ_in_case_collide_only_in_the_engine() {
         let other = store.put(&Users { id: "a".into() }).wait();
         assert_eq!(other.map_err(|error| error.code().name()), expected);
     }
+}
+
+/// Only the first 64 records were read back, unless an indexed field had a serde attribute.
+#[test]
+fn unreadable_value_of_a_custom_field_is_refused_after_many_writes() {
+    #[derive(Serialize, Deserialize)]
+    enum State {
+        Open,
+        #[serde(skip_deserializing)]
+        Legacy,
+    }
+    // The name was also that of a generated type parameter.
+    #[derive(Collection, Serialize, Deserialize)]
+    struct V {
+        id: u64,
+        state: State,
+    }
+    let store = releases()();
+    (0..100).for_each(|id| store.put(&V { id, state: State::Open }).wait().unwrap());
+    let refused = store.put(&V { id: 0, state: State::Legacy }).wait().unwrap_err();
+    assert_eq!(refused.code().name(), "invalid_argument");
+}
+
+#[test]
+fn failed_index_build_keeps_the_previous_variants_of_the_key() {
+    #[derive(Key, Serialize, Deserialize, Clone)]
+    enum Two {
+        A,
+        B,
+    }
+    #[derive(Key, Serialize, Deserialize, Clone)]
+    enum Three {
+        A,
+        B,
+        C,
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    struct Old {
+        id: Two,
+        rank: u8,
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "Old")]
+    struct New {
+        id: Three,
+        #[index(unique)]
+        rank: u8,
+    }
+    let release = releases();
+    release().insert_batch(&[Two::A, Two::B].map(|id| Old { id, rank: 1 })).wait().unwrap();
+    let refused = release().open_collection::<New>().wait().unwrap_err();
+    assert_eq!(refused.code().name(), "unique_violation");
+    release().put(&Old { id: Two::B, rank: 2 }).wait().unwrap();
 }

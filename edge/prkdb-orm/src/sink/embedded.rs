@@ -39,6 +39,7 @@ impl Sink<PrkDb> {
         if followed.iter().all(|known| !std::ptr::eq(known.table, table)) {
             followed.push(Followed {
                 table,
+                version: T::history().version(),
                 open: |db| db.open_collection::<T>(),
                 decode: decode::<T>,
             });
@@ -64,6 +65,7 @@ impl Source for PrkDb {
 #[derive(Clone, Copy)]
 struct Followed {
     table: &'static TableInfo,
+    version: u32,
     open: fn(&PrkDb) -> Reply<()>,
     decode: fn(&PrkDb, &Bytes, Option<&[u8]>) -> Result<Option<Change>>,
 }
@@ -82,6 +84,8 @@ struct Position {
     revision: u64,
     /// A checksum of collections, tables and columns. If it changes, the tables are copied again.
     layout: u32,
+    /// When the commit with this revision was appended. Version 0.1.5 did not store it.
+    time_ms: Option<i64>,
 }
 
 impl Follower for Embedded {
@@ -101,17 +105,19 @@ impl Follower for Embedded {
     fn set_goal(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
             let (mut collections, mut layout) = (Vec::new(), Vec::new());
-            for Followed { table, open, .. } in &self.followed {
+            for Followed { table, version, open, .. } in &self.followed {
                 open(&self.db).await?;
                 let collection = self.db.collection(table.collection)?;
                 let columns: Vec<_> = table.all_names().collect();
                 layout.push(format!("{} {} {}", collection.id(), table.name, columns.join(" ")));
+                layout.extend((*version > 1).then(|| format!("version {version}")));
                 collections.push(collection);
             }
             self.collections = collections;
             self.goal = Position {
                 revision: self.db.stats().revision,
                 layout: crc32c(layout.join("\n").as_bytes()),
+                time_ms: None,
             };
             Ok(())
         })
@@ -128,13 +134,15 @@ impl Follower for Embedded {
     ) -> BoxFuture<'a, Result<Step>> {
         Box::pin(async {
             let this = Arc::new(self.clone());
-            let (revision, rows) = match self.revision(position) {
-                Some(after) => this.follow_or_copy(sql, after).await?,
-                None => this.copy(sql).await?,
-            };
+            let (revision, rows) =
+                match self.revision(position).filter(|_| !self.has_diverged(position)) {
+                    Some(after) => this.follow_or_copy(sql, after).await?,
+                    None => this.copy(sql).await?,
+                };
             // With relaxed durability, a power cut could take back commits that the tables have.
             self.db.sync().await?;
-            let position = serde_json::to_string(&Position { revision, ..self.goal });
+            let time_ms = self.db.commit_time_ms(revision);
+            let position = serde_json::to_string(&Position { revision, time_ms, ..self.goal });
             Ok(Step { position: position.map_err(SqlError::invalid)?, rows })
         })
     }
@@ -153,6 +161,12 @@ impl Embedded {
     fn revision(&self, position: &str) -> Option<u64> {
         let position: Position = serde_json::from_str(position).ok()?;
         (position.layout == self.goal.layout).then_some(position.revision)
+    }
+
+    /// Returns whether a position was reached in another copy of the database, which has other commits.
+    fn has_diverged(&self, position: &str) -> bool {
+        let Position { revision, time_ms, .. } = serde_json::from_str(position).unwrap_or_default();
+        time_ms.zip(self.db.commit_time_ms(revision)).is_some_and(|(then, now)| then != now)
     }
 
     /// Copies the collections again where the log is of no use: it was cleaned, or it has a version that the tables

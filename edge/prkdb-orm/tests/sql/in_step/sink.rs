@@ -52,3 +52,23 @@ async fn sink() -> anyhow::Result<()> {
     running.abort();
     Ok(())
 }
+
+/// All copies of a backup have the same ID and reuse its revisions, so the sink skipped commits.
+#[tokio::test]
+async fn sink_copies_again_when_a_backup_is_restored_twice() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let (dir, db) = collections()?;
+    db.backup(dir.path().join("backup")).await?;
+    for (name, ids) in [("first", 1..3), ("second", 5..9)] {
+        let mut copy = std::process::Command::new("cp");
+        assert!(copy.current_dir(&dir).args(["-r", "backup", name]).status()?.success());
+        let restored = prkdb::PrkDb::open(dir.path().join(name))?;
+        for id in ids {
+            restored.put(&Order { id, customer: 1, total: 0.0 }).await?;
+        }
+        Sink::new("reports", &restored, &sql).table::<Order>().catch_up().await?;
+        assert_eq!(sql.snapshot::<Order>().await?, restored.snapshot::<Order>().await?);
+    }
+    Ok(())
+}
