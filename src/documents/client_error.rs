@@ -54,6 +54,9 @@ pub fn hint(error: &ClientError) -> Option<String> {
         ClientError::Unreachable { .. } => {
             Some("start a node with: prkdb serve, or name one with: --server HOST:PORT; to wait for a node that is starting: prkdb health --ready --wait 30s".to_owned())
         }
+        ClientError::Broken { operation: "scan", source, .. } if source.code() == tonic::Code::Cancelled => {
+            Some("a node cancels an unread scan when memory is short (read-stream-bytes); write to a file instead of a pager".to_owned())
+        }
         ClientError::Refused(refusal) if !refusal.hint.is_empty() => Some(refusal.hint.clone()),
         ClientError::UnknownOutcome { .. } => {
             Some("read the key to see whether it was applied".to_owned())
