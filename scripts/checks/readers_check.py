@@ -72,7 +72,8 @@ class Channel:
         self.calls: dict[int, Call] = {}
         self.output.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
         self.send(SETTINGS, 0, 0, struct.pack(">HI", 5, 1 << 20))
-        self.send(WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4))
+        # With more data in flight, a busy machine reads the keepalive of the node too late.
+        self.send(WINDOW_UPDATE, 0, 0, (1 << 19).to_bytes(4))
         self.receiver = asyncio.create_task(self.receive())
 
     def send(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
@@ -184,7 +185,8 @@ async def check_frozen_clients(node: Node) -> None:
     for channel in frozen:
         channel.receiver.cancel()
         await channel.read("Stream/Fetch", b"\x0a\x05large\x12\x04\x12\x02\x08\x00\x30\x01", True)
-        channel.send(WINDOW_UPDATE, 0, 1, (1 << 30).to_bytes(4))
+        for stream in 0, 1:
+            channel.send(WINDOW_UPDATE, 0, stream, (1 << 30).to_bytes(4))
     rejections = 'prkdb_limit_rejections_total{limit="read-stream-bytes"}'
     before = node.metric(rejections)
     wait_until("a frozen client is cancelled", lambda: node.metric(rejections) > before)

@@ -31,7 +31,8 @@ const PAGE_BYTES_MIN: usize = 32 << 10;
 const STALL_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same, if no reader has received memory for this long. Readers must be served within a client's default timeout.
 const BLOCKED_TIME_MAX: Duration = Duration::from_secs(4);
-/// If an aborted stream still holds a page after this long, its socket is blocked, and its connection is closed.
+/// If an aborted stream still holds a page after this long and blocks all readers, its connection is closed. A full socket
+/// delays the reset, and may belong to a client that is only slow.
 const RESET_TIME_MAX: Duration = Duration::from_secs(2);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A [`Share`] changes in steps of this size, so that most changes do not touch the shared counter.
@@ -198,7 +199,7 @@ impl ReadMemory {
         for (_, transfer) in
             pages.unsent.values().take_while(|(created, _)| created.elapsed() >= limit)
         {
-            if transfer.reset.get().is_some_and(|at| at.elapsed() >= RESET_TIME_MAX) {
+            if is_blocked && transfer.reset.get().is_some_and(|at| at.elapsed() >= RESET_TIME_MAX) {
                 transfer.connection.abort();
             } else if lock(&transfer.progressed).elapsed() >= limit {
                 transfer.call.abort();
