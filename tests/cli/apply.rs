@@ -145,7 +145,7 @@ fn an_impossible_change_names_its_line_and_changes_nothing() {
         ("keys", "split_keys = ['m']", 7, "split_keys needs partitioner range"),
         ("events", "partitions = 2", 7, "would lose records"),
         ("events", "ttl = '1h'", 7, "no key index"),
-        ("ranges", "partitions = 2", 7, "excludes partitions"),
+        ("ranges", "partitions = 2", 7, "cannot be used with partitions"),
         ("ranges", "partitioner = 'kafka'", 7, "partitioner cannot be changed"),
         ("one", "colocate = false", 7, "cannot be undone"),
         ("moves", "movable = false", 7, "cannot be undone"),

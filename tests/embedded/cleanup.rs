@@ -257,6 +257,10 @@ fn a_database_closes_on_a_full_disk_with_a_trim_under_way() {
     let kv = db.kv_in(&db.create_collection("logs", settings).wait().unwrap());
     let mut written = 0_u32;
     let refused = loop {
+        // On a busy machine, the retention keeps up with these writes, so they alone never fill the disk.
+        if written == 400 {
+            disk.set_capacity(Some(MIB));
+        }
         match kv.put(written.to_be_bytes().to_vec(), vec![1; 64 << 10]).wait() {
             Ok(_) => written += 1,
             Err(error) => break error,
