@@ -60,7 +60,8 @@ impl ClockOffset {
         }
         let partitions = &shard.catalog().partitions;
         let has_ages = partitions.values().any(|partition| partition.retention_ms > 0);
-        if shard.next_expiry_ms().is_none() && !has_ages {
+        // A saved offset is always kept current, because the next opening applies it.
+        if self.saved_ms == 0 && shard.next_expiry_ms().is_none() && !has_ages {
             return;
         }
         match self.directory.save_clock_offset(self.disk.as_ref(), offset_ms) {

@@ -122,6 +122,8 @@ impl Work {
             }
             self.retain();
         }
+        // This saves a step of the clock since the last check, which the next opening would count as elapsed time.
+        self.now_ms();
     }
 
     fn is_stopped_within(&self, limit: Duration) -> bool {

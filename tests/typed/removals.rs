@@ -126,3 +126,15 @@ fn retention_and_truncation_of_a_typed_collection_are_refused() {
         }
     }
 }
+
+/// The clock's offset was saved twice a second and not at the close, so the next opening expired records early.
+#[test]
+fn record_survives_a_clock_step_just_before_the_close() {
+    let (dir, clock, db) = with_clock();
+    db.put_with_ttl(&session(1), MINUTE).wait().unwrap();
+    clock.set_wall_ms(5_000_000);
+    db.close().unwrap();
+    let builder = PrkDb::builder().with_data_dir(dir.path().join("data"));
+    let db = builder.with_clock(clock).build().unwrap();
+    assert_eq!(db.ttl::<Session>(&session(1).id).wait().unwrap(), Some(MINUTE));
+}
