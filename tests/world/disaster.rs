@@ -49,6 +49,8 @@ struct Fates {
     lost: Vec<u8>,
     /// They run again with an empty disk.
     emptied: Vec<u8>,
+    /// One of those was a standby. It remains one, although it restarts without `--standby`.
+    is_standby_emptied: bool,
     are_lost_running: bool,
     /// Every survivor has every write.
     are_up_to_date: bool,
@@ -326,8 +328,8 @@ impl Disaster<'_> {
     async fn heal(&self, fates: &Fates, replicas: u32) {
         let (run, hosts) = (self.run, &self.run.hosts);
         self.awaited.set("the cluster is healthy");
-        let grows = hosts.all().len() - usize::from(hosts.has_standby()) < replicas as usize
-            || chance::one_in(4);
+        let standbys = usize::from(hosts.has_standby() || fates.is_standby_emptied);
+        let grows = hosts.all().len() - standbys < replicas as usize || chance::one_in(4);
         if grows {
             hosts.set_apart(&[]);
             fates.lost.iter().for_each(|host| hosts.renew_beside(*host, fates.survivors[0]));

@@ -22,6 +22,7 @@ impl Disaster<'_> {
             fates.survivors.push(all.remove(chance::below(all.len() as u64).try_into().unwrap()));
         }
         (fates.emptied, fates.lost) = all.into_iter().partition(|_| chance::one_in(6));
+        fates.is_standby_emptied = fates.emptied.iter().any(|host| hosts.is_standby(*host));
         fates.are_up_to_date = replicas == 0 && self.lags_first.is_none() && chance::one_in(3);
         fates.are_lost_running =
             !fates.lost.is_empty() && !fates.are_up_to_date && chance::one_in(3);
