@@ -206,13 +206,14 @@ impl Scene {
     }
 
     /// Takes a step that is no single command line.
+    #[expect(clippy::too_many_lines, reason = "it has one short arm for each step")]
     async fn special(&mut self, at: SocketAddr, name: &str) -> Result<(), String> {
         let transport =
             if name == "put-in-a-stream" { Transport::Stream } else { Transport::Unary };
         let (client, cluster) = (client_of(&[at], transport, 100).await, &mut self.cluster);
         match name {
             "put" | "put-in-a-stream" => {
-                drop(client.put(Put::new("t", "k", "first")).await.unwrap())
+                drop(client.put(Put::new("t", "k", "first")).await.unwrap());
             }
             "delete" => drop(client.delete(Delete::new("t", "k")).await.unwrap()),
             "define" => {

@@ -5,6 +5,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the clock of the machine")]
+#![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
+#![expect(clippy::print_stderr, reason = "a failed test shows its output")]
 
 mod balance;
 mod calls;

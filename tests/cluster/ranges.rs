@@ -67,7 +67,7 @@ async fn a_producer_and_a_consumer_follow_splits_and_keep_the_order_of_each_key(
             _ => &[],
         };
         splits.iter().for_each(|split| {
-            drop(cluster.must(0, &format!("partition split {split} --wait --yes")))
+            drop(cluster.must(0, &format!("partition split {split} --wait --yes")));
         });
         deliveries
             .push(producer.send(Record::new(value.as_bytes()).key(key.as_bytes())).await.unwrap());

@@ -226,7 +226,7 @@ fn a_shard_without_a_replica_begins_empty_only_if_it_is_given_up_and_no_reader_s
     let places = cluster.rows(left, "collection describe events");
     let partition = places.iter().position(|row| row["shard"] == 2).unwrap();
     (0..3).for_each(|number| {
-        cluster.append(left, &format!("events --partition {number}"), "old\nold\n")
+        cluster.append(left, &format!("events --partition {number}"), "old\nold\n");
     });
     assert_eq!(cluster.consumed(left, "events --group g"), "old,".repeat(6));
     let mut reader = Follower::start(

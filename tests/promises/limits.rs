@@ -62,7 +62,7 @@ impl Run {
         let mut last = self.write_new_key(code).await.expect("the limit is not reached yet");
         match limit {
             Limit::SpaceQuota => {
-                drop(self.node.must_as_admin("quota set --collections c* --space 1").await)
+                drop(self.node.must_as_admin("quota set --collections c* --space 1").await);
             }
             Limit::KeyIndex => self.fill_index().await,
         }

@@ -74,7 +74,7 @@ impl Writer {
             slot.send(batch, records.len().try_into().unwrap(), 0).unwrap();
             match self.1.next_ack().await {
                 Some(BatchAnswer::Acked(acked)) => {
-                    sent.push(Sent { bytes, offset: acked.base_offset })
+                    sent.push(Sent { bytes, offset: acked.base_offset });
                 }
                 Some(BatchAnswer::Failed(failed)) => return Err(failed.error),
                 other => panic!("{other:?}"),

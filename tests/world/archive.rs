@@ -321,14 +321,13 @@ impl Archived {
             let Some((point, era, lengths)) = known.filter(|_| found.doubts.is_empty()) else {
                 continue;
             };
-            for chain in era * CHAINS..(era + 1) * CHAINS {
+            for (chain, length) in lengths.iter().enumerate().skip(era * CHAINS).take(CHAINS) {
                 let times = &self.times_ms.borrow()[chain];
                 let due = times.iter().filter(|(_, acked_ms)| *acked_ms < at_ms - delay_ms).count();
                 let sent = times.iter().filter(|(sent_ms, _)| *sent_ms <= at_ms).count();
                 assert!(
-                    (due as u64..=sent as u64).contains(&lengths[chain]),
-                    "a restore to {at_ms} gives {point:?} without a warning: chain {chain} has {} links, not {due} to {sent}",
-                    lengths[chain]
+                    (due as u64..=sent as u64).contains(length),
+                    "a restore to {at_ms} gives {point:?} without a warning: chain {chain} has {length} links, not {due} to {sent}"
                 );
             }
             run.count("moments");

@@ -49,7 +49,7 @@ impl Disaster<'_> {
                 self.fall_behind(if fates.are_up_to_date { &[] } else { &fates.survivors }, links)
             )
         };
-        let _over = timeout(chance::millis(500..4000), working).await;
+        let _over = timeout(chance::millis(500..4000), Box::pin(working)).await;
         all.iter().for_each(|host| hosts.disk(*host).set_capacity(None));
         if fates.are_up_to_date {
             sleep(Duration::from_secs(3)).await;

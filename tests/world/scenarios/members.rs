@@ -77,7 +77,7 @@ pub(super) async fn new_disk_without_an_id(run: &Run) {
 pub(super) async fn standby_with_a_new_disk(run: &Run) {
     let client = start_with_shards(run, 1).await;
     let standby = run.hosts.add_standby();
-    run.hosts.configure(|host, config| config.node_id = if host == standby { 0 } else { 1 });
+    run.hosts.configure(|host, config| config.node_id = u64::from(host != standby));
     let address = hosts::address(standby);
     for _ in 0..2 {
         run.hosts.wipe(standby);
