@@ -135,6 +135,12 @@ impl History<'_> {
         same(("a transaction beside", write), &outcome, &if conflicts { Err(true) } else { Ok(()) })
     }
 
+    /// Returns how far the store's time may have drifted. The engine follows a clock that was set by one part in a thousand.
+    fn slew(&self) -> Duration {
+        let elapsed = Duration::from_millis(self.rows.now_ms.unsigned_abs());
+        if self.place.ignores_clock_steps() { elapsed / 1000 } else { Duration::ZERO }
+    }
+
     fn compare<T: Shape>(&mut self, store: &Store) -> Result<(), String> {
         let rows = |records: Vec<T>| records.iter().map(T::row).collect::<Vec<_>>();
         let all = self.rows.kept.values().map(|it| it.row).collect();
@@ -143,11 +149,11 @@ impl History<'_> {
             let left = kept
                 .expires_ms
                 .map(|at| Duration::from_millis((at - self.rows.now_ms).unsigned_abs()));
-            same(
-                ("the time to live of", id),
-                &store.ttl::<T>(&T::key(*id)).wait().unwrap(),
-                &left,
-            )?;
+            let found = store.ttl::<T>(&T::key(*id)).wait().unwrap();
+            let error = found.zip(left).map(|(found, left)| found.abs_diff(left));
+            if error.is_none_or(|error| error > self.slew()) {
+                same(("the time to live of", id), &found, &left)?;
+            }
         }
         for _ in 0..6 {
             let question = Question::random(&mut self.random);
