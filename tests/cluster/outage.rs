@@ -68,7 +68,7 @@ fn a_shard_without_a_leader_is_named_with_its_collections_and_a_drop_says_that_i
         let drop = cluster.line(0, "collection drop events --confirm events").output().unwrap();
         assert_eq!(drop.status.code(), Some(5), "{drop:?}");
         let said = String::from_utf8_lossy(&drop.stderr);
-        said.contains(&format!("collection 'events' is dropped; shard {lost} follows later"))
+        said.contains(&format!("collection 'events' is dropped; shard {lost} will apply it later"))
     });
     cluster.says(0, 3, "collection describe events");
     cluster.start_again(&[2]);

@@ -138,6 +138,8 @@ mod tests {
             assert_eq!(found, Some(format!("node 4 {fault}")));
         }
         let successor = Witness { node: 2, id: 9, ..Witness::default() };
-        assert!(objection(&[sound(1), sound(2), successor]).unwrap().contains("node 2 rebuilds"));
+        assert!(
+            objection(&[sound(1), sound(2), successor]).unwrap().contains("node 2 is rebuilding")
+        );
     }
 }
