@@ -23,14 +23,19 @@ async fn the_node_that_reaches_both_ends_of_a_broken_link_leads() {
     cluster.must(0, "collection create t --partitions 3");
     cluster.must(0, "put -c t k v");
     cluster.wires().cut([(0, 1), (1, 0)]);
+    // The nodes may later connect past the wires, so the report must not wait for the commands below.
+    let mut status = cluster.line(2, "status -o json");
+    let reported = std::thread::spawn(move || {
+        wait_until("status names the link", || {
+            text(&status.output().unwrap())
+                .contains("node 1 cannot reach node 2, although node 3 can")
+        });
+    });
     for node in 0..3 {
         assert_eq!(cluster.must(node, "scan -c t --columns value --no-headers"), "v");
         cluster.must(node, &format!("collection create u{node} --partitions 3"));
     }
-    wait_until("status names the link", || {
-        let status = cluster.line(2, "status -o json").output().unwrap();
-        text(&status).contains("node 1 cannot reach node 2, although node 3 can")
-    });
+    reported.join().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
