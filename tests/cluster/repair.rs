@@ -242,7 +242,7 @@ async fn replicas_that_are_all_damaged_go_on_and_stay() {
     for node in 0..3 {
         let status = format!("status --node {} -o json", node + 1);
         let is_said =
-            || text(&cluster.line(0, &status).output().unwrap()).contains("no sound replica");
+            || text(&cluster.line(0, &status).output().unwrap()).contains("no intact replica");
         wait_until("the node says why it is not repaired", is_said);
     }
     assert!((0..3).all(|node| cluster.data(node).join("shard-0000000001").exists()));
