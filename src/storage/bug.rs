@@ -129,6 +129,8 @@ pub enum Bug {
     OverlayNotConsulted,
     /// A deleted key is treated as one that never had a value.
     RemovalsIgnored,
+    /// The retry of a run of puts is applied again.
+    RunAppliedTwice,
     /// A repeat of a transaction is not known.
     RepeatNotKnown,
     /// Version conditions are ignored.

@@ -36,7 +36,9 @@ use super::{
     bug::{self, Bug},
     kv::{catalog::CONTROL_PARTITION, state::Expired},
     log::entry::Payload,
-    sequencer::{Answer, Basis, Condition, KeyChange, Transaction, Verdict, WriteRequest},
+    sequencer::{
+        Answer, Basis, Condition, KeyChange, PutRun, RunPut, Transaction, Verdict, WriteRequest,
+    },
 };
 
 #[derive(Clone, Debug)]
@@ -57,6 +59,8 @@ enum Step {
     Hold,
     /// Keys written on the snapshot taken last.
     Transaction(Vec<(u8, Option<u8>)>, Isolation),
+    /// Puts to one partition, each with a key and a time to live.
+    Run(Vec<(u8, Option<u8>)>),
     Restart,
     Crash,
 }
@@ -72,6 +76,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..12u8, any::<bool>()).prop_map(|(k, is_right)| Step::IfVersion(k, is_right)),
         2 => (0..12u8).prop_map(Step::Delete),
         2 => prop::collection::vec((0..12u8, any::<Option<u8>>()), 1..20).prop_map(Step::Batch),
+        3 => prop::collection::vec((0..12u8, any::<Option<u8>>()), 1..20).prop_map(Step::Run),
         4 => Just(Step::Commit),
         2 => Just(Step::Hold),
         3 => (prop::collection::vec((0..12u8, any::<Option<u8>>()), 1..5), any::<bool>()).prop_map(
@@ -129,6 +134,28 @@ fn run(mut engine: Engine, steps: Vec<Step>) -> usize {
                 let version = engine.accept(&request);
                 let commit = engine.commits.len();
                 model.insert(vec![key], Kept { value, version, ttl_ms, commit });
+            }
+            Step::Run(mut drawn) => {
+                let partition = partition_of(&[drawn[0].0]);
+                drawn.retain(|(key, _)| partition_of(&[*key]) == partition);
+                let puts = drawn.iter().zip(0_u8..).map(|((key, ttl_ms), value)| RunPut {
+                    key: vec![*key].into(),
+                    value: vec![value].into(),
+                    timestamp_ms: 3,
+                    ttl: ttl_ms.map(|ttl_ms| Ttl::Ms(ttl_ms.into())),
+                });
+                let run = PutRun {
+                    partition,
+                    collection: COLLECTION,
+                    producer: None,
+                    puts: puts.collect(),
+                };
+                let first = engine.accept(&WriteRequest::Puts(run.into()));
+                for ((key, ttl_ms), value) in drawn.into_iter().zip(0_u8..) {
+                    let version = first + u64::from(value);
+                    let commit = engine.commits.len();
+                    model.insert(vec![key], Kept { value: vec![value], version, ttl_ms, commit });
+                }
             }
             Step::Wait(ms) => engine.now_ms += i64::from(ms),
             Step::Sweep(keys_max) => {

@@ -52,6 +52,15 @@ pub const MAX_SAVEPOINTS: usize = 1024;
 /// How many lanes, and so single writes at once, a client keeps on its connection.
 pub const EXCHANGE_LANES_MAX: usize = 256;
 
+/// The maximum number of puts that share a batch (`run-puts`).
+pub const RUN_PUTS_MAX: usize = 256;
+
+/// No more puts are added to a shared batch that has reached this size.
+pub const RUN_BYTES_MAX: usize = 64 * 1024;
+
+/// A larger put gets a batch of its own.
+pub const RUN_PUT_BYTES_MAX: usize = 4 * 1024;
+
 /// How many bytes of batches a stream may have unacknowledged: the width of the HTTP/2 window.
 pub const STREAM_CREDIT_BYTES: usize = 16 * MIB;
 

@@ -133,7 +133,7 @@ fn imitates_node(request: &WriteRequest) -> bool {
 fn adds_records(node: &Node, request: &WriteRequest, route: &Route) -> bool {
     let id = route.collection.id;
     match request {
-        WriteRequest::Put { .. } => true,
+        WriteRequest::Put { .. } | WriteRequest::Puts(_) => true,
         WriteRequest::Batch { batch, partition, .. } => {
             !only_deletes(node, batch, route, *partition)
         }

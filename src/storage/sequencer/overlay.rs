@@ -34,6 +34,8 @@ pub(super) struct Overlay {
     /// Pending versions of the keys that [`Overlay::list_keys`] has listed. Its order never affects
     /// a result.
     versions: HashMap<Key, Pending<Option<Version>>>,
+    /// The keys of all entries before this one are listed.
+    listed_before: u64,
     /// Partitions with a batch in flight whose keys are not examined here.
     opaque: BTreeMap<u32, u64>,
     /// Collections with such a batch whose keys may be those of any partition.
@@ -227,7 +229,7 @@ impl Overlay {
         }
     }
 
-    /// Notes the version that a key gets, or that it loses its value. It is known from the next decision on.
+    /// Notes the version that a key gets, or that it loses its value.
     pub(super) fn write_key(
         &mut self,
         entry: u64,
@@ -247,17 +249,19 @@ impl Overlay {
         }
     }
 
-    /// Indexes the keys noted since the last call. A sequential writer never pays for this: nothing
-    /// is pending when its next write is decided.
+    /// Indexes the keys noted since the last call, which must precede any lookup of a key. Unconditional puts and a
+    /// sequential writer never pay for this.
     pub(super) fn list_keys(&mut self) {
-        // A decision adds to one entry, and the keys before it were listed when it began.
-        let Some(changes) = self.changes.back_mut() else { return };
-        for (key, version) in changes.keys.get(changes.listed..).unwrap_or_default() {
-            // The clone counts a reference.
-            let pending = Pending { value: *version, entry: changes.entry };
-            self.versions.insert(key.clone(), pending);
+        let newer = self.changes.iter().rev().take_while(|it| it.entry >= self.listed_before);
+        let first = self.changes.len() - newer.count();
+        for changes in self.changes.range_mut(first..) {
+            for (key, version) in changes.keys.get(changes.listed..).unwrap_or_default() {
+                let pending = Pending { value: *version, entry: changes.entry };
+                self.versions.insert(key.clone(), pending);
+            }
+            changes.listed = changes.keys.len();
+            self.listed_before = changes.entry;
         }
-        changes.listed = changes.keys.len();
     }
 
     /// Notes a batch whose keys are not examined.

@@ -10,7 +10,7 @@ use prkdb_types::{
     headers::{Operation, Ttl},
 };
 
-use super::{PendingBatch, Reshape, transaction::Transaction};
+use super::{PendingBatch, PutRun, Reshape, transaction::Transaction};
 use crate::TrimPoint;
 
 /// The condition of a write.
@@ -49,6 +49,8 @@ pub enum WriteRequest {
         /// Its other headers.
         headers: Vec<(String, Bytes)>,
     },
+    /// Unconditional puts that share a batch.
+    Puts(Arc<PutRun>),
     /// A tombstone for a key that has a value.
     Delete {
         /// The partition.
@@ -109,12 +111,18 @@ pub enum WriteRequest {
 }
 
 impl WriteRequest {
+    /// Returns whether the write is decided without looking up a key, unless the key index is full.
+    pub(super) fn is_blind(&self) -> bool {
+        matches!(self, Self::Put { condition: Condition::None, .. } | Self::Puts(_))
+    }
+
     /// Returns the write's producer, if it has one.
     pub fn producer(&self) -> Option<i64> {
         match self {
             Self::Put { producer, .. } | Self::Delete { producer, .. } => {
                 producer.as_ref().map(|stamp| stamp.id)
             }
+            Self::Puts(run) => run.producer.map(|stamp| stamp.id),
             Self::Batch { batch, .. } => batch.producer(),
             Self::Transaction(transaction) => {
                 transaction.producers.values().next().map(|stamp| stamp.id)
@@ -139,6 +147,7 @@ impl WriteRequest {
                 let keys = transaction.changes_and_rows().map(|it| (it.collection, it.partition));
                 keys.chain(transaction.events().map(|it| (it.collection, it.partition))).collect()
             }
+            Self::Puts(run) => vec![(run.collection, run.partition)],
             Self::Pending(pending) => vec![(pending.collection, pending.partition)],
             Self::End(_) | Self::Reshape(_) | Self::Control { .. } | Self::Catalog { .. } => {
                 Vec::new()

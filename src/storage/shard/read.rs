@@ -114,6 +114,15 @@ impl<const N: usize> Newest<N> {
         self.leaf(collection, key).map(|leaf| self.look_at(leaf, visit)).transpose()
     }
 
+    /// Reads the latest record of a key.
+    ///
+    /// # Errors
+    /// As [`Newest::look`].
+    pub fn get(&self, collection: usize, key: &[u8]) -> Result<Option<Found>, StorageError> {
+        let Some(leaf) = self.leaf(collection, key) else { return Ok(None) };
+        values::read(self.segments.get(leaf.segment.into()), leaf).map(Some)
+    }
+
     /// Examines the value of the record at a leaf.
     ///
     /// # Errors
@@ -142,9 +151,7 @@ impl Shard {
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub fn get(&self, collection: u32, key: &[u8]) -> Result<Option<Found>, StorageError> {
-        let newest = self.newest([collection]);
-        let Some(leaf) = newest.leaf(0, key) else { return Ok(None) };
-        values::read(newest.segments.get(leaf.segment.into()), leaf).map(Some)
+        self.newest([collection]).get(0, key)
     }
 
     /// Examines the latest value of a key, without a copy of it. Returns `None` if it has none.

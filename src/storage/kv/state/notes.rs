@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use prkdb_types::command::Trim;
 
-use super::{AppliedFrame, State};
+use super::{AppliedFrame, RecordSet, State};
 use crate::{
     checkpoint::codec::Take,
     kv::{
@@ -70,6 +70,7 @@ impl State {
             partition,
             base_offset,
             replaced: None,
+            existed: RecordSet::default(),
         })
     }
 
