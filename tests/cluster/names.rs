@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, time::Duration};
 
-use prkdb_testkit::Rng;
+use prkdb_testkit::{Rng, wait_until};
 
 use crate::{
     balance::{leaders, spread},
@@ -56,6 +56,16 @@ fn change(cluster: &Cluster, at: usize, model: &mut Model, rng: &mut Rng) -> &'s
     name
 }
 
+/// Returns the leader of each shard, as soon as no election is in progress.
+fn await_leaders(cluster: &Cluster) -> BTreeMap<u32, usize> {
+    let mut shards = None;
+    wait_until("every shard has a leader", || {
+        shards = leaders(cluster, 0);
+        shards.is_some()
+    });
+    shards.unwrap()
+}
+
 /// Runs a seeded history on three nodes that all lead; returns the first answer that a single copy could not give.
 async fn history(planted_bug: Option<&'static str>) -> Result<(), String> {
     let mut cluster = Cluster::new(3).with(&WITH_USERS);
@@ -66,7 +76,7 @@ async fn history(planted_bug: Option<&'static str>) -> Result<(), String> {
     cluster.must(0, "rebalance --wait");
     let (mut rng, mut model) = (Rng::from_env(), Model::new());
     for round in 0..ROUNDS {
-        let Some(shards) = leaders(&cluster, 0) else { continue };
+        let shards = await_leaders(&cluster);
         let (leader, keeper) = (*shards.get(&0).unwrap(), *shards.get(&1).unwrap());
         let late = (0..3).find(|node| ![leader, keeper].contains(node)).unwrap();
         cluster.must(
@@ -183,7 +193,7 @@ async fn a_coordinator_that_hears_late_of_a_collection_keeps_members_and_commits
         .await;
     cluster.must(0, "consume default --group first --exit-at-end");
     cluster.must(0, "rebalance --wait");
-    let shards = leaders(&cluster, 0).unwrap();
+    let shards = await_leaders(&cluster);
     let (leader, keeper) = (*shards.get(&0).unwrap(), *shards.get(&1).unwrap());
     let late = (0..3).find(|node| ![leader, keeper].contains(node)).unwrap();
     cluster.wires().cut([(leader, late)]);

@@ -292,8 +292,8 @@ impl Cluster {
     pub(crate) fn client(&self, node: usize, args: &[&str]) -> Command {
         let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), self.home.path());
         command.args(args).env("PRKDB_SERVER", self.addresses.get(node).unwrap().to_string());
-        if self.has_short_timeouts {
-            // A command must give up on a frozen node, and try the next one.
+        if self.has_short_timeouts && self.wires.is_none() {
+            // A command must give up on a frozen node, and try the next one. Wires are cut only between nodes.
             command.env_remove("PRKDB_CONNECT_TIMEOUT");
         }
         command
