@@ -311,6 +311,13 @@ impl Context {
         }
     }
 
+    /// Counts the successful responses of a run, with one reading of the clock.
+    pub(crate) fn count_successes(&self, method: Method, began: Duration, responses: usize) {
+        if self.part.is_none() {
+            self.node.metrics().successes(method, self.now().saturating_sub(began), responses);
+        }
+    }
+
     /// Returns the flow of the caller's single calls.
     pub fn flow(&self) -> Flow {
         self.connection.as_ref().map_or(Flow::Node, Connection::flow)

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prkdb_proto::v1::{
-    ErrorDetail, ExchangeRequest, GetRequest, MultiGetRequest, exchange_reply::Result as Answer,
-    exchange_request::Operation,
+    ErrorDetail, ExchangeRequest, GetRequest, MultiGetRequest, Producer, PutRequest, PutRunRequest,
+    exchange_reply::Result as Answer, exchange_request::Operation, put_run_request,
 };
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt as _, iter, wrappers::ReceiverStream};
 
-use crate::rig::{NOT_APPLIED, Rig, delete, get, partition_of, put};
+use crate::rig::{NOT_APPLIED, Rig, delete, get, keys_of, partition_of, put};
 
 fn ask(id: u64, operation: Operation) -> ExchangeRequest {
     ExchangeRequest { id, timeout_ms: 0, operation: Some(operation) }
@@ -151,5 +151,74 @@ async fn a_stream_that_is_dropped_leaves_the_node_serving() {
     }
     let answers = exchange(&rig, vec![ask(9, Operation::Put(put("k", "v")))]).await;
     assert!(matches!(answers[&9], Answer::Write(_)));
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn puts_of_a_run_keep_their_own_timestamp_and_time_to_live() {
+    let rig = Rig::start().await;
+    let fields = [(i64::MAX, None), (i64::MIN, Some(3_600_000)), (-1, Some(0)), (7, None)];
+    let keys = keys_of(0, 3, 0, fields.len());
+    let puts = (0..).zip(keys.iter().zip(fields)).map(|(id, (key, (timestamp_ms, ttl_ms)))| {
+        ask(id, Operation::Put(PutRequest { timestamp_ms, ttl_ms, ..put(key, key) }))
+    });
+    exchange(&rig, puts.collect()).await;
+    for (key, (timestamp_ms, ttl_ms)) in keys.iter().zip(fields) {
+        let found = rig.kv().get(get(key)).await.unwrap().into_inner().found;
+        let expected = (ttl_ms != Some(0)).then_some((timestamp_ms, ttl_ms.is_some()));
+        assert_eq!(found.map(|it| (it.timestamp_ms, it.ttl_ms.is_some())), expected, "{key}");
+    }
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_full_index_refuses_only_the_new_keys_of_a_run_and_keeps_the_order() {
+    let rig = Rig::with(|settings| settings.index_memory = 64 << 10).await;
+    let key = |number: u64| format!("key-{number:0100}");
+    let fill = (0..2000).map(|id| ask(id, Operation::Put(put(&key(id), "v"))));
+    exchange(&rig, fill.collect()).await;
+    let puts = (0..600).map(|id| {
+        let key = if id % 2 == 0 { key(0) } else { key(10_000 + id) };
+        ask(id, Operation::Put(put(&key, "w")))
+    });
+    let mut offsets = Vec::new();
+    for (id, answer) in exchange(&rig, puts.collect()).await {
+        match answer {
+            Answer::Write(written) if id % 2 == 0 => offsets.push(written.offset),
+            other => assert_eq!((id % 2, refusal(&other).code.as_str()), (1, "index_memory")),
+        }
+    }
+    assert!(offsets.is_sorted(), "{offsets:?}");
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_run_of_a_producer_is_applied_once_and_an_invalid_run_not_at_all() {
+    let rig = Rig::start().await;
+    let one = |key: &str| put_run_request::Put { key: key.to_owned().into(), ..Default::default() };
+    let run = PutRunRequest {
+        collection: "default".into(),
+        partition: partition_of(b"k", 3),
+        producer: Some(Producer { id: 7, ..Producer::default() }),
+        puts: vec![one("k"), one("k")],
+    };
+    let invalid = [
+        (PutRunRequest { puts: Vec::new(), ..run.clone() }, "invalid_argument"),
+        (PutRunRequest { puts: vec![one("k"); 257], ..run.clone() }, "invalid_argument"),
+        (PutRunRequest { producer: None, ..run.clone() }, "invalid_argument"),
+        (PutRunRequest { puts: vec![one("k"), one("")], ..run.clone() }, "key_empty"),
+        (PutRunRequest { partition: (run.partition + 1) % 3, ..run.clone() }, "wrong_partition"),
+    ];
+    for (run, code) in invalid {
+        let answers = exchange(&rig, vec![ask(0, Operation::PutRun(run))]).await;
+        assert_eq!(refusal(&answers[&0]).code, code);
+    }
+    let attempts = (0..2).map(|id| ask(id, Operation::PutRun(run.clone())));
+    for (id, answer) in exchange(&rig, attempts.collect()).await {
+        let Answer::PutRun(reply) = answer else { panic!("{answer:?}") };
+        assert_eq!(reply.first.map(|it| (it.offset, it.duplicate)), Some((0, id == 1)));
+        assert!(id == 1 || reply.existed == [false, true], "{:?}", reply.existed);
+    }
+    assert_eq!(rig.log_ends("default").await.iter().sum::<u64>(), 2);
     rig.stop().await;
 }

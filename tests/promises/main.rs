@@ -24,6 +24,7 @@ mod offsets;
 mod operator;
 mod paths;
 mod plan;
+mod put_runs;
 mod readers;
 mod restores;
 mod retries;

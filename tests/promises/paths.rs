@@ -20,6 +20,7 @@ paths!(
     FullIndex,
     IdleProducer,
     Retry,
+    PutRun,
     KafkaCommit,
     KafkaAbort,
     CompactedTransaction,

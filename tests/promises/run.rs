@@ -21,7 +21,7 @@ use crate::{
     checks::SlowScan,
     kafka_writes::{Mode, Producer},
     node::{BEGAN, Node},
-    plan::{DAY, KINDS, Kind, Options, Plan, Reset, Step},
+    plan::{DAY, KINDS, Keys, Kind, Options, Plan, Reset, Step},
     readers::Reader,
     restores::Saved,
     script::Script,
@@ -178,6 +178,9 @@ impl Run {
 
     async fn dispatch(&mut self, step: Step) {
         match step {
+            Step::Puts(keys) if keys.count > 1 && keys.deletions == 0 => {
+                self.put_runs(keys, None).await
+            }
             Step::Puts(keys) => self.puts(keys).await,
             Step::Batches { keys, each, compression, has_keys } => {
                 self.batches(keys, each, compression, has_keys).await;
@@ -203,6 +206,9 @@ impl Run {
             }
             Step::KafkaRetry { keys, meanwhile } => self.kafka_retry(keys, *meanwhile).await,
             Step::BatchRetry { keys, meanwhile } => self.batch_retry(keys, *meanwhile).await,
+            Step::PutRetry { keys, meanwhile } if keys.first % 2 == 0 => {
+                self.put_runs(Keys { count: 8, ..keys }, Some(*meanwhile)).await;
+            }
             Step::PutRetry { keys, meanwhile } => self.put_retry(keys, *meanwhile).await,
             Step::IdleProducer { keys, kills, pause } => {
                 self.idle_producer(keys, kills, pause).await;

@@ -12,6 +12,7 @@
 mod archive;
 mod backups;
 mod bucket;
+mod bursts;
 mod chance;
 mod disaster;
 mod disks;

@@ -30,7 +30,12 @@ fn assert_caught(kind: &str, bug: &str, clients: &str, words: &[&str]) {
 
 #[test]
 fn planted_loss_of_acknowledged_writes_is_caught() {
-    assert_caught(FAULTS, run::DISKS_GO_BACK, "", &["world/keys.rs", "world/streams.rs"]);
+    assert_caught(
+        FAULTS,
+        run::DISKS_GO_BACK,
+        "",
+        &["world/keys.rs", "world/streams.rs", "world/bursts.rs"],
+    );
 }
 
 #[test]
@@ -61,6 +66,7 @@ const WRONG_DATA: [&str; 5] = [
 const STUCK: &str = "the cluster does not heal";
 
 planted! {
+    planted_run_that_is_applied_twice_is_caught: FAULTS, "RunAppliedTwice", "", ["is applied twice"];
     planted_move_without_a_seal_is_caught: WIDE, "MoveWithoutSeal", "keys,streams,table,moves", WRONG_DATA;
     planted_read_from_the_old_shard_is_caught: WIDE, "OldShardServes", "keys,table,moves", ["world/keys.rs", "a scan"];
     planted_part_of_another_route_is_caught: WIDE, "PartOfAnyRoute", "table,moves", ["a scan", "world/streams.rs"];

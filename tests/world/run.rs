@@ -15,6 +15,7 @@ use tokio::{
 
 use crate::{
     archive::{self, Archived},
+    bursts::Bursts,
     chance, disaster, disks, faults,
     hosts::Hosts,
     keys::Keys,
@@ -157,6 +158,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
 async fn live(run: &Run) {
     let (operator, keys, streams) = (Operator::default(), Keys::default(), Streams::default());
     run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
+    let bursts = Bursts::default();
     let awaited = Cell::new("the cluster starts");
     let limit = async {
         sleep(FAULTS_TIME).await;
@@ -183,7 +185,8 @@ async fn live(run: &Run) {
                 tokio::join!(run.write_chains(0), Box::pin(archive::keep_leaders_apart(run)));
             }
         };
-        tokio::join!(operator.work(run), keys.work(run), streams.produce(run), archived);
+        let bursts = Box::pin(bursts.work(run));
+        tokio::join!(operator.work(run), keys.work(run), streams.produce(run), archived, bursts);
     };
     let checks = async {
         tokio::join!(faults, work);
@@ -197,6 +200,7 @@ async fn live(run: &Run) {
         let client = run.hosts.client(None).await;
         keys.check(&client).await;
         streams.check(&client).await;
+        Box::pin(bursts.check(run, &client)).await;
     };
     let following = async {
         operator::create_collections(run).await;

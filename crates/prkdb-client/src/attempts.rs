@@ -159,8 +159,8 @@ impl Attempts {
     ) -> Self {
         let timeout = deadline.map_or(Duration::ZERO, |at| at.duration_since(Instant::now()));
         // Round to whole milliseconds: the microseconds since the caller set the deadline do not matter.
-        let millis = timeout.as_micros().div_ceil(1_000);
-        let timeout = Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
+        let millis = Duration::from_millis(timeout.subsec_micros().div_ceil(1_000).into());
+        let timeout = Duration::from_secs(timeout.as_secs()).saturating_add(millis);
         Self {
             operation,
             effect,
@@ -398,7 +398,7 @@ impl Attempts {
         error
     }
 
-    fn expired(&self) -> ClientError {
+    pub(crate) fn expired(&self) -> ClientError {
         if self.in_doubt {
             return self.unknown(format!("no response within {:?}", self.timeout));
         }

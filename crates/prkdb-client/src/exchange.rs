@@ -6,21 +6,33 @@
 
 use std::{
     collections::HashMap,
+    hash::{BuildHasherDefault, Hasher},
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use prkdb_proto::v1::{
     ExchangeReply, ExchangeRequest, exchange_reply, exchange_request, kv_client::KvClient,
 };
-use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
+use prkdb_types::limits::EXCHANGE_LANES_MAX;
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, oneshot},
+};
+use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use crate::channel::Channel;
-use crate::{address::Endpoint, detail, failing::FailingServers};
+use crate::{
+    address::Endpoint,
+    detail,
+    failing::FailingServers,
+    lanes::PartitionKey,
+    runs::{OpenRuns, Run},
+};
 
 /// How many requests wait for the transport before callers wait for them.
 const QUEUE_MAX: usize = 1024;
@@ -28,10 +40,49 @@ const QUEUE_MAX: usize = 1024;
 /// The result of the reply, or the reason why the stream ended.
 type Answer = Result<exchange_reply::Result, Arc<Status>>;
 
+/// A request that waits for the transport.
+#[derive(Debug)]
+pub(crate) struct Queued {
+    request: ExchangeRequest,
+    /// Supplies the operation when the transport takes the request.
+    run: Option<Arc<Run>>,
+}
+
+impl Queued {
+    fn into_request(mut self) -> ExchangeRequest {
+        if let Some(run) = self.run {
+            self.request.operation = Some(run.operation(true));
+        }
+        self.request
+    }
+}
+
+/// Room for one request in the queue.
+pub(crate) type Place<'a> = mpsc::Permit<'a, Queued>;
+
+/// Hashes the consecutive IDs of requests with one multiplication.
+#[derive(Debug, Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// An open stream.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    requests: mpsc::Sender<ExchangeRequest>,
+    requests: mpsc::Sender<Queued>,
+    runtime: Handle,
     waiting: Arc<Waiting>,
     /// Stops with the stream or with its owner, whichever comes first.
     _reader: AbortOnDropHandle<()>,
@@ -45,7 +96,8 @@ struct Waiting {
 #[derive(Debug, Default)]
 struct Table {
     next_id: u64,
-    answers: HashMap<u64, oneshot::Sender<Answer>>,
+    answers: HashMap<u64, oneshot::Sender<Answer>, BuildHasherDefault<IdHasher>>,
+    open_runs: OpenRuns,
     ended: Option<Arc<Status>>,
 }
 
@@ -84,10 +136,16 @@ impl Exchange {
         (failing, server): (Arc<FailingServers>, Endpoint),
     ) -> Result<Self, Status> {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
-        let replies = client.exchange(ReceiverStream::new(queue)).await?.into_inner();
+        let queue = ReceiverStream::new(queue).map(Queued::into_request);
+        let replies = client.exchange(queue).await?.into_inner();
         let waiting = Arc::new(Waiting::default());
         let reader = tokio::spawn(read(replies, Arc::clone(&waiting), failing, server));
-        Ok(Self { requests, waiting, _reader: AbortOnDropHandle::new(reader) })
+        Ok(Self {
+            requests,
+            runtime: Handle::current(),
+            waiting,
+            _reader: AbortOnDropHandle::new(reader),
+        })
     }
 
     /// Returns why the stream ended, if it did.
@@ -95,36 +153,81 @@ impl Exchange {
         self.waiting.table().ended.clone()
     }
 
+    /// Returns the runtime that reads the replies.
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Returns whether a caller waits for a reply.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.waiting.table().answers.is_empty()
+    }
+
+    /// Returns the run that a put to a partition may join without overtaking another write.
+    pub(crate) fn open_run(&self, key: PartitionKey) -> Option<Arc<Run>> {
+        self.waiting.table().open_runs.get(&key)?.upgrade()
+    }
+
+    pub(crate) fn try_reserve(&self) -> Option<Place<'_>> {
+        self.requests.try_reserve().ok()
+    }
+
+    /// Waits for room in the queue.
+    pub(crate) async fn reserve(&self) -> Result<Place<'_>, Arc<Status>> {
+        self.waiting.table().open_runs.clear();
+        let closed = || Arc::new(Status::unavailable("the stream is closed"));
+        self.requests.reserve().await.map_err(|_| self.ended().unwrap_or_else(closed))
+    }
+
     /// Hands a request to the transport. An error means that it was not sent.
-    ///
-    /// Cancel safety: dropping the future sends nothing.
-    pub(crate) async fn submit(
+    pub(crate) fn send(
         &self,
+        place: Place<'_>,
         operation: exchange_request::Operation,
         timeout: Option<Duration>,
     ) -> Result<Ticket, Arc<Status>> {
-        let place = self.requests.reserve().await;
-        let (sender, answer) = oneshot::channel();
-        let id = {
-            let mut table = self.waiting.table();
-            if let Some(status) = &table.ended {
-                return Err(Arc::clone(status));
-            }
-            let id = table.next_id;
-            table.next_id += 1;
-            table.answers.insert(id, sender);
-            id
-        };
-        let ticket = Ticket { id, waiting: Arc::clone(&self.waiting), answer };
-        let Ok(place) = place else {
-            return Err(Arc::new(Status::unavailable("the stream is closed")));
-        };
-        place.send(ExchangeRequest {
-            id,
-            timeout_ms: timeout.map_or(0, milliseconds),
-            operation: Some(operation),
-        });
+        use exchange_request::Operation::{Get, MultiGet};
+        let is_write = !matches!(operation, Get(_) | MultiGet(_));
+        let ticket = self.register()?;
+        let timeout_ms = timeout.map_or(0, milliseconds);
+        let request = ExchangeRequest { id: ticket.id, timeout_ms, operation: Some(operation) };
+        place.send(Queued { request, run: None });
+        if is_write {
+            self.waiting.table().open_runs.clear();
+        }
         Ok(ticket)
+    }
+
+    /// As [`Exchange::send`], for a run that other puts may join until the transport takes it.
+    pub(crate) fn send_run(
+        &self,
+        place: Place<'_>,
+        (key, run): (PartitionKey, &Arc<Run>),
+        timeout: Option<Duration>,
+    ) -> Result<Ticket, Arc<Status>> {
+        let ticket = self.register()?;
+        let timeout_ms = timeout.map_or(0, milliseconds);
+        let request = ExchangeRequest { id: ticket.id, timeout_ms, operation: None };
+        // Under the lock, so that any write behind it in the queue closes the run.
+        let mut table = self.waiting.table();
+        place.send(Queued { request, run: Some(Arc::clone(run)) });
+        if table.open_runs.len() >= EXCHANGE_LANES_MAX {
+            table.open_runs.clear();
+        }
+        table.open_runs.insert(key, Arc::downgrade(run));
+        Ok(ticket)
+    }
+
+    fn register(&self) -> Result<Ticket, Arc<Status>> {
+        let (sender, answer) = oneshot::channel();
+        let mut table = self.waiting.table();
+        if let Some(status) = &table.ended {
+            return Err(Arc::clone(status));
+        }
+        let id = table.next_id;
+        table.next_id += 1;
+        table.answers.insert(id, sender);
+        Ok(Ticket { id, waiting: Arc::clone(&self.waiting), answer })
     }
 }
 
@@ -141,7 +244,9 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.waiting.table().answers.remove(&self.id);
+        if !self.answer.is_terminated() {
+            self.waiting.table().answers.remove(&self.id);
+        }
     }
 }
 
@@ -152,9 +257,16 @@ async fn read(
     failing: Arc<FailingServers>,
     server: Endpoint,
 ) {
+    let is_owed = || !waiting.table().answers.is_empty();
     let status = loop {
-        let is_owed = || !waiting.table().answers.is_empty();
-        match failing.watch(&server, pin!(replies.message()), is_owed).await {
+        let mut next = pin!(replies.message());
+        // Replies arrive in groups, and only the first one needs a timer.
+        let polled = is_owed().then(|| next.as_mut().poll(&mut Context::from_waker(Waker::noop())));
+        let message = match polled {
+            Some(Poll::Ready(message)) => Some(message),
+            _ => failing.watch(&server, next, is_owed).await,
+        };
+        match message {
             Some(Ok(Some(reply))) => deliver(reply, &waiting),
             Some(Ok(None)) => break Status::unavailable("the server ended the stream"),
             Some(Err(status)) => break status,
@@ -179,6 +291,6 @@ fn deliver(reply: ExchangeReply, waiting: &Waiting) {
 
 /// Rounds up, so that a deadline that is near is not sent as none; 0 means no limit on the wire.
 fn milliseconds(timeout: Duration) -> u32 {
-    let millis = timeout.as_nanos().div_ceil(1_000_000).max(1);
+    let millis = timeout.saturating_add(Duration::from_nanos(999_999)).as_millis().max(1);
     u32::try_from(millis).unwrap_or(u32::MAX)
 }

@@ -5,7 +5,7 @@
 //! be a guess. Dropping a [`LaneGuard`] with a write in flight retires the lane.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -43,7 +43,7 @@ pub(crate) fn draw_producer_id() -> Result<u64, ClientError> {
 struct Lane {
     producer_id: u64,
     /// The next sequence per partition; absent = 0.
-    sequences: HashMap<PartitionKey, u32>,
+    sequences: BTreeMap<PartitionKey, u32>,
 }
 
 /// The lanes of a client.
@@ -70,10 +70,27 @@ impl Lanes {
             .acquire_owned()
             .await
             .map_err(|_closed| ClientError::Closed)?;
+        self.take_with(permit)
+    }
+
+    /// As [`Lanes::take`], but returns `None` instead of waiting.
+    pub(crate) fn try_take(self: &Arc<Self>) -> Option<Result<LaneGuard, ClientError>> {
+        Arc::clone(&self.permits).try_acquire_owned().ok().map(|permit| self.take_with(permit))
+    }
+
+    pub(crate) fn has_free(&self) -> bool {
+        self.permits.available_permits() > 0
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.permits.available_permits() == EXCHANGE_LANES_MAX
+    }
+
+    fn take_with(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Result<LaneGuard, ClientError> {
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let lane = match free {
             Some(lane) => lane,
-            None => Lane { producer_id: draw_producer_id()?, sequences: HashMap::new() },
+            None => Lane { producer_id: draw_producer_id()?, sequences: BTreeMap::new() },
         };
         Ok(LaneGuard {
             lanes: Arc::clone(self),
@@ -128,7 +145,7 @@ impl LaneGuard {
 
     /// Continues under a new producer id: the cluster has forgotten this one.
     pub(crate) fn renew(&mut self) -> Result<(), ClientError> {
-        self.lane = Some(Lane { producer_id: draw_producer_id()?, sequences: HashMap::new() });
+        self.lane = Some(Lane { producer_id: draw_producer_id()?, sequences: BTreeMap::new() });
         Ok(())
     }
 }

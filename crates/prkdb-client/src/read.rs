@@ -1,6 +1,6 @@
 //! One read: its server, its attempts. A read changes nothing, so it is retried after every broken connection.
 
-use std::{pin::pin, sync::Arc};
+use std::pin::pin;
 
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
 use tonic::Response;
@@ -23,11 +23,11 @@ impl Shared {
         attempts: Attempts,
     ) -> Result<v1::GetReply, ClientError> {
         let route = Route {
-            collection: request.collection.clone(),
-            key: request.key.clone(),
+            collection: &request.collection,
+            key: &request.key,
             consistency: request.consistency(),
         };
-        match self.read(&route, &Operation::Get(request), attempts).await? {
+        match self.read(&route, || Operation::Get(request.clone()), attempts).await? {
             exchange_reply::Result::Get(reply) => Ok(reply),
             _ => Err(wrong_answer()),
         }
@@ -42,11 +42,11 @@ impl Shared {
         let asked = request.keys.len();
         let Some(first) = request.keys.first() else { return Ok(Vec::new()) };
         let route = Route {
-            collection: request.collection.clone(),
-            key: first.clone(),
+            collection: &request.collection,
+            key: first,
             consistency: request.consistency(),
         };
-        match self.read(&route, &Operation::MultiGet(request), attempts).await? {
+        match self.read(&route, || Operation::MultiGet(request.clone()), attempts).await? {
             exchange_reply::Result::MultiGet(reply) if reply.replies.len() == asked => {
                 Ok(reply.replies)
             }
@@ -56,26 +56,26 @@ impl Shared {
 
     async fn read(
         &self,
-        route: &Route,
-        operation: &Operation,
+        route: &Route<'_>,
+        operation: impl Fn() -> Operation,
         mut attempts: Attempts,
     ) -> Result<exchange_reply::Result, ClientError> {
         let mut leader = None;
         loop {
-            let known = self.routes.known(&route.collection);
+            let known = self.routes.known(route.collection);
             let address = match (&leader, &known) {
-                (Some(leader), _) => String::clone(leader),
+                (Some(leader), _) => String::as_str(leader),
                 (None, Some(partitions)) => route.address(partitions),
-                (None, None) => String::new(),
+                (None, None) => "",
             };
-            let fault = match self.try_read(&address, operation.clone(), &attempts).await {
+            let fault = match self.try_read(address, operation(), &attempts).await {
                 Ok(result) => return Ok(result),
                 Err(fault) => fault,
             };
             if let Some(partitions) = known {
                 self.routes.forget(&partitions);
             }
-            leader = match attempts.next(fault).await? {
+            leader = match Box::pin(attempts.next(fault)).await? {
                 Next::Again => None,
                 Next::Follow(leader) => Some(leader),
             };
@@ -88,7 +88,7 @@ impl Shared {
         operation: Operation,
         attempts: &Attempts,
     ) -> Result<exchange_reply::Result, Fault> {
-        let link = attempts.within(false, self.pool.for_operations(address)).await?;
+        let link = self.link_for_operations(address, attempts).await?;
         check_message(&link, &operation)?;
         match self.options.transport {
             Transport::Stream => {
@@ -101,18 +101,18 @@ impl Shared {
 }
 
 /// The inputs for choosing the server.
-struct Route {
-    collection: String,
-    key: bytes::Bytes,
+struct Route<'a> {
+    collection: &'a str,
+    key: &'a [u8],
     consistency: v1::Consistency,
 }
 
-impl Route {
+impl Route<'_> {
     /// Returns the leader's address if the read needs the leader; else none.
-    fn address(&self, partitions: &Arc<Partitions>) -> String {
+    fn address<'p>(&self, partitions: &'p Partitions) -> &'p str {
         match self.consistency {
-            v1::Consistency::Linearizable => partitions.leader(partitions.of(&self.key)).to_owned(),
-            v1::Consistency::Stale | v1::Consistency::Follower => String::new(),
+            v1::Consistency::Linearizable => partitions.leader(partitions.of(self.key)),
+            v1::Consistency::Stale | v1::Consistency::Follower => "",
         }
     }
 }
@@ -137,7 +137,9 @@ async fn unary(
                 .map(Response::into_inner)
                 .map(exchange_reply::Result::MultiGet)
                 .map_err(|status| link.fault(status)),
-            Operation::Put(_) | Operation::Delete(_) => Err(link.wrong_answer("about a read")),
+            Operation::Put(_) | Operation::PutRun(_) | Operation::Delete(_) => {
+                Err(link.wrong_answer("about a read"))
+            }
         }
     });
     attempts.within(true, link.watch(call)).await

@@ -5,7 +5,7 @@
 
 use std::{
     borrow::Cow,
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     ops::Bound,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -25,6 +25,8 @@ pub struct Partitions {
     collection: wire::Collection,
     /// Whether producers choose the partition of a key.
     pub(crate) has_client_partitioner: bool,
+    /// Whether the cluster accepted runs of puts when it described the collection.
+    pub(crate) accepts_put_runs: bool,
     table: Arc<PartitionTable>,
     /// The range of each partition, by number; empty if keys are hashed.
     ranges: Vec<v1::PartitionRange>,
@@ -63,6 +65,7 @@ impl Partitions {
         Ok(Self {
             collection: pinned(collection),
             has_client_partitioner: collection.client_partitioner,
+            accepts_put_runs: false,
             table,
             range_starts: ranges.iter().map(|range| range.from.clone()).zip(0..).collect(),
             ranges,
@@ -167,7 +170,7 @@ fn folded(name: &str) -> Cow<'_, str> {
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// By their folded names.
-    known: Mutex<HashMap<String, Arc<Partitions>>>,
+    known: Mutex<BTreeMap<String, Arc<Partitions>>>,
     /// Held during a request, so that concurrent callers share one.
     asking: tokio::sync::Mutex<()>,
 }
@@ -202,7 +205,7 @@ impl Routes {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<Partitions>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Partitions>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     attempts::{Attempts, Effect, Fault, Next},
     error::ClientError,
     failing::FailingServers,
-    lanes::Lanes,
+    lanes::{LaneGuard, Lanes},
     link::Link,
     numbering::Numbering,
     options::ClientOptions,
@@ -47,6 +47,26 @@ impl Shared {
     ) -> Attempts {
         Attempts::new(operation, effect, deadline, self.options.retries)
             .among_several(self.pool.knows_several())
+    }
+
+    /// Takes a lane. The timer for the deadline is started only if none is free.
+    pub(crate) async fn take_lane(&self, attempts: &Attempts) -> Result<LaneGuard, Fault> {
+        if let Some(lane) = self.lanes.try_take() {
+            return lane.map_err(Fault::Final);
+        }
+        attempts.within(false, async { self.lanes.take().await.map_err(Fault::Final) }).await
+    }
+
+    /// Returns a connection for operations on keys. The timer for the deadline is started only if none is open.
+    pub(crate) async fn link_for_operations(
+        &self,
+        address: &str,
+        attempts: &Attempts,
+    ) -> Result<Arc<Link>, Fault> {
+        match self.pool.ready(address, |_| true) {
+            Some(link) => Ok(link),
+            None => Box::pin(attempts.within(false, self.pool.for_operations(address))).await,
+        }
     }
 
     /// Sends one call, with retries, until it has a final answer.
@@ -212,9 +232,10 @@ impl Shared {
         let is_it = |found: &v1::Collection| found.name.eq_ignore_ascii_case(collection);
         let found = reply.collections.into_iter().find(is_it);
         let found = found.ok_or_else(|| link.wrong_answer("about the requested collection"))?;
-        let partitions = Partitions::new(&found).map_err(|reason| {
+        let mut partitions = Partitions::new(&found).map_err(|reason| {
             Fault::Final(ClientError::Protocol { address: link.address().to_owned(), reason })
         })?;
+        partitions.accepts_put_runs = reply.accepts_put_runs;
         Ok(self.routes.store(partitions))
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::{
     attempts::{Attempts, Effect, Fault, Next},
     error::{ClientError, Outcome},
-    kv::{Delete, Get, Put},
+    kv::{Delete, Get},
     lanes::LaneGuard,
     link::Link,
     options::Transport,
@@ -32,12 +32,6 @@ pub(crate) enum Write {
 }
 
 impl Write {
-    pub(crate) fn put(put: Put, now_ms: impl FnOnce() -> i64) -> Self {
-        let mut request = put.request;
-        request.timestamp_ms = put.timestamp_ms.unwrap_or_else(now_ms);
-        Self::Put(request)
-    }
-
     pub(crate) fn delete(delete: Delete, now_ms: impl FnOnce() -> i64) -> Self {
         let mut request = delete.request;
         request.timestamp_ms = delete.timestamp_ms.unwrap_or_else(now_ms);
@@ -161,15 +155,14 @@ impl Shared {
         attempts: &Attempts,
     ) -> Result<v1::WriteReply, Fault> {
         if course.lane.is_none() {
-            let take = async { self.lanes.take().await.map_err(Fault::Final) };
-            course.lane = Some(attempts.within(false, take).await?);
+            course.lane = Some(self.take_lane(attempts).await?);
         }
         let (partitions, partition) = self.place(course, attempts).await?;
         let address = match &course.leader {
             Some(leader) => leader.as_str(),
             None => partitions.leader(partition),
         };
-        let link = attempts.within(false, self.pool.for_operations(address)).await?;
+        let link = self.link_for_operations(address, attempts).await?;
         let Some(lane) = &mut course.lane else { return Err(Fault::Final(ClientError::Closed)) };
         course.may_arrive_late |= attempts.is_in_doubt();
         let is_first_attempt = !course.may_arrive_late;
@@ -199,9 +192,13 @@ impl Shared {
         course: &mut Course,
         attempts: &Attempts,
     ) -> Result<(Arc<Partitions>, u32), Fault> {
-        let asked = attempts
-            .within(false, self.partitions_for(course.write.collection(), Effect::Sequenced))
-            .await;
+        let collection = course.write.collection();
+        let asked = match self.routes.known(collection) {
+            Some(known) => Ok(known),
+            None => {
+                attempts.within(false, self.partitions_for(collection, Effect::Sequenced)).await
+            }
+        };
         let in_doubt = attempts.is_in_doubt();
         let partitions = match asked {
             Ok(partitions) => partitions,
@@ -357,21 +354,28 @@ async fn unary(
 
 /// Refuses a write that the server would refuse, since a message above its limit ends the stream for all callers.
 fn check_size(link: &Link, write: &Write, operation: &Operation) -> Result<(), Fault> {
+    check_record(link, write.key(), write.value_bytes())?;
+    check_message(link, operation)
+}
+
+/// Checks a key and the size of a value against the server's limits.
+pub(crate) fn check_record(link: &Link, key: &[u8], value_bytes: usize) -> Result<(), Fault> {
     if let Some(limits) = link.greeting().and_then(|greeting| greeting.limits) {
         // 0: an older server does not send its limit.
         let limit = |bytes| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
         let (key_max, value_max) = (limit(limits.max_key_bytes), limit(limits.max_value_bytes));
-        check_key(write.key(), key_max.unwrap_or(usize::MAX))
-            .and_then(|()| check_value(write.value_bytes(), value_max.unwrap_or(usize::MAX)))
+        check_key(key, key_max.unwrap_or(usize::MAX))
+            .and_then(|()| check_value(value_bytes, value_max.unwrap_or(usize::MAX)))
             .map_err(|error| Fault::Final(error.into()))?;
     }
-    check_message(link, operation)
+    Ok(())
 }
 
 /// Refuses a message that the server would not take.
 pub(crate) fn check_message(link: &Link, operation: &Operation) -> Result<(), Fault> {
     let bytes = match operation {
         Operation::Put(request) => request.encoded_len(),
+        Operation::PutRun(request) => request.encoded_len(),
         Operation::Get(request) => request.encoded_len(),
         Operation::Delete(request) => request.encoded_len(),
         Operation::MultiGet(request) => request.encoded_len(),

@@ -311,8 +311,17 @@ impl Proposer {
         } else {
             self.shard.decide(&mut term.sequencer, &write.request, time.ms)
         };
+        let run = if let WriteRequest::Puts(run) = &write.request { Some(run) } else { None };
         match verdict {
-            Verdict::Accepted { frame, .. } => term.gathering.push(frame, write.reply),
+            Verdict::Accepted { frame, .. } => {
+                term.gathering.push(frame, run.map_or(1, |run| run.puts.len()), write.reply);
+            }
+            // The callback queues the puts separately, and must do so before a later write is decided.
+            Verdict::Answered { answer: Answer::Refused(refusal), .. }
+                if run.is_some_and(|run| run.must_split_after(refusal.code)) =>
+            {
+                (write.reply)(Err(refusal.into()));
+            }
             Verdict::Full => term.blocked = Some(Blocked::Room(write)),
             Verdict::WaitFor(entry) => term.blocked = Some(Blocked::Entry(write, entry)),
             Verdict::Answered { answer: Answer::Refused(refusal), .. }
@@ -364,8 +373,9 @@ impl Proposer {
         let Some(write) = self.group.hold.pass(|| term.sequencer.take_entry()) else {
             return false;
         };
-        self.group.set_light_load(term.note_entry(write.frames.len(), write.body_bytes()));
         let waiters = term.take_gathered();
+        let writes = write.frames.len().max(waiters.len());
+        self.group.set_light_load(term.note_entry(writes, write.body_bytes()));
         let ticket = Ticket::new(Arc::clone(&term.progress), write.sequence, waiters);
         self.group.propose(number, write, Box::new(move |end| ticket.end(end))).await;
         true

@@ -89,25 +89,30 @@ impl Progress {
 
 /// The callbacks of an entry: one for each frame, in order.
 #[derive(Default)]
-pub(super) struct Waiters(Vec<(usize, Reply)>);
+pub(super) struct Waiters {
+    replies: Vec<(usize, Reply)>,
+    writes: usize,
+}
 
 impl Waiters {
-    /// Adds the callback of a frame.
-    pub(super) fn push(&mut self, frame: usize, reply: Reply) {
-        self.0.push((frame, reply));
+    /// Adds the callback of a frame that has the writes of so many callers.
+    pub(super) fn push(&mut self, frame: usize, writes: usize, reply: Reply) {
+        self.replies.push((frame, reply));
+        self.writes += writes;
     }
 
+    /// Returns the number of writes.
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.writes
     }
 
     /// Returns the replies.
     pub(super) fn into_replies(self) -> impl Iterator<Item = Reply> {
-        self.0.into_iter().map(|(_, reply)| reply)
+        self.replies.into_iter().map(|(_, reply)| reply)
     }
 
     fn answer(self, applied: &Applied) {
-        for (frame, reply) in self.0 {
+        for (frame, reply) in self.replies {
             let frame = applied.frames.get(frame);
             reply(frame.map_or_else(
                 || Err(Failure::unknown("the entry has no such frame")),
@@ -118,6 +123,7 @@ impl Waiters {
                         revision: applied.revision,
                         append_time_ms: applied.append_time_ms,
                         replaced: frame.replaced,
+                        existed: frame.existed,
                         kind: WrittenKind::Appended,
                     })
                 },

@@ -25,7 +25,7 @@ use crate::core::Submission;
 /// Writes that may wait for a shard's proposer.
 pub(crate) const QUEUE_WRITES_MAX: usize = 4096;
 /// Minimum weight of a write: deciding it costs as much as copying this many bytes.
-const BYTES_MIN: u64 = 256;
+pub(crate) const BYTES_MIN: u64 = 256;
 
 /// A sequence of writes that keeps its order. Sources of writes take turns; a producer only orders its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -36,6 +36,8 @@ pub enum Flow {
     Calls(u64),
     /// The writes of a producer, by its id.
     Producer(i64),
+    /// The parts of the write that was taken last. They take its place in the order of its flow.
+    Parts,
 }
 
 impl Flow {
@@ -135,7 +137,8 @@ impl State {
     fn insert(&mut self, write: Submission) {
         let flow = self.flows.entry(write.from).or_default();
         let start = self.reached.max(flow.end);
-        let mut end = start.saturating_add(write.bytes.max(BYTES_MIN));
+        let weight = if write.from == Flow::Parts { 0 } else { write.bytes.max(BYTES_MIN) };
+        let mut end = start.saturating_add(weight);
         if let Some(producer) = producer_of(&write) {
             let before = self.flows.entry(producer).or_default();
             end = end.max(before.end);

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use prkdb_storage::sequencer::{Answer, Sequencer};
+use prkdb_storage::{
+    kv::state::RecordSet,
+    sequencer::{Answer, Sequencer},
+};
 use tokio::time::Instant;
 
 use super::{
@@ -142,8 +145,8 @@ impl Term {
     }
 
     /// Notes an entry that is about to be proposed, and returns whether the load is light.
-    pub(super) fn note_entry(&mut self, frames: usize, bytes: u64) -> bool {
-        let is_light = frames == 1 && bytes <= LIGHT_BYTES_MAX && self.progress.is_idle();
+    pub(super) fn note_entry(&mut self, writes: usize, bytes: u64) -> bool {
+        let is_light = writes == 1 && bytes <= LIGHT_BYTES_MAX && self.progress.is_idle();
         self.light_entries = if is_light { self.light_entries.saturating_add(1) } else { 0 };
         self.light_entries >= LIGHT_ENTRIES
     }
@@ -180,6 +183,7 @@ pub(super) fn reply(to: Reply, answer: Answer, revision_of_rest: u64) {
             revision: revision.unwrap_or(revision_of_rest),
             append_time_ms,
             replaced: None,
+            existed: RecordSet::default(),
             kind: WrittenKind::Duplicate,
         }),
         Answer::Absent { partition } => Ok(Written {
@@ -188,6 +192,7 @@ pub(super) fn reply(to: Reply, answer: Answer, revision_of_rest: u64) {
             revision: revision_of_rest,
             append_time_ms: 0,
             replaced: None,
+            existed: RecordSet::default(),
             kind: WrittenKind::Absent,
         }),
         Answer::Refused(refusal) => Err(refusal.into()),

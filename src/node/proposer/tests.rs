@@ -66,7 +66,7 @@ fn the_load_is_light_only_while_small_writes_arrive_one_at_a_time() {
 }
 
 fn gather(waiters: &mut Waiters, writes: usize) {
-    (0..writes).for_each(|frame| waiters.push(frame, Box::new(|_| {})));
+    (0..writes).for_each(|frame| waiters.push(frame, 1, Box::new(|_| {})));
 }
 
 /// Returns a term that has gathered some writes, and has just answered some.

@@ -1,33 +1,39 @@
 //! `Kv.Exchange`: single operations over one stream, answered in any order.
 //!
-//! One task reads the stream. A get is answered at once, or waits concurrently (`reads`); a write's reply goes from the
+//! One task reads the stream. It takes all requests that are ready, and handles neighbouring gets (`reads`) or puts (`puts`) of
+//! a collection as a *run*, which shares the route, the permission check and the permits. A write's reply goes from the
 //! task that applies it straight into the stream. Pending operations are bounded: beyond the limit nothing more is
 //! read, and HTTP/2 flow control makes the client wait. When the node stops, the stream ends with that as its reason,
 //! after the replies to everything that was read.
 
+mod puts;
 mod queues;
 mod reads;
+mod responder;
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::StreamExt as _;
-use prkdb_proto::v1::{self, exchange_reply, exchange_request};
-use prkdb_types::{ErrorCode, limits::STREAM_CREDIT_BYTES};
+use futures_util::FutureExt as _;
+use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
+use prkdb_types::{
+    ErrorCode,
+    limits::{RUN_BYTES_MAX, RUN_PUTS_MAX, STREAM_CREDIT_BYTES},
+};
 use prost::Message as _;
 use tokio::{
-    runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::Instant,
 };
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
+pub use puts::accepts_put_runs;
 use queues::Queues;
 use reads::{Read, Reads};
+use responder::{Outgoing, Responder, ResponseStream, Sender};
 
 use super::{
-    convert::{ReplyShape, Routed, write_reply},
+    convert::{ReplyShape, Routed},
     kv::{self, Replies, stopping},
     rates::cost,
     split_repeats::Change,
@@ -35,11 +41,12 @@ use super::{
 use crate::{
     context::{Context, check_deadline, deadline_after},
     core::Submission,
-    limits::HeldBytes,
     metrics::Method,
-    outcome::{Failure, Reply, to_detail, to_status},
+    outcome::{Failure, to_status},
     proposer::queue::Flow,
     quotas::Direction,
+    router::Route,
+    security::{Action, Resource},
 };
 
 /// Operations of one stream in flight at once.
@@ -47,15 +54,8 @@ const OPERATIONS_MAX: u32 = 1024;
 /// One more slot, for the reason why the stream ends.
 const PLACES: usize = 1025;
 
-/// A reply, with the permits that it holds until it leaves the channel. The channel has a slot for each permit, so it
-/// is never full.
-type Sender = mpsc::Sender<(Result<v1::ExchangeReply, Status>, Option<Permits>)>;
-
-/// A slot in the channel, and a share of the bytes that one stream may have in memory.
-struct Permits {
-    _place: OwnedSemaphorePermit,
-    _share: Option<OwnedSemaphorePermit>,
-}
+/// Requests that were read together, each with its size.
+type Ready = VecDeque<(v1::ExchangeRequest, usize)>;
 
 /// Serves one stream.
 pub(super) fn serve(
@@ -76,10 +76,7 @@ pub(super) fn serve(
     };
     // Ends when the client disconnects or drops the replies.
     let task = AbortOnDropHandle::new(tokio::spawn(reader.run(requests, stop)));
-    Box::pin(ReceiverStream::new(stream).map(move |(reply, _permits)| {
-        let _owned = &task;
-        reply
-    }))
+    Box::pin(ResponseStream::new(stream, task))
 }
 
 /// Waits until a stream has room for this many bytes.
@@ -106,19 +103,41 @@ impl Reader {
         // Outside the loop, so that they do not register a waiter for each request.
         let (mut closed, mut stopped) = (pin!(replies.closed()), pin!(stop.cancelled()));
         let mut queues = None;
+        let mut ready = Ready::new();
         loop {
-            let Ok(place) = Arc::clone(&self.places).acquire_owned().await else { return };
-            let request = tokio::select! {
-                request = requests.message() => request,
+            // Only this task takes places, so those that are free now stay free.
+            if self.places.available_permits() == 0 && self.places.acquire().await.is_err() {
+                return;
+            }
+            let mut next = tokio::select! {
+                request = requests.message() => Some(request),
                 () = &mut closed => return,
-                () = &mut stopped => {
-                    drop(place);
-                    return self.end().await;
-                }
+                () = &mut stopped => return self.end().await,
             };
+            let count_max = self.places.available_permits().min(RUN_PUTS_MAX);
+            let mut bytes = 0;
+            let has_ended = loop {
+                match next {
+                    Some(Ok(Some(request))) => {
+                        let size = request.encoded_len();
+                        bytes += size;
+                        ready.push_back((request, size));
+                    }
+                    Some(Ok(None) | Err(_)) => break true,
+                    None => break false,
+                }
+                if ready.len() >= count_max || bytes >= RUN_BYTES_MAX {
+                    break false;
+                }
+                next = requests.message().now_or_never();
+            };
+            while !ready.is_empty() {
+                self.begin_next(&mut ready, &mut queues).await;
+            }
             // The client has sent its last request, or has disconnected; pending replies are still sent.
-            let Ok(Some(request)) = request else { return };
-            self.begin(request, place, &mut queues).await;
+            if has_ended {
+                return;
+            }
         }
     }
 
@@ -126,39 +145,46 @@ impl Reader {
     async fn end(self) {
         if let Ok(_all) = self.places.acquire_many(OPERATIONS_MAX).await {
             // If the channel is closed, the client has disconnected and needs no reason.
-            let _sent = self.replies.try_send((Err(to_status(&stopping())), None));
+            let _sent = self.replies.try_send(Outgoing::End(to_status(&stopping())));
         }
     }
 
-    async fn begin(
-        &self,
-        request: v1::ExchangeRequest,
-        place: OwnedSemaphorePermit,
-        queues: &mut Option<Queues>,
-    ) {
-        let size = request.encoded_len();
-        let responder = Responder {
-            id: request.id,
-            context: Arc::clone(&self.context),
-            method: method_of(request.operation.as_ref()),
-            began: self.context.now(),
-            replies: self.replies.clone(),
-            place: Some(place),
-            share: share(&self.bytes, size).await,
-        };
-        if let Some(client) = self.context.client() {
-            let direction = match responder.method {
-                Method::ExchangeGet | Method::ExchangeMultiGet => Direction::Read,
-                _ => Direction::Write,
-            };
-            // The queues stay when the quota ends, so that no write overtakes one that waits.
-            if queues.is_some() || client.has_rate(direction) {
-                let queues = queues.get_or_insert_with(|| Queues::start(self));
-                return queues.push(&self.context, direction, request, responder);
-            }
-            client.charge(direction, cost(direction, size));
+    /// Starts the first request, together with the following ones that can be in its run.
+    async fn begin_next(&self, ready: &mut Ready, queues: &mut Option<Queues>) {
+        let Some((first, _)) = ready.front() else { return };
+        let direction = direction_of(first);
+        // The queues stay when the quota ends, so that no write overtakes one that waits.
+        let is_limited =
+            queues.is_some() || self.context.client().is_some_and(|it| it.has_rate(direction));
+        if !is_limited && (self.begin_gets(ready).await || self.begin_puts(ready).await) {
+            return;
         }
+        let Some((request, size)) = ready.pop_front() else { return };
+        let mut responder = Responder::new(self, method_of(&request), vec![request.id]);
+        if let Some(Operation::PutRun(run)) = &request.operation {
+            responder.calls_per_response = run.puts.len().clamp(1, RUN_PUTS_MAX);
+        }
+        responder.share = share(&self.bytes, size).await;
+        if is_limited {
+            let queues = queues.get_or_insert_with(|| Queues::start(self));
+            return queues.push(&self.context, direction, request, responder);
+        }
+        self.charge(direction, cost_of(&request, size));
         self.carry_out((request, size), responder, None).await;
+    }
+
+    fn charge(&self, direction: Direction, cost: usize) {
+        if let Some(client) = self.context.client() {
+            client.charge(direction, cost);
+        }
+    }
+
+    /// Returns the route for a run. Without one, each request is handled alone, which reports and audits the reason.
+    fn route_of_run(&self, action: Action, collection: &str) -> Option<Arc<Route>> {
+        if !self.context.may(action, Resource::Collection(collection)) {
+            return None;
+        }
+        self.context.route(action, collection).ok().filter(|route| route.is_keyed())
     }
 
     /// Carries out an operation of `size` bytes. One that has waited brings its deadline.
@@ -168,13 +194,17 @@ impl Reader {
         responder: Responder,
         deadline: Option<Instant>,
     ) {
+        let deadline = deadline.unwrap_or_else(|| deadline_of(request.timeout_ms));
         let change = match request.operation {
-            Some(exchange_request::Operation::Put(put)) => Change::Put(put),
-            Some(exchange_request::Operation::Delete(delete)) => Change::Delete(delete),
-            Some(exchange_request::Operation::Get(get)) => {
+            Some(Operation::PutRun(run)) => {
+                return self.put_run((run, size), responder, deadline).await;
+            }
+            Some(Operation::Put(put)) => Change::Put(put),
+            Some(Operation::Delete(delete)) => Change::Delete(delete),
+            Some(Operation::Get(get)) => {
                 return self.reads.serve(Read::One(get), responder).await;
             }
-            Some(exchange_request::Operation::MultiGet(get)) => {
+            Some(Operation::MultiGet(get)) => {
                 return self.reads.serve(Read::Many(get), responder).await;
             }
             None => {
@@ -182,7 +212,6 @@ impl Reader {
                 return responder.send(Err(Failure::new(ErrorCode::InvalidArgument, message)));
             }
         };
-        let deadline = deadline.unwrap_or_else(|| deadline_of(request.timeout_ms));
         let context = &self.context;
         if let Some(answer) = change.earlier_answer(context).await.transpose() {
             return responder.send(answer.map(exchange_reply::Result::Write));
@@ -222,65 +251,27 @@ fn deadline_of(timeout_ms: u32) -> Instant {
     deadline_after((timeout_ms > 0).then(|| Duration::from_millis(timeout_ms.into())))
 }
 
-fn method_of(operation: Option<&exchange_request::Operation>) -> Method {
-    match operation {
-        Some(exchange_request::Operation::Put(_)) => Method::ExchangePut,
-        Some(exchange_request::Operation::Get(_)) => Method::ExchangeGet,
-        Some(exchange_request::Operation::Delete(_)) => Method::ExchangeDelete,
-        Some(exchange_request::Operation::MultiGet(_)) => Method::ExchangeMultiGet,
+fn method_of(request: &v1::ExchangeRequest) -> Method {
+    match request.operation {
+        Some(Operation::Put(_) | Operation::PutRun(_)) => Method::ExchangePut,
+        Some(Operation::Get(_)) => Method::ExchangeGet,
+        Some(Operation::Delete(_)) => Method::ExchangeDelete,
+        Some(Operation::MultiGet(_)) => Method::ExchangeMultiGet,
         None => Method::Exchange,
     }
 }
 
-/// Sends the reply to one operation; dropped unused, it reports an unknown outcome.
-struct Responder {
-    id: u64,
-    context: Arc<Context>,
-    method: Method,
-    began: Duration,
-    replies: Sender,
-    place: Option<OwnedSemaphorePermit>,
-    share: Option<OwnedSemaphorePermit>,
-}
-
-impl Responder {
-    fn send(mut self, result: Result<exchange_reply::Result, Failure>) {
-        self.send_once(result);
-    }
-
-    fn send_once(&mut self, result: Result<exchange_reply::Result, Failure>) {
-        let Some(place) = self.place.take() else { return };
-        self.context.count(self.method, self.began, result.as_ref().err());
-        let result =
-            result.unwrap_or_else(|failure| exchange_reply::Result::Error(to_detail(&failure)));
-        let reply = v1::ExchangeReply { id: self.id, result: Some(result) };
-        let permits = Permits { _place: place, _share: self.share.take() };
-        // If the channel is closed, the client has disconnected.
-        let _sent = self.replies.try_send((Ok(reply), Some(permits)));
-    }
-
-    fn into_reply(self, shape: ReplyShape, held: HeldBytes) -> Reply {
-        let wants_previous = shape.wants_previous;
-        let here = Handle::current();
-        Box::new(move |written| {
-            drop(held);
-            let answer = move || {
-                let reply = written.and_then(|written| write_reply(&written, &shape));
-                self.send(reply.map(exchange_reply::Result::Write));
-            };
-            if wants_previous {
-                // The previous value is read from the log, which must not block the task that applies.
-                let _task = here.spawn(async move { answer() });
-            } else {
-                answer();
-            }
-        })
+fn direction_of(request: &v1::ExchangeRequest) -> Direction {
+    match request.operation {
+        Some(Operation::Get(_) | Operation::MultiGet(_)) => Direction::Read,
+        _ => Direction::Write,
     }
 }
 
-impl Drop for Responder {
-    fn drop(&mut self) {
-        let message = "the node stopped before the write was applied";
-        self.send_once(Err(Failure::unknown(message)));
-    }
+/// Returns what a request of `size` bytes counts towards a rate. Each put of a run counts as a request.
+fn cost_of(request: &v1::ExchangeRequest, size: usize) -> usize {
+    let whole = cost(direction_of(request), size);
+    let Some(Operation::PutRun(run)) = &request.operation else { return whole };
+    let each = run.puts.iter().map(|put| cost(Direction::Write, put.key.len() + put.value.len()));
+    whole.max(each.sum())
 }

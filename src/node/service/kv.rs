@@ -18,6 +18,7 @@ use super::{
     produce::{self, BatchCall},
     scan,
     split_repeats::Change,
+    stream::check_same,
 };
 use crate::{
     context::{Admission, Context},
@@ -29,6 +30,7 @@ use crate::{
     quotas::Direction,
     router::Route,
     security::{Action, Resource},
+    shards::ShardHandle,
 };
 
 /// A stream of replies.
@@ -163,13 +165,27 @@ async fn has_caught_up(context: &Context, route: &Route, keys: &[Bytes]) -> Resu
 pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::GetReply, Failure> {
     check_key(key, context.node.config().max_key)?;
     let handle = context.node.shard(route.shard_of(key)?)?;
+    reader(context, route, &handle)(key)
+}
+
+/// Returns a function that reads keys from the current state of a shard.
+pub(super) fn reader(
+    context: &Context,
+    route: &Route,
+    handle: &ShardHandle,
+) -> impl Fn(&[u8]) -> Result<v1::GetReply, Failure> {
     let revision = handle.shard.revision();
-    let found = handle.shard.get(route.collection.id, key)?;
-    if route.collection.can_reshape() {
-        context.node.check_served(route, handle.number, route.of(key).into_iter())?;
+    let newest = handle.shard.newest([route.collection.id]);
+    let can_reshape = route.collection.can_reshape();
+    move |key| {
+        check_key(key, context.node.config().max_key)?;
+        let found = newest.get(0, key)?;
+        if can_reshape {
+            context.node.check_served(route, handle.number, route.of(key).into_iter())?;
+        }
+        let found = found.map(|found| convert::value(found, route, || handle.now_ms()));
+        Ok(v1::GetReply { found, revision })
     }
-    let found = found.map(|found| convert::value(found, route, || handle.now_ms()));
-    Ok(v1::GetReply { found, revision })
 }
 
 /// Refuses a collection whose keys cannot be read.
@@ -238,11 +254,27 @@ pub(super) async fn gather(
     Box::pin(gathered::keys::get(context, &*keyed(route)?, request)).await.map(Some)
 }
 
+/// Returns the route of a write, unless its producer's sequence belongs to an earlier collection with this name.
+pub(super) async fn route_to_write(
+    context: &Context,
+    collection: &str,
+    producer: Option<&v1::Producer>,
+) -> Result<Arc<Route>, Failure> {
+    let id = producer.map_or(0, |producer| producer.collection_id);
+    let route = context.known_route(Action::Write, collection).await?;
+    if check_same(&route, id).is_ok() {
+        return Ok(route);
+    }
+    // The client may know a newer catalogue than this node.
+    let route = Box::pin(context.current_route(Action::Write, collection)).await?;
+    check_same(&route, id).map(|()| route)
+}
+
 /// Returns the routed write of a put or a delete.
 pub(super) async fn route(context: &Context, change: Change) -> Result<Routed, Failure> {
-    let (Change::Put(v1::PutRequest { collection, .. })
-    | Change::Delete(v1::DeleteRequest { collection, .. })) = &change;
-    let route = context.known_route(Action::Write, collection).await?;
+    let (Change::Put(v1::PutRequest { collection, producer, .. })
+    | Change::Delete(v1::DeleteRequest { collection, producer, .. })) = &change;
+    let route = route_to_write(context, collection, producer.as_ref()).await?;
     match change {
         Change::Put(put) => convert::put(&context.node, route, put),
         Change::Delete(delete) => convert::delete(&context.node, route, &delete),

@@ -19,8 +19,17 @@ impl Context {
         bytes: usize,
         deadline: Option<Instant>,
     ) -> Result<(), Failure> {
+        self.take_turn_at_cost(direction, (cost(direction, bytes), bytes), deadline).await
+    }
+
+    /// As [`Context::take_turn`], given the request's cost and its size.
+    pub(super) async fn take_turn_at_cost(
+        &self,
+        direction: Direction,
+        sizes: (usize, usize),
+        deadline: Option<Instant>,
+    ) -> Result<(), Failure> {
         let Some(client) = self.client() else { return Ok(()) };
-        let sizes = (cost(direction, bytes), bytes);
         let waited = client.wait_and_charge(&self.node, direction, sizes, deadline).await;
         waited.map_err(|it| if direction == Direction::Read { of_a_read(it) } else { it })
     }

@@ -13,4 +13,5 @@ mod errors;
 mod produces;
 mod reads;
 mod released;
+mod runs;
 mod writes;

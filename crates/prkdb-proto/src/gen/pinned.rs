@@ -710,6 +710,31 @@ pub struct ExpireRequest {
     #[prost(uint64, optional, tag = "3")]
     pub ttl_ms: ::core::option::Option<u64>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PutRunRequest {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(message, optional, tag = "3")]
+    pub producer: ::core::option::Option<Producer>,
+    #[prost(message, repeated, tag = "4")]
+    pub puts: ::prost::alloc::vec::Vec<put_run_request::Put>,
+}
+/// Nested message and enum types in `PutRunRequest`.
+pub mod put_run_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Put {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub key: ::prost::bytes::Bytes,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub value: ::prost::bytes::Bytes,
+        #[prost(int64, tag = "3")]
+        pub timestamp_ms: i64,
+        #[prost(uint64, optional, tag = "4")]
+        pub ttl_ms: ::core::option::Option<u64>,
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExchangeRequest {
     #[prost(uint64, tag = "1")]
@@ -731,6 +756,27 @@ pub mod exchange_request {
         Delete(super::DeleteRequest),
         #[prost(message, tag = "6")]
         MultiGet(crate::v1::MultiGetRequest),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExchangeReply {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(oneof = "exchange_reply::Result", tags = "2, 3, 4, 5")]
+    pub result: ::core::option::Option<exchange_reply::Result>,
+}
+/// Nested message and enum types in `ExchangeReply`.
+pub mod exchange_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Result {
+        #[prost(message, tag = "2")]
+        Error(crate::v1::ErrorDetail),
+        #[prost(message, tag = "3")]
+        Write(crate::v1::WriteReply),
+        #[prost(message, tag = "4")]
+        Get(crate::v1::GetReply),
+        #[prost(message, tag = "5")]
+        MultiGet(crate::v1::MultiGetReply),
     }
 }
 /// Generated client implementations.
@@ -903,7 +949,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ExchangeRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<crate::v1::ExchangeReply>>,
+            tonic::Response<tonic::codec::Streaming<super::ExchangeReply>>,
             tonic::Status,
         > {
             self.inner
@@ -1019,7 +1065,7 @@ pub mod kv_server {
         >;
         /// Server streaming response type for the Exchange method.
         type ExchangeStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<crate::v1::ExchangeReply, tonic::Status>,
+                Item = std::result::Result<super::ExchangeReply, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -1305,7 +1351,7 @@ pub mod kv_server {
                     struct ExchangeSvc<T: Kv>(pub Arc<T>);
                     impl<T: Kv> tonic::server::StreamingService<super::ExchangeRequest>
                     for ExchangeSvc<T> {
-                        type Response = crate::v1::ExchangeReply;
+                        type Response = super::ExchangeReply;
                         type ResponseStream = T::ExchangeStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,

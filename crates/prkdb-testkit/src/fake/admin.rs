@@ -68,6 +68,7 @@ impl admin_server::Admin for Fake {
             collections: collections.collect::<Result<_, _>>()?,
             version: "0.1.0".to_owned(),
             last_recovery: 0,
+            accepts_put_runs: state.accepts_put_runs,
         }))
     }
 

@@ -24,6 +24,7 @@ fn identity(operation: &Operation) -> (v1::Producer, u32) {
     match operation {
         Operation::Put(request) => (request.producer.unwrap(), request.partition.unwrap()),
         Operation::Delete(request) => (request.producer.unwrap(), request.partition.unwrap()),
+        Operation::PutRun(request) => (request.producer.unwrap(), request.partition),
         _ => unreachable!("a read has no producer"),
     }
 }
@@ -61,7 +62,25 @@ impl State {
                 replies: get.keys.iter().map(|key| self.get(key)).collect(),
             }),
             Operation::Put(put) => self.write(operation, &put.key, Some(&put.value), put.condition),
+            Operation::PutRun(run) => Answer::PutRun(self.put_run(run)),
             Operation::Delete(delete) => self.write(operation, &delete.key, None, None),
+        }
+    }
+
+    fn put_run(&mut self, run: &v1::PutRunRequest) -> v1::PutRunReply {
+        let producer = run.producer.unwrap();
+        let name = (producer.id, run.partition, producer.sequence);
+        if let Some(before) = self.answered.get(&name) {
+            let first = Some(v1::WriteReply { duplicate: true, ..before.clone() });
+            return v1::PutRunReply { first, existed: vec![true; run.puts.len()] };
+        }
+        let replies: Vec<_> =
+            run.puts.iter().map(|put| self.put(&put.key, Some(&put.value))).collect();
+        let first = v1::WriteReply { partition: run.partition, ..replies.first().unwrap().clone() };
+        self.answered.insert(name, first.clone());
+        v1::PutRunReply {
+            first: Some(first),
+            existed: replies.iter().map(|it| it.existed).collect(),
         }
     }
 
@@ -137,7 +156,9 @@ impl Fake {
     fn answer(&self, operation: &Operation) -> Reaction {
         let mut state = self.state();
         match operation {
-            Operation::Put(_) | Operation::Delete(_) => state.writes.push(operation.clone()),
+            Operation::Put(_) | Operation::PutRun(_) | Operation::Delete(_) => {
+                state.writes.push(operation.clone());
+            }
             Operation::Get(_) | Operation::MultiGet(_) => state.reads += 1,
         }
         let step = state.script.pop_front().unwrap_or(Step::Serve);

@@ -121,6 +121,8 @@ pub struct State {
     pub opened: Vec<u32>,
     /// The most bytes of batches that waited for their answers at once.
     pub waiting_bytes_max: usize,
+    /// Whether the metadata offers runs of puts.
+    pub accepts_put_runs: bool,
     /// The number of calls for metadata.
     pub metadata_calls: usize,
     /// The number of requests that changed something.

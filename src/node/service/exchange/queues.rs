@@ -7,7 +7,7 @@ use prkdb_proto::v1;
 use prost::Message as _;
 use tokio::{sync::mpsc, time::Instant};
 
-use super::{Reader, Responder, deadline_of};
+use super::{Reader, Responder, cost_of, deadline_of};
 use crate::{context::Context, limits::HeldBytes, outcome::of_a_read, quotas::Direction};
 
 struct Queued {
@@ -61,7 +61,8 @@ async fn work(reader: Reader, direction: Direction, mut queued: mpsc::UnboundedR
     let working = async {
         while let Some(Queued { request, responder, deadline, _held }) = queued.recv().await {
             let size = request.encoded_len();
-            match reader.context.take_turn(direction, size, Some(deadline)).await {
+            let sizes = (cost_of(&request, size), size);
+            match reader.context.take_turn_at_cost(direction, sizes, Some(deadline)).await {
                 Ok(()) => reader.carry_out((request, size), responder, Some(deadline)).await,
                 Err(failure) => responder.send(Err(failure)),
             }

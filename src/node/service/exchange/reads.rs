@@ -1,23 +1,25 @@
 //! The gets of one stream.
 //!
-//! If other nodes must confirm that a read is new enough, many gets wait for that at once, and those of one shard that
-//! arrived together share a task. Their values are then read one after another, so that a stream never has more of them
-//! in memory than it may.
+//! Gets of one shard that arrive together share a read barrier and a root of the key index. If other nodes must confirm
+//! the barrier, several such runs wait at once. Values are read by one task at a time, so that a stream never has more of
+//! them in memory than it may.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use prkdb_driver::signal::lock;
-use prkdb_proto::v1::{self, exchange_reply};
+use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
+use prkdb_types::limits::RUN_BYTES_MAX;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::{Responder, share};
+use super::{Reader, Ready, Responder, share};
 use crate::{
     context::Context,
-    core::Phase,
+    metrics::Method,
     outcome::Failure,
+    quotas::{Direction, REQUEST_BYTES_MIN},
     router::Route,
-    security::{Action, Resource},
+    security::Action,
     service::kv,
+    shards::ShardHandle,
 };
 
 /// A read request.
@@ -26,11 +28,57 @@ pub(super) enum Read {
     Many(v1::MultiGetRequest),
 }
 
-/// A get of one key that waits for the read barrier of its shard.
-struct Waiting {
-    read: Read,
+/// Gets of one collection and one shard.
+struct GetRun {
     route: Arc<Route>,
-    responder: Responder,
+    shard: u32,
+    is_stale: bool,
+    gets: Vec<v1::GetRequest>,
+}
+
+fn as_get(request: &v1::ExchangeRequest) -> Option<&v1::GetRequest> {
+    if let Some(Operation::Get(get)) = &request.operation { Some(get) } else { None }
+}
+
+impl Reader {
+    /// Starts the gets at the front of `ready` that have the same collection and consistency. Returns whether there was one.
+    pub(super) async fn begin_gets(&self, ready: &mut Ready) -> bool {
+        let Some(first) = ready.front().and_then(|(request, _)| as_get(request)) else {
+            return false;
+        };
+        let Ok(consistency) = kv::consistency(first.consistency) else { return false };
+        let Some(route) = self.route_of_run(Action::Read, &first.collection) else { return false };
+        let shard_of = |(request, _): &(v1::ExchangeRequest, usize)| {
+            let get = as_get(request)?;
+            let is_alike =
+                get.consistency == first.consistency && get.collection == first.collection;
+            route.shard_of(&get.key).ok().filter(|_| is_alike)
+        };
+        let shards: Vec<u32> = ready.iter().map_while(shard_of).collect();
+        let mut by_shard = BTreeMap::<u32, (Vec<u64>, Vec<v1::GetRequest>, usize)>::new();
+        for ((request, size), shard) in ready.drain(..shards.len()).zip(&shards) {
+            let Some(Operation::Get(get)) = request.operation else { continue };
+            let (ids, gets, bytes) = by_shard.entry(*shard).or_default();
+            ids.push(request.id);
+            gets.push(get);
+            *bytes += size;
+        }
+        self.charge(Direction::Read, shards.len() * REQUEST_BYTES_MIN);
+        let is_stale = consistency == v1::Consistency::Stale;
+        for (shard, (ids, gets, bytes)) in by_shard {
+            let mut responder = Responder::new(self, Method::ExchangeGet, ids);
+            let run = GetRun { route: Arc::clone(&route), shard, is_stale, gets };
+            if self.context.node.is_alone() {
+                self.reads.answer_run(run, responder).await;
+            } else {
+                responder.share = share(&self.bytes, bytes).await;
+                let reads = self.reads.clone();
+                // The barrier has a timeout, and sending to a closed stream returns at once.
+                tokio::spawn(async move { reads.answer_run(run, responder).await });
+            }
+        }
+        !shards.is_empty()
+    }
 }
 
 /// Answers the gets of one stream.
@@ -39,67 +87,84 @@ pub(super) struct Reads {
     context: Arc<Context>,
     bytes: Arc<Semaphore>,
     turn: Arc<Mutex<()>>,
-    /// The gets whose read barrier has not begun, by shard. Each shard in here has a task that is about to take them.
-    arrived: Arc<std::sync::Mutex<BTreeMap<u32, Vec<Waiting>>>>,
 }
 
 impl Reads {
     /// Returns the gets of a stream that has room for this many bytes.
     pub(super) fn new(context: Arc<Context>, bytes: Arc<Semaphore>) -> Self {
-        Self { context, bytes, turn: Arc::default(), arrived: Arc::default() }
+        Self { context, bytes, turn: Arc::default() }
     }
 
     /// Answers a get; returns earlier if the get has to wait for other nodes.
     pub(super) async fn serve(&self, read: Read, responder: Responder) {
         if self.context.node.is_alone() {
             self.answer(read, responder).await;
-        } else if let Some((shard, route)) = self.barrier_of(&read) {
-            let mut arrived = lock(&self.arrived);
-            let gets = arrived.entry(shard).or_default();
-            gets.push(Waiting { read, route, responder });
-            let is_first = gets.len() == 1;
-            drop(arrived);
-            if is_first {
-                tokio::spawn(self.clone().answer_together(shard));
-            }
         } else {
             self.answer_apart(read, responder);
         }
     }
 
-    /// Returns the shard and the route of a get of one key that needs nothing but the read barrier of that shard.
-    fn barrier_of(&self, read: &Read) -> Option<(u32, Arc<Route>)> {
-        let Read::One(get) = read else { return None };
-        if kv::consistency(get.consistency).ok()? == v1::Consistency::Stale {
-            return None;
-        }
-        let route = self.context.node.route(&get.collection).ok()?;
-        // The way of all other reads says why a get is refused, and has it audited.
-        let may_read = self.context.may(Action::Read, Resource::Collection(&get.collection));
-        let is_plain =
-            may_read && route.is_keyed() && self.context.node.phase() != Phase::Replaying;
-        Some((route.shard_of(&get.key).ok().filter(|_| is_plain)?, route))
-    }
-
-    /// Answers the gets of a shard that have arrived until now, after one read barrier.
-    async fn answer_together(self, shard: u32) {
-        // Taken first: a barrier covers only the reads that began before it.
-        let gets = lock(&self.arrived).remove(&shard).unwrap_or_default();
+    async fn answer_run(&self, run: GetRun, mut responder: Responder) {
+        let GetRun { route, shard, is_stale, gets } = run;
         let barrier = async {
             let handle = self.context.node.shard(shard)?;
-            handle.read_barrier().await.map(|()| handle)
+            if is_stale { Ok(handle) } else { handle.read_barrier().await.map(|()| handle) }
         };
-        let handle = barrier.await;
+        let handle = match barrier.await {
+            Ok(handle) => handle,
+            Err(failure) => return responder.fail(&self.context.node.read_failed(failure)),
+        };
+        if !is_stale && route.newer_version_in(shard, &handle.shard).is_some() {
+            for get in gets {
+                self.answer_apart(Read::One(get), responder.split_front(1));
+            }
+            return;
+        }
         let _turn = self.turn.lock().await;
-        for Waiting { read, route, responder } in gets {
-            match &handle {
-                Ok(handle) if route.newer_version_in(shard, &handle.shard).is_some() => {
-                    self.answer_apart(read, responder);
-                }
-                Ok(_) => self.send(self.read(&route, &read), responder).await,
-                Err(failure) => self.send(Err(failure.clone()), responder).await,
+        responder.share = None;
+        let mut gets = gets.as_slice();
+        loop {
+            let (results, bytes) = self.read_some(&route, &handle, gets);
+            gets = gets.get(results.len()..).unwrap_or_default();
+            let share = share(&self.bytes, bytes).await;
+            if gets.is_empty() {
+                responder.share = share;
+                return responder.send_all(results);
+            }
+            let mut front = responder.split_front(results.len());
+            front.share = share;
+            front.send_all(results);
+        }
+    }
+
+    /// Reads keys until their values have reached [`RUN_BYTES_MAX`]. Returns the results and their size.
+    fn read_some(
+        &self,
+        route: &Route,
+        handle: &ShardHandle,
+        gets: &[v1::GetRequest],
+    ) -> (Vec<Result<exchange_reply::Result, Failure>>, usize) {
+        let read = kv::reader(&self.context, route, handle);
+        let mut results = Vec::with_capacity(gets.len());
+        let mut bytes = 0;
+        for get in gets {
+            let result = read(&get.key).map(exchange_reply::Result::Get);
+            bytes += result.as_ref().map_or(0, |result| self.charge(result));
+            results.push(result.map_err(|failure| self.context.node.read_failed(failure)));
+            if bytes >= RUN_BYTES_MAX {
+                break;
             }
         }
+        (results, bytes)
+    }
+
+    /// Counts a response towards its user's rate, and returns its size.
+    fn charge(&self, result: &exchange_reply::Result) -> usize {
+        let bytes = result.encoded_len();
+        if let Some(client) = self.context.client() {
+            client.charge_answer(bytes);
+        }
+        bytes
     }
 
     /// Answers a read in a task of its own.
@@ -137,11 +202,7 @@ impl Reads {
         // The request is finished; its share of memory passes to the reply.
         responder.share = None;
         if let Ok(result) = &read {
-            let bytes = result.encoded_len();
-            if let Some(client) = self.context.client() {
-                client.charge_answer(bytes);
-            }
-            responder.share = share(&self.bytes, bytes).await;
+            responder.share = share(&self.bytes, self.charge(result)).await;
         }
         responder.send(read.map_err(|failure| self.context.node.read_failed(failure)));
     }
