@@ -179,7 +179,7 @@ impl Run {
     async fn dispatch(&mut self, step: Step) {
         match step {
             Step::Puts(keys) if keys.count > 1 && keys.deletions == 0 => {
-                self.put_runs(keys, None).await
+                self.put_runs(keys, None).await;
             }
             Step::Puts(keys) => self.puts(keys).await,
             Step::Batches { keys, each, compression, has_keys } => {
