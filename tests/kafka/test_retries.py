@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import select
 import signal
 import socket
 import struct
@@ -120,7 +121,7 @@ def produce(value: bytes, acks: int) -> bytes:
     return kafka_request(wire.PRODUCE, 3, struct.pack(">hhi", -1, acks, 60_000) + of_partition(len(batch).to_bytes(4) + batch))
 
 
-def test_request_is_discarded_if_its_client_has_closed_the_connection(tmp_path: Path) -> None:
+def test_request_is_discarded_only_if_its_client_has_timed_out(tmp_path: Path) -> None:
     """A paused node applied the requests in its sockets when it resumed, after their retries and after later changes."""
     timeout = struct.pack(">i", 60_000)
     commit = kafka_request(8, 2, wire.string("g") + struct.pack(">ihq", -1, 0, -1) + of_partition(bytes(10)))
@@ -143,14 +144,25 @@ def test_request_is_discarded_if_its_client_has_closed_the_connection(tmp_path: 
             late.append((node.http, f"{method} /v1/collections/t{path} HTTP/1.1\r\nHost: {node.http}\r\n\r\n".encode()))
         node.process.send_signal(signal.SIGSTOP)
         os.waitpid(node.process.pid, os.WUNTRACED)
-        for address, data in late:
-            with connect(address) as connection:
-                connection.sendall(data)
+        # A client that closes without waiting has not given up, however long the node is paused. Corking sends both together.
+        hasty = connect(kafka)
+        hasty.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        hasty.sendall(produce(b"hasty", 1))
+        hasty.shutdown(socket.SHUT_WR)
+        connections = [connect(address) for address, _ in late]
+        for connection, (_, data) in zip(connections, late, strict=True):
+            connection.sendall(data)
+        assert not select.select(connections, [], [], 1)[0]
+        for connection in connections:
+            connection.close()
         node.process.send_signal(signal.SIGCONT)
+        with hasty:
+            assert hasty.recv(1), "a half-closed connection gets its response"
         until("the batch with acks=0 is stored", lambda: "unacknowledged" in prkdb("consume t --exit-at-end"))
-        put(b"last", {"If-Match": '"1"'})
+        put(b"last", {"If-Match": '"2"'})
         # A proxy can hide that its client has left. A condition then stops the late attempt.
         with pytest.raises(urllib.error.HTTPError, match="412"):
-            put(b"last", {"If-Match": '"1"'})
-        assert prkdb("consume t --exit-at-end --columns value --no-headers").split() == ["first", "unacknowledged", "last"]
+            put(b"last", {"If-Match": '"2"'})
+        values = prkdb("consume t --exit-at-end --columns value --no-headers").split()
+        assert sorted(values) == ["first", "hasty", "last", "unacknowledged"]
         until("the commit is applied, because clients do not wait for it", lambda: prkdb("consumer list -o ndjson"))

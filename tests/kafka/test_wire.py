@@ -24,15 +24,12 @@ def produce(number, data):
 
 
 def exchange(node, data):
-    """Sends bytes, and returns the answers until each request has one or the node closes the connection."""
-    count = position = 0
-    while position < len(data):
-        position += 4 + int.from_bytes(data[position : position + 4])
-        count += 1
+    """Sends bytes, and returns the answers until the node closes the connection."""
     with socket.create_connection(tuple(node.bootstrap.split(":")), PATIENCE) as connection:
         connection.sendall(data)
+        connection.shutdown(socket.SHUT_WR)
         stream, answers = connection.makefile("rb"), []
-        while len(answers) < count and (length := stream.read(4)):
+        while length := stream.read(4):
             answers.append(stream.read(int.from_bytes(length)))
         return answers
 

@@ -186,12 +186,12 @@ impl Origin {
         self.address
     }
 
-    /// Returns whether the client has closed the connection.
+    /// Returns whether the client has waited for a response, and has then closed the connection.
     ///
     /// HTTP and Kafka clients close a connection before they retry its request. A change that has not begun by then must
     /// be discarded, because it could otherwise be applied after its retry and after later changes.
     pub fn is_abandoned(&self) -> bool {
-        self.socket.get().is_some_and(super::socket::Observer::is_closed)
+        self.socket.get().is_some_and(|socket| socket.has_given_up(self.is_encrypted))
     }
 
     /// Returns whether it has shown a trusted certificate.

@@ -1,9 +1,10 @@
-//! An accepted socket, of which handlers can find out whether the client has closed it.
+//! An accepted socket, of which handlers can find out whether the client has given up its requests.
 
 use std::{
     io,
+    os::fd::AsFd as _,
     pin::Pin,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex, OnceLock, Weak},
     task::{Context, Poll},
 };
 
@@ -15,29 +16,53 @@ use tokio::{
 
 use super::lock;
 
+/// A client that closes sooner after its last request has not timed out: it sends and closes on purpose.
+const WAIT_MS_MIN: u32 = 500;
+/// The wait is unknown after a reset, and with TLS, whose close is data. A request must then have been delayed for this long.
+const DELAY_MS_MIN: u32 = 2000;
+/// The state of a socket whose peer has closed it without a reset.
+const TCP_CLOSE_WAIT: u8 = 8;
+
 /// The owner of a socket.
 pub(super) struct Socket(Arc<Mutex<TcpStream>>);
 
 /// Observes a socket without keeping it open.
 #[derive(Debug)]
-pub(super) struct Observer(Weak<Mutex<TcpStream>>);
+pub(super) struct Observer {
+    tcp: Weak<Mutex<TcpStream>>,
+    /// Decided once, because later responses change the kernel's times.
+    has_waited: OnceLock<bool>,
+}
 
 impl Socket {
     pub(super) fn new(tcp: TcpStream) -> (Self, Observer) {
         let shared = Arc::new(Mutex::new(tcp));
-        let observer = Observer(Arc::downgrade(&shared));
+        let observer = Observer { tcp: Arc::downgrade(&shared), has_waited: OnceLock::new() };
         (Self(shared), observer)
     }
 }
 
 impl Observer {
-    /// Returns whether the end of the client's data has arrived, even if unread bytes precede it. It needs no system call.
-    pub(super) fn is_closed(&self) -> bool {
-        self.0.upgrade().is_none_or(|tcp| {
-            let readiness = lock(&tcp).ready(Interest::READABLE).now_or_never();
-            matches!(readiness, Some(Ok(ready)) if ready.is_read_closed())
-        })
+    /// Returns whether the client has waited in vain for a response, and has then closed the connection.
+    pub(super) fn has_given_up(&self, is_encrypted: bool) -> bool {
+        let Some(tcp) = self.tcp.upgrade() else { return true };
+        let tcp = lock(&tcp);
+        // This reports a close even if unread bytes precede it, and does not need a system call.
+        let readiness = tcp.ready(Interest::READABLE).now_or_never();
+        matches!(readiness, Some(Ok(ready)) if ready.is_read_closed())
+            && *self.has_waited.get_or_init(|| has_waited(&tcp, is_encrypted))
     }
+}
+
+/// Returns whether a closed connection was idle before its close. The kernel records the times even while the node is paused.
+fn has_waited(tcp: &TcpStream, is_encrypted: bool) -> bool {
+    let Some(info) = prkdb_storage::log::tcp_info(tcp.as_fd()) else { return false };
+    let idle_ms = info.tcpi_last_data_recv.min(info.tcpi_last_data_sent);
+    if is_encrypted || info.tcpi_state != TCP_CLOSE_WAIT {
+        return idle_ms >= DELAY_MS_MIN;
+    }
+    // The last acknowledgement came with the client's FIN.
+    idle_ms.saturating_sub(info.tcpi_last_ack_recv) >= WAIT_MS_MIN
 }
 
 impl AsyncRead for Socket {

@@ -1,4 +1,4 @@
-//! The page cache of segments, mapped and written back: the only file with `unsafe`.
+//! Memory mappings, and the system calls that no safe library offers: the only file with `unsafe`.
 //!
 //! Mapped files are read-only and in a directory whose lock we hold. Our writers never change a sealed segment, and its
 //! unused tail is trimmed after the mapped length. In the active segment only the written part is read, which is never
@@ -12,7 +12,7 @@ use std::{
     fs::File,
     io,
     ops::Range,
-    os::fd::AsRawFd as _,
+    os::fd::{AsRawFd as _, BorrowedFd},
     sync::{Arc, Once},
 };
 
@@ -53,6 +53,19 @@ pub(super) fn begin_writeback(file: &File, range: Range<u64>) {
     // SAFETY: the call takes no pointer, and the descriptor stays open while the file is borrowed.
     let _begun =
         unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
+/// Returns the kernel's state of a TCP socket, or `None` for any other file. Only the node uses it.
+pub fn tcp_info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
+    // SAFETY: the struct has only integers, for which zero is valid.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut len = libc::socklen_t::try_from(size_of_val(&info)).ok()?;
+    let into = (&raw mut info).cast();
+    // SAFETY: the kernel writes at most `len` bytes, which is the size of `info`, and the descriptor is borrowed.
+    let failed = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len)
+    };
+    (failed == 0).then_some(info)
 }
 
 /// The first error of `mincore`.

@@ -51,6 +51,8 @@ pub use job::{FlushJob, SyncJob};
 pub(super) use met::MetDamage;
 pub(super) use mmap::map_sealed;
 pub use mmap::residency_error;
+#[doc(hidden)]
+pub use mmap::tcp_info;
 pub use prepare::{Done as PrepareDone, PrepareJob, PrepareMode, Prepared};
 pub use reader::{ReadPlan, read_placed};
 pub(super) use recovery::Evidence;
