@@ -6,6 +6,8 @@
 //! State that a reader keeps between two pages has separate limits, for which nobody waits: readers that waited for each
 //! other's state would deadlock.
 
+mod progress;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
@@ -22,12 +24,14 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use self::progress::{Moment, Progress};
+
 /// The reservation for one page. It does not shrink with the page, because a page always has a whole value or batch.
 const RESERVATION_BYTES: usize = 1 << 20;
 /// A page may use one of so many parts of the memory that unsent pages have left free.
 const FREE_BYTES_PER_PAGE_BYTE: usize = 48;
 const PAGE_BYTES_MIN: usize = 32 << 10;
-/// While memory is short, a stream is aborted if it has an unsent page and has made no progress for this long.
+/// While memory is short, a stream is aborted if it has an unsent page and has been stalled for this long.
 const STALL_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same, if no reader has received memory for this long. Readers must be served within a client's default timeout.
 const BLOCKED_TIME_MAX: Duration = Duration::from_secs(4);
@@ -55,7 +59,7 @@ struct Pages {
     unsent_bytes: usize,
     next_id: u64,
     /// The oldest page first, each with its creation time and its stream.
-    unsent: BTreeMap<u64, (Instant, Arc<Transfer>)>,
+    unsent: BTreeMap<u64, (Moment, Arc<Transfer>)>,
     stalls_checked: Option<Instant>,
     last_grant: Option<Instant>,
     waiting: VecDeque<oneshot::Sender<Reservation>>,
@@ -69,34 +73,43 @@ pub(crate) struct Reservation {
     pub(crate) page_bytes: usize,
 }
 
+/// A connection over which pages are sent.
+#[derive(Debug)]
+pub(crate) struct Transport {
+    closer: AbortHandle,
+    progress: Mutex<Progress>,
+}
+
+impl Transport {
+    pub(crate) fn new(closer: AbortHandle) -> Arc<Self> {
+        Arc::new(Self { closer, progress: Mutex::new(Progress::new()) })
+    }
+}
+
 /// The sending of one stream's pages.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     /// Resets the stream, which frees its pages.
     pub(crate) call: AbortHandle,
-    connection: AbortHandle,
+    connection: Arc<Transport>,
     /// When the abort took effect.
     pub(crate) reset: OnceLock<Instant>,
-    progressed: Mutex<Instant>,
+    progressed: Mutex<Moment>,
     unsent_pages: AtomicUsize,
     page_sent: Notify,
 }
 
 impl Transfer {
-    pub(crate) fn new(call: AbortHandle, connection: AbortHandle) -> Arc<Self> {
+    pub(crate) fn new(call: AbortHandle, connection: Arc<Transport>) -> Arc<Self> {
+        let now = lock(&connection.progress).now();
         Arc::new(Self {
             call,
             connection,
             reset: OnceLock::new(),
-            progressed: Mutex::new(Instant::now()),
+            progressed: Mutex::new(now),
             unsent_pages: AtomicUsize::new(0),
             page_sent: Notify::new(),
         })
-    }
-
-    /// Notes that the transport has taken more bytes.
-    pub(crate) fn note_progress(&self) {
-        *lock(&self.progressed) = Instant::now();
     }
 
     /// Waits until all pages are sent.
@@ -113,7 +126,9 @@ pub(crate) struct Unsent {
     memory: Arc<ReadMemory>,
     transfer: Arc<Transfer>,
     id: u64,
+    queued: Moment,
     bytes: Vec<u8>,
+    sent_bytes: usize,
 }
 
 impl ReadMemory {
@@ -159,8 +174,9 @@ impl ReadMemory {
         let id = pages.next_id;
         pages.next_id += 1;
         pages.unsent_bytes += bytes.capacity();
-        pages.unsent.insert(id, (Instant::now(), Arc::clone(&transfer)));
-        Unsent { memory: Arc::clone(self), transfer, id, bytes }
+        let queued = lock(&transfer.connection.progress).now();
+        pages.unsent.insert(id, (queued, Arc::clone(&transfer)));
+        Unsent { memory: Arc::clone(self), transfer, id, queued, bytes, sent_bytes: 0 }
     }
 
     /// Returns the memory of pages, and its limit.
@@ -196,12 +212,15 @@ impl ReadMemory {
         let is_blocked = !self.has_room(pages)
             && pages.last_grant.is_some_and(|at| at.elapsed() >= BLOCKED_TIME_MAX);
         let limit = if is_blocked { BLOCKED_TIME_MAX } else { STALL_TIME_MAX };
-        for (_, transfer) in
-            pages.unsent.values().take_while(|(created, _)| created.elapsed() >= limit)
+        for (queued, transfer) in
+            pages.unsent.values().take_while(|(queued, _)| queued.time.elapsed() >= limit)
         {
-            if is_blocked && transfer.reset.get().is_some_and(|at| at.elapsed() >= RESET_TIME_MAX) {
-                transfer.connection.abort();
-            } else if lock(&transfer.progressed).elapsed() >= limit {
+            let since = (*lock(&transfer.progressed)).max(*queued);
+            let progress = lock(&transfer.connection.progress);
+            let is_stuck = transfer.reset.get().is_some_and(|at| at.elapsed() >= RESET_TIME_MAX);
+            if is_blocked && is_stuck && progress.has_stopped(limit) {
+                transfer.connection.closer.abort();
+            } else if progress.is_stalled(since, limit) {
                 transfer.call.abort();
             }
         }
@@ -233,9 +252,18 @@ impl Drop for Reservation {
     }
 }
 
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+impl Unsent {
+    /// Returns the bytes that the transport has not written yet.
+    pub(crate) fn rest(&self) -> &[u8] {
+        self.bytes.split_at(self.sent_bytes).1
+    }
+
+    /// Notes that the transport has written more bytes.
+    pub(crate) fn advance(&mut self, bytes: usize) {
+        self.sent_bytes += bytes;
+        let completed = self.rest().is_empty().then_some(self.queued);
+        let now = lock(&self.transfer.connection.progress).count(bytes, completed);
+        *lock(&self.transfer.progressed) = now;
     }
 }
 

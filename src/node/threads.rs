@@ -1,4 +1,6 @@
-//! Blocking work that must not occupy a runtime.
+//! Keeps blocking work off the runtimes, and avoids needless wake-ups of their threads.
+
+pub(crate) mod repoll;
 
 use std::{io, thread};
 

@@ -30,7 +30,7 @@ use crate::support::session::Session;
 
 const PATH: &str = "/prkdb.bench.Echo/Call";
 const WINDOW_BYTES: u32 = 16 << 20;
-const FRAME_BYTES: u32 = 1 << 20;
+const FRAME_BYTES: u32 = 2 << 20;
 const MESSAGE_BYTES: usize = 8 << 20;
 
 /// Request and reply.

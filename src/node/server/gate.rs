@@ -28,7 +28,7 @@ use crate::{
     outcome::{Failure, Outcome, to_status},
     quotas::Protocol,
     security::{Action, Credential, Origin, Policy as _, Principal, Resource, Users},
-    service::{AnswerBytes, EncodedBody, Identified, parse_timeout},
+    service::{AnswerBytes, Identified, divert_batches, parse_timeout},
 };
 
 /// A large answer is handed over in pieces of this size, each when the client has taken the one before.
@@ -89,6 +89,7 @@ async fn call(
             to_status(&other_cluster(node)).into_http()
         }
         _ => {
+            let body = divert_batches(&mut head, body);
             // A router is always ready.
             let Ok(answer) = services.call(http::Request::from_parts(head, body)).await;
             let_out(node, &connection, answer)
@@ -181,9 +182,6 @@ fn let_out(
 ) -> http::Response<Body> {
     if let Some(failure) = of_transport(&answer) {
         return to_status(&failure).into_http();
-    }
-    if let Some(encoded) = answer.extensions_mut().remove::<EncodedBody>() {
-        return answer.map(|_| encoded.take());
     }
     let Some(AnswerBytes(bytes)) = answer.extensions_mut().remove::<AnswerBytes>() else {
         return answer;

@@ -39,7 +39,7 @@ use tonic::{
 use tonic_health::ServingStatus;
 use tracing::{debug, warn};
 
-use super::{Port, call_tasks::CallTasks, gate};
+use super::{Port, call_tasks::CallTasks, gate, response::ResponseBody};
 use crate::{
     Node, NodeError,
     condition::not_ready,
@@ -47,14 +47,15 @@ use crate::{
     context::Admission,
     core::Phase,
     limits::{self, Connection as Admitted, HANDSHAKE_TIME_MAX},
+    read_memory::Transport,
     security::Policy,
     service::{KvService, PeerService, StreamService, TxnService, WatchService},
 };
 
 /// Largest message of another node: an entry, and a mebibyte of others.
 const PEER_MESSAGE_BYTES_MAX: usize = 80 << 20;
-/// Largest HTTP/2 frame: bulk bytes are sent in pieces of this size.
-const FRAME_BYTES: u32 = 1 << 20;
+/// Largest HTTP/2 frame. A batch of the usual size fits into one frame, so that it need not be copied.
+const FRAME_BYTES: u32 = 2 << 20;
 const HEADER_LIST_BYTES: u32 = 16 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -268,11 +269,11 @@ async fn serve_connection(
         Some(Err(error)) => return debug!(%error, "connection closed before it began"),
         None => return,
     };
-    let tasks = CallTasks { client: origin.address(), connection: closer };
+    let tasks = CallTasks { client: origin.address(), connection: Transport::new(closer) };
     let service = service_fn(move |request: http::Request<Incoming>| {
         let accepted = (admitted.clone(), Arc::clone(&origin));
         gate::answer(Arc::clone(&node), services.clone(), accepted, request.map(Body::new))
-            .map(Ok::<_, Infallible>)
+            .map(|response| Ok::<_, Infallible>(ResponseBody::of(response)))
     });
     let connection = TokioIo::new(Connection { stream, opening });
     let mut served = pin!(builder(tasks).serve_connection(connection, service));

@@ -14,6 +14,7 @@ mod listeners;
 mod machine;
 pub(crate) mod open;
 mod readiness;
+mod response;
 mod run;
 mod signals;
 mod sync_time;

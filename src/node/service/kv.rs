@@ -384,7 +384,7 @@ impl Kv for KvService {
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::BatchPutStream>, Status> {
         let context = self.admission.of(&request);
-        produce::open(BatchCall::BatchPut, context, request.into_inner(), &self.stop).await
+        produce::open(BatchCall::BatchPut, context, request, &self.stop).await
     }
 
     type ScanStream = Replies<v1::ScanReply>;

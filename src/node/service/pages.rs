@@ -9,13 +9,16 @@ use std::{
     task::Poll,
 };
 
-use bytes::{BufMut as _, Bytes};
-use futures_util::{StreamExt as _, future::AbortHandle, stream};
-use http_body_util::StreamBody;
+use bytes::BufMut as _;
+use futures_util::{
+    StreamExt as _,
+    future::AbortHandle,
+    stream::{self, BoxStream},
+};
 use hyper::{HeaderMap, body::Frame};
 use prkdb_driver::signal::lock;
 use prost::Message;
-use tonic::{Response, Status, body::Body};
+use tonic::{Response, Status};
 
 use super::kv::Replies;
 use crate::{
@@ -24,15 +27,13 @@ use crate::{
     metrics::Method,
     outcome::Failure,
     quotas::Unread,
-    read_memory::{Transfer, Unsent},
+    read_memory::{Transfer, Transport, Unsent},
 };
 
 /// Replies that are ready are sent together until they have this size.
 const FRAME_BYTES_MIN: usize = 32 << 10;
-/// While memory is contended, a page is sent in pieces of this size, so that a slow client differs from a stalled one.
-const PIECE_BYTES: usize = 64 << 10;
 /// The compression flag and the length before each gRPC message.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 tokio::task_local! {
     pub(crate) static CALL: CallControl;
@@ -44,28 +45,24 @@ pub(crate) struct CallControl {
     pub(crate) client: IpAddr,
     /// Aborts the task of the call, which resets its HTTP/2 stream.
     pub(crate) call: AbortHandle,
-    pub(crate) connection: AbortHandle,
+    pub(crate) connection: Arc<Transport>,
 }
 
 /// A page on its way. The list of clients shows it as unread even after the task of its call has ended.
-struct Page {
-    unsent: Unsent,
+pub(crate) struct Page {
+    pub(crate) unsent: Unsent,
     _unread: Arc<Unread>,
 }
 
-impl AsRef<[u8]> for Page {
-    fn as_ref(&self) -> &[u8] {
-        self.unsent.as_ref()
-    }
-}
+pub(crate) type PageFrames = BoxStream<'static, Result<Frame<Box<Page>>, Status>>;
 
-/// An extension of a response, with the body that the gate sends instead of the response's own.
+/// An extension of a response, with the body that the server sends instead of the response's own.
 #[derive(Clone)]
-pub(crate) struct EncodedBody(Arc<Mutex<Body>>);
+pub(crate) struct EncodedBody(Arc<Mutex<Option<PageFrames>>>);
 
 impl EncodedBody {
-    pub(crate) fn take(self) -> Body {
-        std::mem::take(&mut *lock(&self.0))
+    pub(crate) fn take(self) -> Option<PageFrames> {
+        lock(&self.0).take()
     }
 }
 
@@ -87,7 +84,6 @@ pub(super) async fn respond<T: Message + 'static>(
         context: context.clone(),
         client,
         transfer: Transfer::new(call, connection),
-        rest: Bytes::new(),
     });
     let frames = stream::unfold(Some(encoder), |encoder| async move {
         let mut encoder = encoder?;
@@ -99,7 +95,7 @@ pub(super) async fn respond<T: Message + 'static>(
             }
         })
     });
-    let body = Body::new(StreamBody::new(frames.fuse()));
+    let body = Some(frames.fuse().boxed());
     response.extensions_mut().insert(EncodedBody(Arc::new(Mutex::new(body))));
     Ok(response)
 }
@@ -112,43 +108,29 @@ struct Encoder<T> {
     context: Context,
     client: IpAddr,
     transfer: Arc<Transfer>,
-    /// The part of the current page that the transport does not have yet.
-    rest: Bytes,
 }
 
 impl<T: Message> Encoder<T> {
-    /// Returns the next frame, or the final status.
-    async fn next(&mut self) -> Result<Bytes, Status> {
-        self.transfer.note_progress();
-        if self.rest.is_empty() {
-            self.unread.end();
-            match self.next_page().await {
-                Ok(page) => self.rest = page,
-                Err(status) => {
-                    self.unread.begin();
-                    // The task of the call ends with the status, and the stream can then no longer be aborted.
-                    if self.context.node.read_memory.is_contended() {
-                        self.transfer.flushed().await;
-                    }
-                    return Err(status);
-                }
-            }
+    /// Returns the next page, or the final status.
+    async fn next(&mut self) -> Result<Box<Page>, Status> {
+        // A stream then holds only one page. It also stays abortable, because the final status ends the task of its call.
+        if self.context.node.read_memory.is_contended() {
+            self.transfer.flushed().await;
         }
+        self.unread.end();
+        let page = self.next_page().await;
         self.unread.begin();
-        if self.rest.len() > PIECE_BYTES && self.context.node.read_memory.is_contended() {
-            return Ok(self.rest.split_to(PIECE_BYTES));
-        }
-        Ok(std::mem::take(&mut self.rest))
+        page
     }
 
-    async fn next_page(&mut self) -> Result<Bytes, Status> {
+    async fn next_page(&mut self) -> Result<Box<Page>, Status> {
         if let Some(status) = self.end.take() {
             return Err(status);
         }
         let (encoded, cost) = std::future::poll_fn(|task| self.poll_encode(task)).await?;
         self.context.charge_replies(cost).await?;
         let unsent = self.context.node.read_memory.hold(encoded, Arc::clone(&self.transfer));
-        Ok(Bytes::from_owner(Page { unsent, _unread: Arc::clone(&self.unread) }))
+        Ok(Box::new(Page { unsent, _unread: Arc::clone(&self.unread) }))
     }
 
     /// Encodes the replies that are ready. Also returns their size without prefixes.

@@ -57,7 +57,7 @@ impl PeerService {
         self.admit(&request)?;
         let context = self.admission.admit(Principal::Producer, None, None);
         let batches = (call, produce::Sender::Node);
-        let replies = produce::serve(batches, context, request.into_inner(), self.stop.clone());
+        let replies = produce::serve(batches, context, request, self.stop.clone());
         Ok(Response::new(replies))
     }
 

@@ -16,11 +16,12 @@ use prkdb_types::{ErrorCode, batch::Keyless, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tonic::{Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     convert,
     forwarder::Forwarder,
+    inbound::{self, Requests},
     kv::{Replies, admit_stream, stopping},
     stream::check_same,
 };
@@ -81,7 +82,7 @@ pub(crate) enum Sender {
 pub(super) async fn open(
     call: BatchCall,
     context: Context,
-    requests: Streaming<v1::ProduceRequest>,
+    requests: Request<Streaming<v1::ProduceRequest>>,
     stop: &CancellationToken,
 ) -> Result<Response<Replies<v1::ProduceReply>>, Status> {
     // Batches are counted, each by itself; so is a stream that is not opened.
@@ -95,9 +96,10 @@ pub(super) async fn open(
 pub(crate) fn serve(
     (call, sender): (BatchCall, Sender),
     context: Context,
-    requests: Streaming<v1::ProduceRequest>,
+    requests: Request<Streaming<v1::ProduceRequest>>,
     stop: CancellationToken,
 ) -> Replies<v1::ProduceReply> {
+    let requests = inbound::requests(requests, context.node.config().max_message);
     let (replies, stream) = mpsc::channel(PLACES);
     // Ends with its stream.
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -126,11 +128,7 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(
-        &self,
-        mut requests: Streaming<v1::ProduceRequest>,
-        stop: &CancellationToken,
-    ) -> Result<(), Failure> {
+    async fn run(&self, mut requests: Requests, stop: &CancellationToken) -> Result<(), Failure> {
         let replies = &self.replies;
         let opened = tokio::select! {
             opened = self.open(&mut requests) => opened?,
@@ -144,18 +142,18 @@ impl Reader {
         let mut pins = ShardPins::default();
         loop {
             let request = tokio::select! {
-                request = requests.message() => request,
+                request = requests.next() => request,
                 () = replies.closed() => return Ok(()),
                 () = stop.cancelled() => return Err(stopping()),
             };
             let batch = match request {
-                Ok(Some(v1::ProduceRequest {
+                Some(v1::ProduceRequest {
                     message: Some(produce_request::Message::Batch(batch)),
-                })) => batch,
-                Ok(Some(_)) => {
+                }) => batch,
+                Some(_) => {
                     return Err(invalid("only batches may follow the opening of a batch stream"));
                 }
-                Ok(None) | Err(_) => return Ok(()),
+                None => return Ok(()),
             };
             self.context.take_turn(Direction::Write, batch.batch.len(), None).await?;
             let bytes = batch.batch.len().clamp(1, limits::STREAM_CREDIT_BYTES);
@@ -238,11 +236,8 @@ impl Reader {
     }
 
     /// Reads the opening message and answers it. `None`: the client disconnected first.
-    async fn open(
-        &self,
-        requests: &mut Streaming<v1::ProduceRequest>,
-    ) -> Result<Option<(String, u32)>, Failure> {
-        let Ok(Some(first)) = requests.message().await else { return Ok(None) };
+    async fn open(&self, requests: &mut Requests) -> Result<Option<(String, u32)>, Failure> {
+        let Some(first) = requests.next().await else { return Ok(None) };
         let Some(produce_request::Message::Open(open)) = first.message else {
             return Err(invalid("a batch stream must begin with the collection it is for"));
         };

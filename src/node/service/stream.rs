@@ -370,7 +370,7 @@ impl Stream for StreamService {
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
         let context = self.admission.of(&request);
-        produce::open(BatchCall::Produce, context, request.into_inner(), &self.stop).await
+        produce::open(BatchCall::Produce, context, request, &self.stop).await
     }
 
     type FetchStream = Replies<v1::FetchReply>;
