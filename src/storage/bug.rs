@@ -181,6 +181,8 @@ pub enum Bug {
     BackupMixesTimes,
     /// A peer that is still opening its data directory counts as empty.
     OpeningTakenForEmpty,
+    /// A follower confirms a read after it has voted in a newer term.
+    ReadConfirmedAfterVote,
 }
 
 #[cfg(debug_assertions)]

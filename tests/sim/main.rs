@@ -109,6 +109,11 @@ fn planted_read_without_an_index_is_caught() {
 }
 
 #[test]
+fn injected_confirmation_of_a_read_after_a_newer_vote_is_caught() {
+    planted::is_caught(Defect::Planted(Bug::ReadConfirmedAfterVote));
+}
+
+#[test]
 fn planted_votes_that_are_not_kept_are_caught() {
     planted::is_caught(Defect::Planted(Bug::VoteForgotten));
 }

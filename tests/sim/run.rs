@@ -372,6 +372,7 @@ impl Cluster {
             Ok::<(), String>(())
         });
         ended.await.map_err(|_| "a client never hears an answer")??;
+        self.read_from_former_leader().await?;
         // Whole again, the cluster goes on, and all replicas come to have the same.
         self.write(Self::put("last", "there".to_owned(), None)).await?;
         if self.read("an hour").await?.is_none() {

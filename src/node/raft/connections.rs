@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1::peer_client::PeerClient;
 use prkdb_tls::{ConnectError, Stream};
-use tokio::time::Instant;
+use tokio::{runtime::Handle, time::Instant};
 use tonic::transport::Endpoint;
 use tracing::{info, warn};
 
@@ -25,6 +25,7 @@ use crate::{
     config::{CONNECTION_STREAMS_MAX, WINDOW_BYTES},
     fence::{Channel, Fencing},
     peers::Peers,
+    threads::repoll::ClientTasks,
     timeouts::{PeerTimeout, Timeouts},
 };
 
@@ -42,6 +43,8 @@ pub(crate) enum Purpose {
     Log,
     /// Heartbeats, votes, questions.
     Control,
+    /// Confirmations of a leader's term. The threads that serve the reads also serve this connection.
+    Reads,
     /// Snapshots.
     Snapshot,
     /// Forwarded requests of clients; one of [`REQUEST_CONNECTIONS`].
@@ -70,6 +73,8 @@ pub(crate) trait Dial: Debug + Send + Sync {
 pub(crate) struct PeerConnections {
     /// Opens the connections; `None` for replicas in tests, which have no node.
     security: Option<Arc<dyn Dial>>,
+    /// The runtime that serves clients.
+    runtime: Option<Handle>,
     /// Decides which nodes may talk to this one.
     pub(crate) fencing: Arc<Fencing>,
     pub(crate) peers: Peers,
@@ -86,7 +91,12 @@ pub(crate) struct PeerConnections {
 impl PeerConnections {
     /// Creates an empty set of connections.
     pub(crate) fn new(peers: Peers, security: Arc<dyn Dial>) -> Self {
-        Self { security: Some(security), peers, ..Self::default() }
+        Self {
+            security: Some(security),
+            runtime: Handle::try_current().ok(),
+            peers,
+            ..Self::default()
+        }
     }
 
     /// Returns a client of the node at an address. It connects when it is used.
@@ -118,7 +128,7 @@ impl PeerConnections {
             }
             _ => (WINDOW_BYTES, WINDOW_BYTES),
         };
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        let mut endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?
             .initial_connection_window_size(connection_window)
             .initial_stream_window_size(stream_window)
@@ -126,6 +136,9 @@ impl PeerConnections {
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true);
+        if let (Purpose::Reads, Some(runtime)) = (purpose, &self.runtime) {
+            endpoint = endpoint.executor(ClientTasks(runtime.clone()));
+        }
         let security = self.security.clone().ok_or(io::ErrorKind::NotConnected)?;
         let address = address.to_owned();
         let inner = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {

@@ -38,6 +38,7 @@ use super::{
     damage::Damage,
     executor::Executor,
     membership::OwnReplica,
+    published::Published,
     types::{TypeConfig, from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote},
 };
 
@@ -61,6 +62,7 @@ pub(super) struct LogStore {
     /// Set when the leader wants entries removed that are applied here.
     contradiction: Arc<OnceLock<Contradiction>>,
     damage: Arc<Damage>,
+    published: Arc<Published>,
     /// The replica that takes the place of all members of another cluster.
     own: Option<Arc<OwnReplica>>,
     /// The number of the shard.
@@ -101,14 +103,21 @@ impl LogStore {
             is_starting,
             contradiction: Arc::default(),
             damage,
+            published: Arc::default(),
             own: None,
             number: 0,
         }
     }
 
     /// Names the replica that has the log.
-    pub(super) fn of_replica(self, number: u32, own: OwnReplica) -> Self {
-        Self { own: Some(Arc::new(own)), number, ..self }
+    pub(super) fn of_replica(
+        self,
+        number: u32,
+        own: OwnReplica,
+        published: Arc<Published>,
+    ) -> Self {
+        published.enter_term(self.shard.vote().map_or(0, |vote| vote.term));
+        Self { own: Some(Arc::new(own)), number, published, ..self }
     }
 
     /// Returns an entry as this replica is to act on it. A backup can have memberships after its checkpoint, and the
@@ -272,6 +281,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<TypeConfig>) -> Result<(), io::Error> {
+        self.published.enter_term(vote.leader_id.term);
         if bug!(VoteForgotten) {
             return Ok(());
         }
@@ -283,6 +293,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         &mut self,
         committed: Option<LogIdOf<TypeConfig>>,
     ) -> Result<(), io::Error> {
+        self.published.commit(committed.map_or(0, |id| id.index));
         self.shard.set_committed(committed.as_ref().map(from_log_id));
         Ok(())
     }
@@ -309,6 +320,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in &entries {
             if let Payload::Membership(bytes) = &entry.payload {
                 changes_members = true;
+                self.published.change_members(entry.id.index);
                 tracing::debug!(target: MEMBERSHIP, shard, replica, record = %format!("{bytes:x}"), "membership appended");
             }
         }

@@ -161,6 +161,10 @@ impl Peer for PeerService {
         let opening = requests.message().await?.unwrap_or_default();
         // The leader opens another stream when the node is back.
         let stop = self.stop.clone();
+        if opening.ballot.is_some() {
+            let replies = self.group(opening.to.as_ref())?.confirm(requests);
+            return Ok(Response::new(replies.take_until(stop.cancelled_owned()).boxed()));
+        }
         let requests = paced::entries(&self.admission.node, opening.to.as_ref(), requests);
         let replies = self.group(opening.to.as_ref())?.append(requests, stop);
         Ok(Response::new(Box::pin(replies.map(|reply| reply.map_err(Status::unavailable)))))

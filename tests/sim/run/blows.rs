@@ -8,7 +8,7 @@ use prkdb::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{Cluster, PATIENCE, REPLICAS, delete, written};
+use super::{COLLECTION, Cluster, PATIENCE, REPLICAS, delete, written};
 use crate::history::Did;
 
 impl Cluster {
@@ -38,6 +38,27 @@ impl Cluster {
         self.world.cut([]);
         sleep(pause).await;
         Ok(())
+    }
+
+    /// Transfers the leadership while the leader receives nothing, and reads from that replica after its successor's write.
+    pub(super) async fn read_from_former_leader(&self) -> Result<(), String> {
+        let key = "transferred";
+        self.write(written(key, 1, None, Condition::None)).await?;
+        let Some(old) = self.leader()? else { return Ok(()) };
+        let running: Vec<_> = self.running.lock().unwrap().iter().flatten().cloned().collect();
+        let new = running.iter().find(|replica| replica.id != old.id).unwrap();
+        self.world.cut(REPLICAS.map(|other| (other, old.id)));
+        old.transfer_to(new).await?;
+        sleep(Duration::from_millis(100)).await;
+        let write = new.write(written(key, 2, None, Condition::None));
+        let is_written = matches!(timeout(Duration::from_secs(1), write).await, Ok(Ok(_)));
+        self.world.cut([]);
+        match old.read((COLLECTION, key.as_bytes()), false).await {
+            Ok(value) if is_written && value.as_deref() != Some(b"2".as_slice()) => {
+                Err("a former leader has served a stale read".to_owned())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Cuts the leader off until another replica has taken a write, and asks it before it can know.

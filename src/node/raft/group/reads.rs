@@ -153,6 +153,9 @@ impl Group {
     }
 
     async fn own_read_index(&self) -> Result<ReadIndex, String> {
+        if let Some((term, index)) = self.confirm_leadership().await {
+            return Ok(ReadIndex { index, own_term: Some(term) });
+        }
         let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
         let (id, _) = read.map_err(|error| match error.api_error() {
             // Its own text lists the whole membership.

@@ -148,6 +148,7 @@ impl Replica {
             connections: Arc::clone(&options.connections),
             transfers: Arc::default(),
             damage: Arc::default(),
+            published: Arc::default(),
             is_saturated: Arc::default(),
             checkpointer: driven.1.clone(),
         };
@@ -246,6 +247,14 @@ impl Replica {
         {
             let _stopped = self.group.hand_over(next.id).await;
         }
+    }
+
+    /// Starts a transfer of its leadership.
+    ///
+    /// # Errors
+    /// Consensus has stopped.
+    pub async fn transfer_to(&self, next: &Self) -> Result<(), String> {
+        self.group.hand_over(next.group.replica()).await
     }
 
     /// Returns the term that it leads in.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::{future::BoxFuture, stream};
 use openraft::{
     OptionalSend,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
@@ -23,8 +23,14 @@ use tokio::sync::mpsc;
 
 use super::CLUSTER_ID;
 use crate::raft::{
-    Group, damage::Damage, membership::Member, messages, network::unreachable,
-    snapshot::SnapshotData, types::TypeConfig,
+    Group,
+    confirmers::{ConfirmationNetwork, Confirmations},
+    damage::Damage,
+    membership::Member,
+    messages,
+    network::unreachable,
+    snapshot::SnapshotData,
+    types::TypeConfig,
 };
 
 /// An answer that has not come by then does not come.
@@ -193,6 +199,19 @@ pub(super) struct Ends {
     pub(super) node: u64,
     pub(super) life: u64,
     pub(super) damage: Arc<Damage>,
+}
+
+impl ConfirmationNetwork for Ends {
+    fn confirmations(&self, to: u64, member: &Member, leader: v1::Ballot) -> Confirmations {
+        let wire = Wire { ends: self.clone(), to, to_node: member.node_id };
+        Box::pin(stream::unfold(wire, move |wire| async move {
+            let ask = move |group: Arc<Group>| -> BoxFuture<'static, Result<bool, String>> {
+                Box::pin(std::future::ready(Ok(group.links.published.confirms(leader.term))))
+            };
+            let confirms = wire.ask(Arc::new(ask)).await.unwrap_or(false);
+            Some((confirms, wire))
+        }))
+    }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Ends {
