@@ -142,7 +142,14 @@ impl<S: Source> Sink<S> {
             self.position = None;
             let transaction = self.sql.begin().await?;
             let mut row = self.lock_row(&transaction).await?;
-            let step: Step = self.follower.step(&transaction, &row.position).await?;
+            let step: Step = match self.follower.step(&transaction, &row.position).await {
+                Ok(step) => step,
+                Err(error) => {
+                    self.follower.prepare_retry(error)?;
+                    transaction.rollback().await?;
+                    continue;
+                }
+            };
             row.position = step.position;
             transaction.put(&row).await?;
             transaction.commit().await?;

@@ -24,6 +24,9 @@ use crate::{
 /// How long a node keeps tombstones if the collection has no setting.
 const DEFAULT_TOMBSTONE_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// A step whose rows were rejected is retried with this many times as many records.
+const LONG_STEP_FACTOR: usize = 16;
+
 impl Sink<Client> {
     /// Adds a table whose rows a closure makes of a collection's records. A deleted key is a record without a value.
     ///
@@ -50,13 +53,17 @@ impl Source for Client {
     type Follower = Node;
 
     fn follower(&self) -> Node {
-        Node { client: self.clone(), routes: Vec::new() }
+        Node { client: self.clone(), routes: Vec::new(), step_factor: 1, is_step_partial: false }
     }
 }
 
 pub struct Node {
     client: Client,
     routes: Vec<Route>,
+    /// Multiplies the limits of the next step.
+    step_factor: usize,
+    /// Whether the last step read its records without an error, and ended before the goal.
+    is_step_partial: bool,
 }
 
 struct Route {
@@ -86,6 +93,32 @@ fn with_remedy(error: SqlError) -> SqlError {
         }
         _ => error,
     }
+}
+
+/// Adds the remedy to the rejection of a row. A new copy would not help, because it reads the same records again.
+fn with_row_remedy(error: SqlError) -> SqlError {
+    let remedy = match error.code() {
+        ErrorCode::InvalidArgument => {
+            "to continue, change the sink's closure to return a valid row or `RowChange::Skip` for this record, and restart the sink"
+        }
+        ErrorCode::UniqueViolation => {
+            "to continue, correct the duplicate in the collection and restart the sink; if it fails again, remove the unique index from the type and from the table"
+        }
+        _ => return error,
+    };
+    SqlError::new(error.code(), format!("{error}; {remedy}"))
+}
+
+/// Stores the changes of one step, and returns the number of changed rows.
+async fn write(
+    sql: &SqlTransaction,
+    read: Vec<(&'static TableInfo, Vec<Change>)>,
+) -> Result<usize> {
+    let mut writes = Writes::default();
+    for (table, changes) in read {
+        writes.replace(sql.dialect(), table, changes)?;
+    }
+    writes.run_or_name_row(sql).await
 }
 
 impl Node {
@@ -159,21 +192,37 @@ impl Follower for Node {
         position: &'a str,
     ) -> BoxFuture<'a, Result<Step>> {
         Box::pin(async {
-            let (mut position, mut writes) = (parse(position)?, Writes::default());
+            self.is_step_partial = false;
+            let mut position = parse(position)?;
             for table in self.resume(&mut position).map_err(with_remedy)? {
                 clear(sql, table).await?;
             }
+            let mut read = Vec::new();
+            let mut is_partial = false;
             for route in &self.routes {
                 let of_table = position.entry(route.table.name.to_owned()).or_default();
                 let offsets = of_table.entry(route.collection.clone()).or_default();
-                let changes = route.read(&self.client, offsets).await.map_err(with_remedy)?;
-                writes.replace(sql.dialect(), route.table, changes)?;
+                let changes = route.read(&self.client, offsets, self.step_factor).await;
+                read.push((route.table, changes.map_err(with_remedy)?));
+                is_partial |= !offsets.has_reached(&route.goal);
             }
-            Ok(Step {
-                position: serde_json::json!(position).to_string(),
-                rows: writes.run_or_name_row(sql).await?,
-            })
+            self.is_step_partial = is_partial;
+            let rows = write(sql, read).await.map_err(with_row_remedy)?;
+            self.step_factor = 1;
+            Ok(Step { position: serde_json::json!(position).to_string(), rows })
         })
+    }
+
+    /// A step stores only the last value of each key. So a longer step succeeds if it includes the record that corrects a
+    /// rejected value, or the record of another partition that releases a unique value.
+    fn prepare_retry(&mut self, error: SqlError) -> Result<()> {
+        let is_rejected =
+            matches!(error.code(), ErrorCode::InvalidArgument | ErrorCode::UniqueViolation);
+        if is_rejected && self.is_step_partial && self.step_factor == 1 {
+            self.step_factor = LONG_STEP_FACTOR;
+            return Ok(());
+        }
+        Err(error)
     }
 
     fn changed(&self) -> BoxFuture<'_, Result<()>> {
@@ -227,7 +276,12 @@ async fn read_goal(client: &Client, name: &str, recovery: u64) -> Result<Goal> {
 
 impl Route {
     /// Reads the next records, and advances the offsets.
-    async fn read(&self, client: &Client, offsets: &mut Offsets) -> Result<Vec<Change>> {
+    async fn read(
+        &self,
+        client: &Client,
+        offsets: &mut Offsets,
+        step_factor: usize,
+    ) -> Result<Vec<Change>> {
         let name = &self.collection;
         let named = |error: SqlError| error.about(format_args!("collection '{name}'"));
         let options = offsets.rest(&self.goal);
@@ -239,12 +293,13 @@ impl Route {
                 let ConsumedRecord { partition, offset, .. } = record;
                 offsets.pass(&self.goal, partition, offset..offset + 1).map_err(named)?;
                 changes.extend((self.decode)(&record).map_err(|error| {
-                    error.about(format_args!(
+                    with_row_remedy(error).about(format_args!(
                         "collection '{name}', partition {partition}, offset {offset}"
                     ))
                 })?);
                 bytes += record.value.map_or(0, |value| value.len());
-                if changes.len() >= STEP_CHANGES || bytes >= STEP_BYTES {
+                if changes.len() >= STEP_CHANGES * step_factor || bytes >= STEP_BYTES * step_factor
+                {
                     return Ok(changes);
                 }
             }

@@ -2,7 +2,11 @@
 
 use prkdb_types::adapter::BoxFuture;
 
-use crate::{Plan, SqlTransaction, error::Result, model::TableInfo};
+use crate::{
+    Plan, SqlTransaction,
+    error::{Result, SqlError},
+    model::TableInfo,
+};
 
 /// One step takes about so many changes or bytes.
 pub(super) const STEP_CHANGES: usize = 20_000;
@@ -45,6 +49,11 @@ pub trait Follower: Send + Sync {
         sql: &'a SqlTransaction,
         position: &'a str,
     ) -> BoxFuture<'a, Result<Step>>;
+
+    /// Prepares another attempt at a step that has failed, or returns the error if another attempt would not help.
+    fn prepare_retry(&mut self, error: SqlError) -> Result<()> {
+        Err(error)
+    }
 
     /// Returns when there may be changes after the goal.
     fn changed(&self) -> BoxFuture<'_, Result<()>>;

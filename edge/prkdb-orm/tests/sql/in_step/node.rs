@@ -1,6 +1,6 @@
 //! Sink and outbox with the node that `PRKDB_SERVER` names.
 
-use prkdb_client::{Client, ClientOptions, Get, Put, wire};
+use prkdb_client::{Client, ClientOptions, Get, Producer, ProducerOptions, Put, Record, wire};
 use prkdb_orm::prelude::*;
 use serde::{Deserialize, Serialize};
 
@@ -77,5 +77,55 @@ async fn a_sink_keeps_the_last_value_of_each_key_across_a_split() -> anyhow::Res
     put_all("/after").await?;
     sink.catch_up().await?;
     assert_eq!(sql.query::<Click>().where_page_eq("/after").count().await?, 8);
+    Ok(())
+}
+
+#[derive(Table, Serialize, Deserialize)]
+#[table(name = "badges")]
+struct Badge {
+    id: u64,
+    #[index(unique)]
+    number: u64,
+}
+
+/// The sink failed permanently, even after a new copy, if a rejected row and its correction were in different steps.
+#[tokio::test]
+async fn sink_continues_when_a_rejected_row_is_corrected_many_records_later() -> anyhow::Result<()>
+{
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let client = Client::connect(ClientOptions::from_env()?).await?;
+    let name = format!("badges-{}", std::process::id());
+    client.ensure_collection(&name, 1).await?;
+    let producer = Producer::open(&client, &name, ProducerOptions::default()).await?;
+    let send = async |badge: Badge, times: usize| {
+        let value = serde_json::to_vec(&badge)?;
+        let key = badge.id.to_string();
+        let mut last = None;
+        for _ in 0..times {
+            last = Some(producer.send(Record::new(&value).key(key.as_bytes())).await?);
+        }
+        last.unwrap().await?;
+        anyhow::Ok(())
+    };
+    let mut sink = Sink::new("badges", &client, &sql).rows(&name, |record| {
+        let value = record.value.as_deref().unwrap_or_default();
+        Ok(RowChange::Put(serde_json::from_slice::<Badge>(value)?))
+    });
+    for (number, remedy) in [(u64::MAX, "RowChange::Skip"), (2, "correct the duplicate")] {
+        // Only MySQL has unsigned columns.
+        if number == u64::MAX && place.url.starts_with("mysql") {
+            continue;
+        }
+        send(Badge { id: 1, number }, 1).await?;
+        send(Badge { id: 2, number: 2 }, 21_000).await?;
+        let error = sink.catch_up().await.unwrap_err();
+        assert!(error.to_string().contains(remedy), "{error}");
+
+        send(Badge { id: 1, number: 1 }, 1).await?;
+        sink.catch_up().await?;
+        assert_eq!(sql.query::<Badge>().where_number_eq(1_u64).count().await?, 1);
+        assert_eq!(sql.count::<Badge>().await?, 2);
+    }
     Ok(())
 }
