@@ -128,7 +128,17 @@ fn other_key<T: Collection>(record: &T, key: &[u8], stored_fields: &[String]) ->
     refused(ErrorCode::CollectionExists, message)
 }
 
-/// Refuses a new version of a type whose indexes cannot be built from the stored records. This runs before the version
+fn with_upgrade_hint(error: DbError) -> DbError {
+    if !is_unreadable(&error) {
+        return error;
+    }
+    let message = format!(
+        "{error}. The collection was not upgraded, so use the previous release of the program for that, or correct the struct that reads this record"
+    );
+    refused(error.code(), message)
+}
+
+/// Refuses a new version of a type that cannot read or index all stored records. This runs before the version
 /// is stored, so that the previous release of the program can still open the collection and correct the records.
 pub(super) fn check_upgrade<T: Collection>(
     schema: &Schema<T>,
@@ -137,11 +147,7 @@ pub(super) fn check_upgrade<T: Collection>(
     let mut unique = HashSet::new();
     for row in view.scan(Schema::<T>::RECORDS, (Bound::Unbounded, Bound::Unbounded))? {
         let (key, stored) = row?;
-        let record = match schema.record(&key, &stored) {
-            // The new release can replace or delete such a record.
-            Err(error) if is_unreadable(&error) => continue,
-            record => record?,
-        };
+        let record = schema.record(&key, &stored).map_err(with_upgrade_hint)?;
         for (position, value) in declared_values(&record) {
             let Some(index) = T::DESCRIPTOR.indexes.get(position) else { continue };
             let key_len = if index.is_unique { 0 } else { key.len() };

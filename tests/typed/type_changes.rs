@@ -168,6 +168,41 @@ fn failed_upgrade_leaves_the_collection_to_the_old_release() {
     assert!(open().query_unique_by::<UserV2>("email", "ada@x").wait().unwrap().is_some());
 }
 
+// The check skipped unreadable records, so the new release could not read them, and the old release could not write.
+#[test]
+fn upgrade_is_refused_if_it_cannot_read_a_record() {
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "users")]
+    struct Released {
+        id: String,
+        email: i64,
+    }
+    let open = releases();
+    open().put(&Released { id: "a".into(), email: -1 }).wait().unwrap();
+    let refused = open().open_collection::<UserV2>().wait().unwrap_err();
+    assert!(refused.to_string().contains("was not upgraded"), "{refused}");
+    open().put(&UserV2 { id: "b".into(), email: String::new() }).wait().unwrap_err();
+    assert!(open().delete::<Released>("a").wait().unwrap());
+    open().open_collection::<UserV2>().wait().unwrap();
+}
+
+// The query was refused with `index_type_mismatch`, although the value had the type of the field.
+#[test]
+fn optional_tuple_is_found_in_its_index() {
+    #[derive(Collection, Serialize, Deserialize)]
+    struct Seat {
+        id: u8,
+        #[index]
+        place: Option<(u8, u8)>,
+    }
+    let store = releases()();
+    for (id, place) in [(1, Some((1, 2))), (2, Some((1, 3))), (3, None)] {
+        store.put(&Seat { id, place }).wait().unwrap();
+        let found = store.query_by::<Seat>("place", &place).wait().unwrap();
+        assert_eq!(found.iter().map(|seat| seat.id).collect::<Vec<_>>(), [id]);
+    }
+}
+
 #[test]
 fn duplicates_in_a_new_unique_index_can_be_deleted() {
     let open = releases();

@@ -68,10 +68,12 @@ fn engine_equals_a_map() {
 }
 
 #[test]
+#[expect(clippy::print_stderr, reason = "--nocapture shows which seed finds each defect")]
 fn planted_defects_are_found() {
     use Defect::{CallersValueIndexed, EmptyWriteUnchecked, KeyEndParsed, QueueOvertaken};
     for defect in [QueueOvertaken, EmptyWriteUnchecked, CallersValueIndexed, KeyEndParsed] {
         let _planted = plant(defect);
-        assert!(on_an_adapter(0..30).is_err(), "{defect:?} is not found");
+        let Err(finding) = on_an_adapter(0..30) else { panic!("{defect:?} is not found") };
+        eprintln!("{defect:?}: {finding}");
     }
 }
