@@ -67,15 +67,23 @@ class Goals(unittest.TestCase):
 
     def test_both_builds_share_a_peer(self) -> None:
         """The verdict is on the first build's median."""
-        results = results_of({"prkdb": [80, 95, 200], "prkdb" + OTHER: [40, 50, 60], "valkey": [100, 100, 100]})
+        results = results_of({"prkdb": [80, 95, 200], "prkdb" + OTHER: [40, 50, 60], "pipeline": [100, 100, 100]})
+        results.comparisons = {"get-64": results.comparisons["get"]}
         cells = goals.table(results).splitlines()[-1].split(" | ")[2:]
-        self.assertEqual(cells, ["95.0 / 100", "0.95 (0.80-2.00)", "50.0 / 100", "0.50 (0.40-0.60)", "at least 0.9", "met |"])
+        self.assertEqual(cells, ["95.0 / 100", "0.95 (0.80-2.00)", "50.0 / 100", "0.50 (0.40-0.60)", "at least 0.55", "met |"])
 
     def test_each_build_has_its_own_base(self) -> None:
-        """The second build's leaders are not divided by the first build's single leader."""
-        rates = {"leaders": 10, "three": 20, "leaders" + OTHER: 30, "three" + OTHER: 40}
-        results = dataclasses.replace(results_of({}), comparisons={"put-64": {side: [{"rate": rates[side]}] for side in rates}})
+        """The second build's fifth minute is not divided by the first build's first seconds."""
+        rates = results_of({"late": [10], "early": [20], "late" + OTHER: [30], "early" + OTHER: [40]})
+        results = dataclasses.replace(rates, comparisons={"sustained": rates.comparisons["get"]})
         self.assertIn("| 10.0 / 20.0 | 0.50 | 30.0 / 40.0 | 0.75 | at least 0.8 | **missed** |", goals.table(results))
+
+    def test_a_goal_without_a_peer_compares_the_two_builds(self) -> None:
+        """It has no verdict without a second build."""
+        new = {"three": {"cpu_us": 100.0}}
+        self.assertEqual(self.verdict("get-three", new | {"three" + OTHER: {"cpu_us": 200}}), "met")
+        self.assertEqual(self.verdict("get-three", new | {"three" + OTHER: {"cpu_us": 150}}), "**missed**")
+        self.assertEqual(self.verdict("get-three", new), "not measured")
 
     def test_a_goal_with_two_ratios(self) -> None:
         """Sustained puts need both, and a late consumer needs one. A failed load meets no goal."""
@@ -90,9 +98,9 @@ class Goals(unittest.TestCase):
 
     def test_only_the_sides_of_the_goals_run(self) -> None:
         """Two goals of one comparison share its run."""
-        needed = goals.needed_sides(["put-64", "leaders", "get"])
+        needed = goals.needed_sides(["put-64", "connections", "get-three"])
         plan = rounds.Plan(list(needed), [], 1, Setup(Path(), 1), None, Path(), needed)
-        self.assertEqual(plan.comparisons(), {"get": ["valkey", "prkdb"], "put-64": ["valkey", "prkdb", "three", "leaders"]})
+        self.assertEqual(plan.comparisons(), {"put-64": ["valkey", "prkdb", "connections", "pipeline"], "get-three": ["three"]})
         self.assertFalse(plan.needs("etcd") or plan.needs("kafka"))
 
 
@@ -170,23 +178,32 @@ class Pages(unittest.TestCase):
         self.assertNotIn(">111<", (self.project / pages.CHART_FILE).read_text())
 
     def test_a_refusal_changes_nothing(self) -> None:
-        """Shortened loads are refused, and so is a table whose end marker is lost."""
+        """Very short loads are refused, and so is a table whose end marker is lost."""
         keys = self.project / "docs/benchmarks/keys.md"
         keys.write_text(keys.read_text().replace("<!-- end -->", "", 1))
         results, before = results_of({"prkdb": [1]}), self.files()
-        with self.assertRaisesRegex(ValueError, "--scale 0.1"):
-            pages.publish(dataclasses.replace(results, scale=0.1), self.project)
+        with self.assertRaisesRegex(ValueError, "--scale 0.05"):
+            pages.publish(dataclasses.replace(results, scale=0.05), self.project)
         with self.assertRaisesRegex(ValueError, "check keys$"):
             pages.publish(results, self.project)
         self.assertEqual(self.files(), before)
 
-    def test_runs_of_different_binaries_are_not_joined(self) -> None:
-        """A later run of the same binary replaces its comparisons."""
-        results, later = results_of({"prkdb": [1]}), results_of({"prkdb": [2]})
-        with self.assertRaisesRegex(ValueError, "binary_sha256"):
-            results.update(dataclasses.replace(later, binary_sha256="def"))
-        results.update(later)
-        self.assertEqual(results.rounds("get", "prkdb", "rate"), [2])
+    def test_joined_runs_keep_their_machines_and_scales(self) -> None:
+        """A later run replaces all sides of its comparisons, and each row says which run it is from."""
+        first = results_of({"prkdb": [111], "valkey": [222]})
+        first.comparisons["produce"] = {"prkdb": [{"mb_s": 333}], "prkdb" + OTHER: [{"mb_s": 7654321}]}
+        later = dataclasses.replace(results_of({"prkdb": [444]}), machine="another machine", scales={"get": 0.5})
+        pages.publish(first.joined(later), self.project)
+        files = self.files()
+        readme = files[self.project / "README.md"]
+        self.assertIn("produce, MB/s (run 1) | 333 |", readme)
+        self.assertIn("gets/s (run 2, scale 0.5) | 444 | | | not measured |", readme)
+        self.assertIn("- Run 1: a machine.\n- Run 2: another machine.", readme)
+        self.assertNotIn("7654321", "".join(files.values()))
+        saved = Results.read(self.project / pages.RESULTS_FILE)
+        pages.publish(saved, self.project)
+        self.assertEqual(self.files(), files)
+        self.assertEqual(saved.joined(first), first)
 
     def test_a_failed_load_loses_no_other(self) -> None:
         """The sides alternate, and the file has every round that succeeded."""

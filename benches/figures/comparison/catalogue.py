@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from . import backlog, disk, loads
+from . import backlog, disk, embedded, loads
 from .loads import HEADLINE_SECONDS, Load, Setup
 from .results import Figures
 
@@ -18,6 +18,8 @@ PARTITIONS_SECONDS = 60
 WARMUP_SECONDS_MAX = 5
 # Sides that are PrkDB with its defaults. `--other` repeats only these, since an older build may lack an option.
 OWN_SIDES = ["prkdb", "calls", "connections", "three", "leaders", "cached", "cold", "early", "late"]
+# The same for the embedded engine and `--other-stores`.
+OWN_STORES = ["engine", embedded.IN_FLIGHT]
 
 
 @dataclass(frozen=True)
@@ -93,6 +95,11 @@ def sustained(about: str, cleanup: str) -> Comparison:
     return Comparison(about, {"early": early, "late": late}, has_one_round=True)
 
 
+def stores(about: str, work: str, sides: dict[str, str]) -> Comparison:
+    """Compares embedded stores."""
+    return Comparison(about, {side: partial(embedded.measure, work, store) for side, store in sides.items()})
+
+
 def fast_loop(seconds: float, flags: int, setup: Setup) -> Figures:
     """Writes as fast as the disk syncs."""
     return disk.fast_loop(seconds * setup.scale, flags)
@@ -142,6 +149,12 @@ NEIGHBOUR = Comparison(
     "a producer beside a consumer that reads 10 GB from the disk",
     {"prkdb": partial(backlog.produce_beside_consumer, NEIGHBOUR_BYTES)},
 )
+FOLLOWED = Comparison(
+    "four Kafka producers with large batches, and a consumer that keeps up",
+    {side: partial(loads.franz_go, 16, HEADLINE_SECONDS, f"{LARGE} -follow", 1, side) for side in ("prkdb", "kafka-cache")},
+    brokers=1,
+    warm_up=partial(loads.franz_go, 16, WARMUP_SECONDS_MAX, f"{LARGE} -follow", 1, "kafka-cache"),
+)
 
 # Neighbours with the same number of brokers share them.
 COMPARISONS = {
@@ -149,6 +162,9 @@ COMPARISONS = {
     "get": keys("gets of one client", "get", 1),
     "put-64": keys("puts of 64 clients, on one node and on three", "put", 64),
     "get-64": keys("gets of 64 clients, on one node and on three", "get", 64),
+    "get-three": Comparison("gets of one client on three nodes", {"three": loads.confirmed_gets}),
+    "embedded-puts": stores("single synced puts into embedded stores", "puts", embedded.PUT_STORES),
+    "embedded": stores("batches, gets and indexed lookups in embedded stores", "load,lookups", embedded.STORES),
     "sustained": sustained("five minutes of puts on five million keys", "keep"),
     "compacted": sustained("the same in a compacted collection", "compact"),
     "produce": also_direct(PRODUCE, "prkdb", "three"),
@@ -160,6 +176,7 @@ COMPARISONS = {
     "waiting-64": franz_go("64 Kafka producers that wait for each answer", 16, HEADLINE_SECONDS, WAITING),
     "waiting": franz_go("one Kafka producer that waits for each answer", 1, 1.5, "-one-by-one -linger 0s"),
     "partitions": franz_go("10 MB/s into 100 partitions", 100, PARTITIONS_SECONDS, PACED),
+    "followed": FOLLOWED,
     "batches": also_direct(franz_go("four Kafka producers with large batches", 16, HEADLINE_SECONDS, LARGE), "prkdb"),
     "librdkafka": Comparison("small records through librdkafka", beside_kafka(loads.librdkafka), brokers=1),
     "commit-8": commits("transactions of 8 clients", 8),

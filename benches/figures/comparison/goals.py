@@ -3,14 +3,17 @@
 import statistics
 from dataclasses import dataclass
 
-from .catalogue import OWN_SIDES
+from .catalogue import OWN_SIDES, OWN_STORES
 from .results import OTHER, Results
 from .tables import NOT_MEASURED, markdown, ratios, spread, terms
 
 
 @dataclass(frozen=True)
 class Ratio:
-    """A ratio, written as a cell of `tables`, and the limit that its median must keep."""
+    """A ratio, written as a cell of `tables`, and the limit that its median must keep.
+
+    If the cell has only one side, the ratio is that of the first build to the second build.
+    """
 
     label: str
     cell: str
@@ -19,7 +22,12 @@ class Ratio:
 
     def rounds(self, results: Results, build: str) -> list[list[float | None]]:
         """Returns the dividends and the divisors. Both builds share the rounds of a peer."""
-        return [results.rounds(name, side + build * (side in OWN_SIDES), figure) for name, side, figure in terms(self.cell)]
+        own = OWN_SIDES + OWN_STORES
+        both = [results.rounds(name, side + build * (side in own), figure) for name, side, figure in terms(self.cell)]
+        if len(both) == 1:
+            [(name, side, figure)] = terms(self.cell)
+            both.append(results.rounds(name, side + OTHER, figure))
+        return both
 
     def holds(self, results: Results) -> bool | None:
         """Returns whether the first build keeps the limit; None if it was not measured."""
@@ -47,6 +55,12 @@ GOALS = {
     "produce": Goal([Ratio("produce, MB/s: PrkDB / loop of writes and syncs", "produce prkdb/loop disk_mb_s", 1.2)]),
     "produce-cpu": Goal([Ratio("produce, CPU s/GB: node / loop", "produce prkdb/loop cpu_s_gb", 0.8, is_upper_limit=True)]),
     "batches": Goal([Ratio("large batches, MB/s: PrkDB / Kafka, not synced", "batches prkdb/kafka-cache mb_s", 1)]),
+    "followed": Goal(
+        [
+            Ratio("large batches with a consumer, MB/s: PrkDB / Kafka, not synced", "followed prkdb/kafka-cache mb_s", 1),
+            Ratio("their server CPU, s/GB", "followed prkdb/kafka-cache cpu_s_gb", 1, is_upper_limit=True),
+        ]
+    ),
     "backlog": Goal(
         [
             Ratio("consume, MB/s: from the disk / from memory", "backlog cold/cached read_mb_s", 0.9),
@@ -57,10 +71,13 @@ GOALS = {
     "partitions": Goal(
         [Ratio("100 partitions, p99, ms: PrkDB / Kafka, not synced", "partitions prkdb/kafka-cache p99_ms", 0.5, True)]
     ),
-    "put": Goal([Ratio("1 client, puts/s: PrkDB / Valkey", "put prkdb/valkey rate", 1)]),
-    "put-64": Goal([Ratio("64 clients, puts/s: one stream / 64 connections to Valkey", "put-64 prkdb/valkey rate", 2)]),
-    "get": Goal([Ratio("1 client, gets/s: PrkDB / Valkey", "get prkdb/valkey rate", 0.9)]),
-    "leaders": Goal([Ratio("three nodes, puts/s: all lead / one leads", "put-64 leaders/three rate", 0.8)]),
+    "put-64": Goal([Ratio("64 in flight, puts/s: one stream / Valkey's pipeline", "put-64 prkdb/pipeline rate", 0.8)]),
+    "get-64": Goal([Ratio("64 in flight, gets/s: one stream / Valkey's pipeline", "get-64 prkdb/pipeline rate", 0.55)]),
+    "connections": Goal([Ratio("64 connections, puts/s: PrkDB / Valkey", "put-64 connections/valkey rate", 0.7)]),
+    "get-three": Goal(
+        [Ratio("three nodes, CPU µs for a get: this build / the other", "get-three three cpu_us", 0.5, is_upper_limit=True)]
+    ),
+    "embedded": Goal([Ratio("embedded, 256 in flight, puts/s: this build / the other", "embedded-puts in-flight puts_s", 2)]),
     "sustained": sustained("sustained", "keys"),
     "compacted": sustained("compacted", "compacted keys"),
     "neighbour": Goal(
@@ -99,8 +116,9 @@ def table(results: Results, names: list[str] | None = None) -> str:
                 both = ratio.rounds(results, build)
                 medians = [spread([value for value in each if value is not None], has_range=False) for each in both]
                 row += [" / ".join(medians), spread(ratios(*both))]
-            limit = f"{'at most' if ratio.is_upper_limit else 'at least'} {ratio.limit:.1f}"
+            limit = f"{'at most' if ratio.is_upper_limit else 'at least'} {float(ratio.limit)}"
             rows.append([*row, limit, "" if number else verdict(goal, results)])
     header = ["", "work", "this build", "ratio", *["the other", "its ratio"] * has_other, "goal", "verdict"]
-    note = "" if results.scale == 1 else f"\nThese loads had --scale {results.scale}, and the goals are for the full loads.\n"
+    short = [f"{name}={results.scale_of(name):g}" for name in results.comparisons if results.scale_of(name) != 1]
+    note = f"\nThe goals are for the full loads, but these loads were scaled: {' '.join(short)}\n" if short else ""
     return markdown(header, rows) + note if rows else ""

@@ -52,6 +52,8 @@ class Setup:
     brokers: Servers | None = None
     # Further options of `prkdb serve`.
     serve_options: tuple[str, ...] = ()
+    # The build of benches/peers, which contains the embedded stores.
+    stores: Path | None = None
 
     def prkdb(self, nodes: int = 1, shards: int = 1) -> contextlib.AbstractContextManager[tuple[Cluster, Servers]]:
         """Runs new nodes of this build."""
@@ -109,6 +111,17 @@ def prkdb_keys(operation: str, clients: int, setup: Setup, nodes: int = 1, shard
     times = f"--duration {setup.duration(HEADLINE_SECONDS)} --warmup {setup.duration(WARMUP_SECONDS)}"
     with setup.prkdb(nodes, shards) as (cluster, _):
         return bench(cluster, f"{operation} --clients {clients} --keyspace {KEYS} --value-size {VALUE_BYTES} {times} {options}")
+
+
+def confirmed_gets(setup: Setup) -> Figures:
+    """Measures the CPU time of three nodes for each linearizable get of one client."""
+    # The time includes the preparation, so there is only one key to write, and no warm-up.
+    line = f"get --clients 1 --keyspace 1 --value-size {VALUE_BYTES} --warmup 0s --duration {setup.duration(HEADLINE_SECONDS)}"
+    with setup.prkdb(3) as (cluster, running):
+        before = running.cpu_seconds()
+        figures = bench(cluster, line)
+        used = running.cpu_seconds() - before
+    return figures | {"cpu_us": used * 1e6 / (figures["rate"] * HEADLINE_SECONDS * setup.scale)}
 
 
 def prkdb_connections(operation: str, clients: int, setup: Setup) -> Figures:

@@ -3,31 +3,28 @@
 import re
 from pathlib import Path
 
-from . import chart, goals, tables
+from . import chart, goals, sources, tables
 from .layout import CHART, TABLES
 from .results import Results
 
 PAGES = ["README.md", "docs/benchmarks.md", *(f"docs/benchmarks/{name}.md" for name in ("streams", "keys", "clusters"))]
 CHART_FILE = "docs/benchmarks/chart.svg"
 RESULTS_FILE = "benches/results/comparisons.json"
+PUBLISHED_SCALE_MIN = 0.1
 MARKED = re.compile(r"(<!-- figures: (\S+) -->\n)(?:(?!<!-- figures: ).)*?(<!-- end -->)", re.S)
 
 
 def blocks(results: Results) -> dict[str, str]:
     """Returns the text for each pair of markers."""
-    count = max((len(rounds) for sides in results.comparisons.values() for rounds in sides.values()), default=0)
-    versions = ", ".join(f"{name} {version}" for name, version in results.versions.items())
-    facts = [["machine", results.machine], ["PrkDB", results.build], ["others", versions], ["rounds", str(count)]]
-    return {name: tables.render(table, results) for name, table in TABLES.items()} | {
-        "run": tables.markdown(["measured on", results.date], facts),
-        "machine": f"Medians on {results.machine}. Clients and servers share the machine.\n",
-    }
+    texts = {name: tables.render(sources.annotated(table, results), results) for name, table in TABLES.items()}
+    return texts | {"run": sources.runs_table(results), "machine": sources.machines(results)}
 
 
 def publish(results: Results, project: Path) -> None:
     """Writes the pages, the chart and the raw results. Changes nothing, and raises ValueError, if it cannot write all."""
-    if results.scale != 1:
-        raise ValueError(f"these results are of --scale {results.scale}, and the docs describe the full loads")
+    for name in (name for run in results.runs() for name in run.comparisons):
+        if (scale := results.scale_of(name)) < PUBLISHED_SCALE_MIN:
+            raise ValueError(f"{name} ran with --scale {scale}, which is too short to publish: use {PUBLISHED_SCALE_MIN} or more")
     results = results.without_other()
     texts, pages = blocks(results), {project / page: (project / page).read_text() for page in PAGES}
     marked = sorted(match[2] for text in pages.values() for match in MARKED.finditer(text))

@@ -87,6 +87,15 @@ def build_prkdb(profile: str) -> Path:
     return Path(target, profile, "prkdb")
 
 
+def build_stores() -> Path:
+    """Builds the program that compares the embedded stores, and returns its path."""
+    say("building benches/peers")
+    target = PROJECT / "target/peers"
+    options = ["--manifest-path", PROJECT / "benches/peers/Cargo.toml", "--target-dir", target]
+    run("cargo", "build", "--release", "--locked", *options, seconds=BUILD_SECONDS_MAX)
+    return target / "release/peers"
+
+
 def versions() -> dict[str, str]:
     """Returns the versions of the peers and of the Kafka clients."""
     printed = {

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from . import programs, servers
-from .catalogue import COMPARISONS, OWN_SIDES, warm_up_jvm
+from .catalogue import COMPARISONS, OWN_SIDES, OWN_STORES, warm_up_jvm
 from .loads import Load, Setup
 from .programs import PROJECT, Failure, run, say
 from .results import OTHER, Figures, Results
@@ -37,6 +37,9 @@ class Plan:
     file: Path
     # Sides of single comparisons, in place of `sides`.
     sides_of: dict[str, set[str]] = dataclasses.field(default_factory=dict)
+    # Scales of single comparisons, in place of the scale of `setup`.
+    scales: dict[str, float] = dataclasses.field(default_factory=dict)
+    other_stores: Path | None = None
 
     def comparisons(self) -> dict[str, list[str]]:
         """Returns the comparisons to run, with their sides."""
@@ -106,11 +109,14 @@ def attempt(label: str, load: Load, setup: Setup) -> Figures:
 def compare(name: str, plan: Plan, setup: Setup, results: Results) -> None:
     """Runs all rounds of one comparison, every second one in reverse order, and saves the results after each load."""
     comparison, began = COMPARISONS[name], time.monotonic()
+    setup = dataclasses.replace(setup, scale=plan.scales.get(name, setup.scale))
     turns = []
     for side in plan.comparisons()[name]:
         turns.append((side, comparison.sides[side], setup))
         if plan.other and side in OWN_SIDES:
             turns.append((side + OTHER, comparison.sides[side], dataclasses.replace(setup, binary=plan.other)))
+        if plan.other_stores and side in OWN_STORES:
+            turns.append((side + OTHER, comparison.sides[side], dataclasses.replace(setup, stores=plan.other_stores)))
     if setup.brokers:
         # The side without syncs runs no other code of the broker.
         attempt(f"{name}, warm-up, kafka", comparison.warm_up or comparison.sides["kafka"], setup)

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! DIR is on the disk that is measured; every run has a directory of its own in it, which is removed. strace
-//! must be installed. Run it on a machine that does nothing else. Each round does five kinds of work (`--work` takes
+//! must be installed, unless `--no-strace` omits the counts of syncs.
+//! Run it on a machine that does nothing else. Each round does five kinds of work (`--work` takes
 //! some of them), each by one engine after the other in its own new store; the next round begins with the next engine.
 //! Printed are medians (smallest-largest) as tables in Markdown, and what is done meanwhile on stderr.
 //!
@@ -24,7 +25,7 @@
 //! takes no more; LMDB and SQLite may then be left damaged, as their documentation says. redb with
 //! `Durability::None` loses what follows the last synced commit when the program is killed.
 //!
-//! Rows *under way* are PrkDB alone: its calls return before the commit, so one thread has many. They are not
+//! Rows *in flight* are PrkDB alone: its calls return before the commit, so one thread has many. They are not
 //! "one after the other", have no time for each, and are no row to hold the others to.
 //!
 //! A million pairs fit into every engine's memory: fjall, redb and SQLite have caches of 256 MiB. Everything
@@ -63,7 +64,7 @@ use crate::{
     report::{Counted, Results, Run},
 };
 
-const USAGE: &str = "usage: peers DIR [--rounds 3] [--keys 1000000] [--seconds 3] [--only ID,ID] [--work WORK,WORK] [--results FILE]";
+const USAGE: &str = "usage: peers DIR [--rounds 3] [--keys 1000000] [--seconds 3] [--only ID,ID] [--work WORK,WORK] [--results FILE] [--no-strace]";
 
 /// What was asked for.
 struct Arguments {
@@ -74,12 +75,14 @@ struct Arguments {
     works: Vec<Work>,
     record_works: Vec<RecordWork>,
     results: Option<PathBuf>,
+    counts_syncs: bool,
 }
 
 impl Arguments {
     fn parse(words: &[String]) -> Result<Self> {
         let (mut dir, mut results) = (None, None);
         let mut rounds = 3;
+        let mut counts_syncs = true;
         let mut plan = Plan { keys: 1_000_000, time: Duration::from_secs(3) };
         let mut peers: Vec<&Peer> = PEERS.iter().collect();
         let (mut works, mut record_works) = (Work::ALL.to_vec(), RecordWork::ALL.to_vec());
@@ -105,6 +108,7 @@ impl Arguments {
                     works = names.map(work).collect::<Result<_>>()?;
                 }
                 "--results" => results = Some(PathBuf::from(value()?)),
+                "--no-strace" => counts_syncs = false,
                 option if option.starts_with('-') => bail!("{option} is not known\n{USAGE}"),
                 path if dir.is_none() => dir = Some(PathBuf::from(path)),
                 more => bail!("{more} is one argument too many\n{USAGE}"),
@@ -115,7 +119,7 @@ impl Arguments {
         let keys = plan.keys;
         ensure!(keys >= BATCH_PAIRS, "--keys {keys} is less than a batch of {BATCH_PAIRS}");
         ensure!(rounds > 0 && !plan.time.is_zero(), "--rounds and --seconds are at least 1");
-        Ok(Self { dir, rounds, plan, peers, works, record_works, results })
+        Ok(Self { dir, rounds, plan, peers, works, record_works, results, counts_syncs })
     }
 }
 
@@ -153,7 +157,7 @@ fn measure_all(arguments: &Arguments) -> Result<Results> {
         records: Vec::new(),
         before: Vec::new(),
     };
-    for work in works.iter().copied() {
+    for work in works.iter().copied().filter(|_| arguments.counts_syncs) {
         for peer in taking_part(peers, work) {
             let syncs = syncs::count(peer, work, dir)
                 .with_context(|| format!("count the syncs of {}, {}", peer.id, work.name()))?;
@@ -199,7 +203,7 @@ fn run(words: &[String]) -> Result<()> {
         return syncs::child(peer(id)?, work(name)?, Path::new(dir));
     }
     let arguments = Arguments::parse(words)?;
-    if !arguments.works.is_empty() {
+    if arguments.counts_syncs && !arguments.works.is_empty() {
         syncs::need_strace()?;
     }
     let results = measure_all(&arguments)?;

@@ -2,7 +2,7 @@
 //
 //	kafka create|load|delete -servers ADDRESSES -topic NAME [OPTION...]
 //
-// A load produces for a while. With -rate it reads meanwhile, with -one-by-one never, and otherwise afterwards.
+// A load produces for a while. With -rate or -follow it reads meanwhile, with -one-by-one never, and otherwise afterwards.
 package main
 
 import (
@@ -38,9 +38,16 @@ var (
 	size       = flag.Int("size", 100, "bytes of a value, at least 8")
 	rate       = flag.Int("rate", 0, "records a second of all producers; 0 is as many as possible")
 	oneByOne   = flag.Bool("one-by-one", false, "each producer waits for its record's answer")
+	follow     = flag.Bool("follow", false, "a consumer reads during the load, which ends when it has every record")
 	linger     = flag.Duration("linger", 5*time.Millisecond, "how long a producer collects a batch")
 	duration   = flag.Duration("duration", 4*time.Second, "how long to produce")
 )
+
+// With -follow, the producers pause while the consumer is this many bytes behind the acknowledged records.
+const maxLagBytes = 128 << 20
+
+// consumed counts the records that the consumer has received.
+var consumed atomic.Int64
 
 // samples collects times in milliseconds.
 type samples struct {
@@ -110,6 +117,9 @@ func produce(client *kgo.Client, start, end time.Time, acked *atomic.Int64, dela
 			due = start.Add(time.Duration(n) * time.Duration(*producers) * time.Second / time.Duration(*rate))
 			time.Sleep(time.Until(due))
 		} else if *oneByOne || n%64 == 0 {
+			for *follow && (acked.Load()-consumed.Load())*int64(*size) > maxLagBytes {
+				time.Sleep(time.Millisecond)
+			}
 			due = time.Now()
 		}
 		if due.After(end) {
@@ -162,6 +172,7 @@ func consume(wanted *atomic.Int64, delays *samples) {
 			}
 		})
 		cancel()
+		consumed.Store(got)
 	}
 }
 
@@ -176,8 +187,12 @@ func load() map[string]float64 {
 	var acked, wanted atomic.Int64
 	var delays samples
 	wanted.Store(math.MaxInt64)
-	if *rate > 0 {
-		reader.Go(func() { consume(&wanted, &delays) })
+	if *rate > 0 || *follow {
+		ages := &delays
+		if *follow {
+			ages = nil
+		}
+		reader.Go(func() { consume(&wanted, ages) })
 		time.Sleep(time.Second) // The reader finds the partitions.
 	}
 	used, start := serverSeconds(), time.Now()
@@ -185,9 +200,12 @@ func load() map[string]float64 {
 		writers.Go(func() { produce(client, start, start.Add(*duration), &acked, &delays) })
 	}
 	writers.Wait()
+	wanted.Store(acked.Load())
+	for *follow && consumed.Load() < wanted.Load() {
+		time.Sleep(time.Millisecond)
+	}
 	seconds := time.Since(start).Seconds()
 	used = serverSeconds() - used
-	wanted.Store(acked.Load())
 	reader.Wait()
 
 	gigabytes := float64(acked.Load()) * float64(*size) / 1e9
@@ -199,6 +217,9 @@ func load() map[string]float64 {
 		return map[string]float64{"mb_s": gigabytes * 1e3 / seconds, "p50_ms": p50, "p99_ms": p99}
 	}
 	result := map[string]float64{"mb_s": gigabytes * 1e3 / seconds, "cpu_s_gb": used / gigabytes}
+	if *follow {
+		return result
+	}
 	used, start = serverSeconds(), time.Now()
 	consume(&wanted, nil)
 	result["read_mb_s"] = gigabytes * 1e3 / time.Since(start).Seconds()

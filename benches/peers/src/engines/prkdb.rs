@@ -14,7 +14,7 @@ use crate::pairs::{Pair, key};
 /// Batches under way, where there may be more than one.
 const BATCHES_UNDER_WAY: usize = 16;
 /// Single puts under way, where there may be more than one.
-const PUTS_UNDER_WAY: usize = 64;
+const PUTS_UNDER_WAY: usize = 256;
 
 /// What a batch is written with.
 enum Batches {
