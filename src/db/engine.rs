@@ -3,7 +3,7 @@
 //! With one replica, Raft is not needed: entries commit in log order, once they are as durable as
 //! configured ([`Durability`]). Each opening starts a new term. Callers decide and append under one
 //! lock, and never wait for the disk while they hold it. Entries appended during a sync are covered
-//! by the next sync.
+//! by the next sync. While many entries are pending, consecutive puts share one entry and one batch.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,6 +19,7 @@ use super::{
     applier::{Applier, Waiting},
     builder::Durability,
     feed::WaitingFeeds,
+    put_run::{Callbacks, OpenRun, Submission, split},
     reply::{Replier, Reply},
 };
 use crate::storage::{
@@ -41,6 +42,8 @@ const IN_FLIGHT_BYTES_MAX: u64 = 128 << 20;
 const IN_FLIGHT_ENTRIES_MAX: usize = 16 << 10;
 /// Maximum number of writes that wait for room among those entries.
 const WAITING_MAX: usize = 64 << 10;
+/// Puts are collected into runs only while this many entries are pending, so that a few writers never miss a sync.
+const BUSY_ENTRIES: usize = 8;
 
 /// Interval at which a close checks whether the disk is full, or has failed.
 const STALL_CHECK: Duration = Duration::from_millis(100);
@@ -57,16 +60,12 @@ pub(super) struct Done {
     pub(super) append_time_ms: i64,
     /// The write's position; `None` if nothing was appended.
     pub(super) frame: Option<AppliedFrame>,
+    /// The position of the write's first record in that frame.
+    pub(super) position: usize,
 }
 
 /// Callback for the result of a write. Called once, or dropped if the outcome is unknown. Must return quickly.
 pub(super) type OnDone = Box<dyn FnOnce(Result<Done, DbError>) + Send>;
-
-/// A write and its callback.
-pub(super) struct Submission {
-    pub(super) request: WriteRequest,
-    pub(super) reply: OnDone,
-}
 
 struct Core {
     sequencer: Sequencer,
@@ -76,6 +75,8 @@ struct Core {
     last_lsn: Lsn,
     /// Writes that cannot be decided yet, in order. Nothing overtakes them.
     waiting: VecDeque<Submission>,
+    /// The newest puts. They are decided before any later write, and at the latest when the next entry is applied.
+    open_run: Option<OpenRun>,
     /// The first waiting write needs this entry to be applied, or needs room.
     waits_for: Option<u64>,
     /// Answers that depend on an unapplied entry.
@@ -126,6 +127,7 @@ impl Engine {
             next_index: last.index + 1,
             last_lsn: shard.synced_lsn(),
             waiting: VecDeque::new(),
+            open_run: None,
             waits_for: None,
             waiting_answers: BTreeMap::new(),
             is_closed: false,
@@ -182,39 +184,90 @@ impl Engine {
             drop(core);
             return reply(Err(refusal));
         }
-        core.waiting.push_back(Submission { request, reply });
         let mut replies = Vec::new();
-        if core.waiting.len() == 1 {
-            core.waits_for = None;
-            self.advance(&mut core, &mut replies);
-        }
+        self.admit(&mut core, request, reply, &mut replies);
         drop(core);
         send_replies(replies);
+    }
+
+    /// Adds a write to the open run, or queues it after that run.
+    fn admit(
+        &self,
+        core: &mut Core,
+        request: WriteRequest,
+        reply: OnDone,
+        replies: &mut Vec<PendingReply>,
+    ) {
+        if !core.open_run.as_ref().is_some_and(|run| run.accepts(&request)) {
+            self.finish_run(core, replies);
+            if core.waiting.is_empty() && core.sequencer.in_flight().0 >= BUSY_ENTRIES {
+                core.open_run = OpenRun::for_request(&request);
+            }
+        }
+        let Some(run) = &mut core.open_run else {
+            return self.enqueue(
+                core,
+                Submission { request, callbacks: Callbacks::One(reply) },
+                replies,
+            );
+        };
+        run.push(request, reply);
+        if run.is_full() {
+            self.finish_run(core, replies);
+        }
+    }
+
+    fn finish_run(&self, core: &mut Core, replies: &mut Vec<PendingReply>) {
+        if let Some(run) = core.open_run.take() {
+            self.enqueue(core, run.finish(), replies);
+        }
+    }
+
+    fn enqueue(&self, core: &mut Core, submission: Submission, replies: &mut Vec<PendingReply>) {
+        core.waiting.push_back(submission);
+        if core.waiting.len() == 1 {
+            core.waits_for = None;
+            self.advance(core, replies);
+        }
     }
 
     /// Decides as many queued writes as possible. Replies after releasing the lock: a callback may call back into the
     /// engine, or drop the last handle of the database.
     fn advance(&self, core: &mut Core, replies: &mut Vec<PendingReply>) {
         while core.waits_for.is_none() && core.sequencer.has_room() {
-            let Some(Submission { request, reply }) = core.waiting.pop_front() else { return };
+            let Some(Submission { request, callbacks }) = core.waiting.pop_front() else { return };
             let now = core.log_clock.now(self.clock.wall_ms(), self.clock.monotonic());
-            match self.shard.decide(&mut core.sequencer, &request, now.ms) {
+            let verdict = self.shard.decide(&mut core.sequencer, &request, now.ms);
+            if let Verdict::Answered { answer: Answer::Refused(refusal), .. } = &verdict
+                && let WriteRequest::Puts(run) = &request
+                && run.must_split_after(refusal.code)
+                && let Callbacks::Run(callbacks) = callbacks
+            {
+                for single in split(run, callbacks).into_iter().rev() {
+                    core.waiting.push_front(single);
+                }
+                continue;
+            }
+            match verdict {
                 Verdict::Accepted { frame, .. } => {
                     // Without the snapshot of a transaction, applying it copies no page of the key index.
                     drop(request);
-                    self.append(core, frame, reply);
+                    self.append(core, frame, callbacks.joined());
                 }
                 Verdict::WaitFor(entry) => {
                     core.waits_for = Some(entry);
-                    core.waiting.push_front(Submission { request, reply });
+                    core.waiting.push_front(Submission { request, callbacks });
                 }
                 // Unreachable: each write gets its own entry.
-                Verdict::Full => replies.push((reply, Err(DbError::Closed))),
+                Verdict::Full => replies.push((callbacks.joined(), Err(DbError::Closed))),
                 Verdict::Answered { rests_on: None, answer } => {
-                    replies.push((reply, self.answered(answer, None)));
+                    replies.push((callbacks.joined(), self.answered(answer, None)));
                 }
                 Verdict::Answered { rests_on: Some(entry), answer } => {
-                    core.waiting_answers.entry(entry).or_default().push((reply, answer));
+                    core.waiting_answers
+                        .entry(entry)
+                        .or_default()
+                        .push((callbacks.joined(), answer));
                 }
             }
         }
@@ -259,6 +312,7 @@ impl Engine {
             core.waits_for = None;
             self.advance(&mut core, &mut replies);
         }
+        self.finish_run(&mut core, &mut replies);
         if core.is_closed {
             self.has_progress.notify_all();
         }
@@ -268,14 +322,17 @@ impl Engine {
 
     /// Answers when everything that was appended before the call is synced.
     pub(super) fn sync(&self, reply: Replier<()>) {
-        let core = self.core();
+        let mut core = self.core();
         if core.is_closed {
             drop(core);
             return reply.answer(Err(self.applier.failure().unwrap_or(DbError::Closed)));
         }
+        let mut replies = Vec::new();
+        self.finish_run(&mut core, &mut replies);
         let last_lsn = core.last_lsn;
         // A callback that runs at once may call back into the engine.
         drop(core);
+        send_replies(replies);
         self.flusher.when_synced(last_lsn, Box::new(move || reply.answer(Ok(()))));
     }
 
@@ -284,15 +341,18 @@ impl Engine {
     pub(super) fn close(&self) -> bool {
         let mut core = self.core();
         core.is_closed = true;
+        let mut replies = Vec::new();
+        self.finish_run(&mut core, &mut replies);
         while !core.waiting.is_empty() && self.may_wait() {
             let waited = self.has_progress.wait_timeout(core, STALL_CHECK);
             core = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         let waiting = std::mem::take(&mut core.waiting);
         drop(core);
+        send_replies(replies);
         let is_complete = waiting.is_empty();
-        for Submission { reply, .. } in waiting {
-            reply(Err(DbError::Closed));
+        for Submission { callbacks, .. } in waiting {
+            callbacks.joined()(Err(DbError::Closed));
         }
         is_complete
     }
@@ -312,12 +372,13 @@ impl Engine {
         match answer {
             Answer::Duplicate { revision, append_time_ms, .. } => {
                 let revision = revision.or(rested_on).unwrap_or(0);
-                Ok(Done { revision, append_time_ms, frame: None })
+                Ok(Done { revision, append_time_ms, frame: None, position: 0 })
             }
             Answer::Absent { .. } => Ok(Done {
                 revision: rested_on.unwrap_or_else(|| self.shard.revision()),
                 append_time_ms: 0,
                 frame: None,
+                position: 0,
             }),
             Answer::Refused(refusal) => Err(self.refusal(refusal)),
         }
@@ -369,6 +430,7 @@ pub(super) fn done(applied: &Applied, frame: usize) -> Result<Done, DbError> {
         revision: applied.revision,
         append_time_ms: applied.append_time_ms,
         frame: Some(frame),
+        position: 0,
     })
 }
 

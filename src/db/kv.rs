@@ -60,7 +60,7 @@ pub struct Written {
     pub partition: u32,
     /// The record's offset, which is the key's version; 0 for a delete that found nothing.
     pub offset: u64,
-    /// The entry of the log that holds it.
+    /// The entry of the log that holds it. Puts that are in flight together may share an entry.
     pub revision: u64,
     /// When it was accepted, in milliseconds since 1970.
     pub append_time_ms: i64,
@@ -378,9 +378,9 @@ fn value(collection: &Collection, found: Found) -> Value {
 fn written(partition: u32, done: Done) -> Written {
     Written {
         partition,
-        offset: done.frame.map_or(0, |frame| frame.base_offset),
+        offset: done.frame.map_or(0, |frame| frame.base_offset + done.position as u64),
         revision: done.revision,
         append_time_ms: done.append_time_ms,
-        existed: done.frame.is_some_and(|frame| frame.replaced.is_some()),
+        existed: done.frame.is_some_and(|frame| frame.existed.contains(done.position)),
     }
 }
