@@ -203,11 +203,14 @@ def main(binary: str, minutes: float) -> bool:
     for node, address in zip(cluster.nodes, kafka, strict=True):
         node.options.append(f"--kafka={address}")
     with cluster:
-        load, stop, counts = Load(cluster, kafka), threading.Event(), Counter[str]()
+        load, counts = Load(cluster, kafka), Counter[str]()
         load.prepare()
         plan = {load.streams: 1, load.transaction: 1, load.keys: 2, load.group: 6, load.collection: 5, load.killed_readers: 10}
-        threads = [threading.Thread(target=repeat, args=(*it, stop, counts), daemon=True) for it in plan.items()]
-        for thread in threads:
+        stops = {step: threading.Event() for step in plan}
+        threads = {
+            step: threading.Thread(target=repeat, args=(step, plan[step], stops[step], counts), daemon=True) for step in plan
+        }
+        for thread in threads.values():
             thread.start()
         thirds = []
         try:
@@ -215,9 +218,10 @@ def main(binary: str, minutes: float) -> bool:
                 thirds.append(watch(cluster.nodes, minutes * 20))
                 print(f"after {minutes * number / 3:g} minutes: {dict(counts)}", flush=True)
         finally:
-            stop.set()
-            for thread in threads:
-                thread.join()
+            # The readers stop first, because they wait for records of the writers.
+            for step in reversed(plan):
+                stops[step].set()
+                threads[step].join()
         is_level = judge(thirds)
         if counts["failed"]:
             print(f"FAILED: {counts['failed']} steps of the load")
