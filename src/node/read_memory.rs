@@ -12,12 +12,12 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
-use futures_util::future::AbortHandle;
+use futures_util::{FutureExt as _, future::AbortHandle, task::AtomicWaker};
 use prkdb_driver::signal::lock;
 use tokio::{
     sync::{Notify, oneshot},
@@ -25,6 +25,7 @@ use tokio::{
 };
 
 use self::progress::{Moment, Progress};
+use crate::threads::repoll::Wakes;
 
 /// The reservation for one page. It does not shrink with the page, because a page always has a whole value or batch.
 const RESERVATION_BYTES: usize = 1 << 20;
@@ -78,11 +79,35 @@ pub(crate) struct Reservation {
 pub(crate) struct Transport {
     closer: AbortHandle,
     progress: Mutex<Progress>,
+    task: AtomicWaker,
+    is_probed: AtomicBool,
 }
 
 impl Transport {
     pub(crate) fn new(closer: AbortHandle) -> Arc<Self> {
-        Arc::new(Self { closer, progress: Mutex::new(Progress::new()) })
+        Arc::new(Self {
+            closer,
+            progress: Mutex::new(Progress::new()),
+            task: AtomicWaker::new(),
+            is_probed: AtomicBool::new(false),
+        })
+    }
+
+    /// Runs the connection, and counts the probes after which it has had a chance to send.
+    pub(crate) async fn serve<F: Future + Unpin>(&self, mut connection: F) -> F::Output {
+        std::future::poll_fn(|task| {
+            self.task.register(task.waker());
+            if self.is_probed.swap(false, Ordering::AcqRel) {
+                lock(&self.progress).count_probe();
+            }
+            connection.poll_unpin(task)
+        })
+        .await
+    }
+
+    fn probe(&self) {
+        self.is_probed.store(true, Ordering::Release);
+        self.task.wake();
     }
 }
 
@@ -91,6 +116,7 @@ impl Transport {
 pub(crate) struct Transfer {
     /// Resets the stream, which frees its pages.
     pub(crate) call: AbortHandle,
+    wakes: Arc<Wakes>,
     connection: Arc<Transport>,
     /// When the abort took effect.
     pub(crate) reset: OnceLock<Instant>,
@@ -100,10 +126,15 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    pub(crate) fn new(call: AbortHandle, connection: Arc<Transport>) -> Arc<Self> {
+    pub(crate) fn new(
+        call: AbortHandle,
+        wakes: Arc<Wakes>,
+        connection: Arc<Transport>,
+    ) -> Arc<Self> {
         let now = lock(&connection.progress).now();
         Arc::new(Self {
             call,
+            wakes,
             connection,
             reset: OnceLock::new(),
             progressed: Mutex::new(now),
@@ -212,9 +243,18 @@ impl ReadMemory {
         let is_blocked = !self.has_room(pages)
             && pages.last_grant.is_some_and(|at| at.elapsed() >= BLOCKED_TIME_MAX);
         let limit = if is_blocked { BLOCKED_TIME_MAX } else { STALL_TIME_MAX };
-        for (queued, transfer) in
-            pages.unsent.values().take_while(|(queued, _)| queued.time.elapsed() >= limit)
-        {
+        let older_than = |age: Duration| {
+            pages.unsent.values().take_while(move |(queued, _)| queued.time.elapsed() >= age)
+        };
+        // On an overloaded node, a page may wait for the task of its call or of its connection instead of for the client.
+        for (_, transfer) in older_than(STALL_CHECK_INTERVAL) {
+            if transfer.wakes.is_runnable() && !transfer.call.is_aborted() {
+                let now = lock(&transfer.connection.progress).excuse();
+                *lock(&transfer.progressed) = now;
+            }
+            transfer.connection.probe();
+        }
+        for (queued, transfer) in older_than(limit) {
             let since = (*lock(&transfer.progressed)).max(*queued);
             let progress = lock(&transfer.connection.progress);
             let is_stuck = transfer.reset.get().is_some_and(|at| at.elapsed() >= RESET_TIME_MAX);

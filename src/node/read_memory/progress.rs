@@ -12,6 +12,10 @@ const STEP_BYTES: usize = 16 << 10;
 /// The rounds that a stream with a window can miss: one that had already begun, and one while its task is being woken.
 const MISSED_ROUNDS_MAX: u64 = 2;
 
+/// A connection counts as stopped only after its task has run this often, with pauses in which the client could read.
+const PROBES_MIN: u32 = 4;
+const PROBE_PAUSE_MIN: Duration = Duration::from_millis(200);
+
 /// A moment in the life of a connection. A round ends when a page that was queued during that round has been sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment {
@@ -25,11 +29,20 @@ pub(super) struct Progress {
     round: u64,
     last_step: Instant,
     bytes_since_step: usize,
+    probes_since_step: u32,
+    last_probe: Instant,
 }
 
 impl Progress {
     pub(super) fn new() -> Self {
-        Self { round: 0, last_step: Instant::now(), bytes_since_step: 0 }
+        let now = Instant::now();
+        Self {
+            round: 0,
+            last_step: now,
+            bytes_since_step: 0,
+            probes_since_step: 0,
+            last_probe: now,
+        }
     }
 
     pub(super) fn now(&self) -> Moment {
@@ -43,13 +56,28 @@ impl Progress {
         self.bytes_since_step += bytes;
         if self.bytes_since_step >= STEP_BYTES {
             self.bytes_since_step = 0;
+            self.probes_since_step = 0;
             self.last_step = now.time;
         }
         now
     }
 
+    /// Notes that the connection's task is running after a probe.
+    pub(super) fn count_probe(&mut self) {
+        if self.last_probe.elapsed() >= PROBE_PAUSE_MIN {
+            self.last_probe = Instant::now();
+            self.probes_since_step = self.probes_since_step.saturating_add(1);
+        }
+    }
+
+    /// Notes that the node itself is delaying a page.
+    pub(super) fn excuse(&mut self) -> Moment {
+        self.probes_since_step = 0;
+        self.now()
+    }
+
     pub(super) fn has_stopped(&self, limit: Duration) -> bool {
-        self.last_step.elapsed() >= limit
+        self.last_step.elapsed() >= limit && self.probes_since_step >= PROBES_MIN
     }
 
     /// Returns whether a stream is stalled that has had an unsent page for `limit`, and has sent nothing `since`.
@@ -83,11 +111,19 @@ mod tests {
         assert!(!progress.is_stalled(recent, LIMIT));
     }
 
+    /// An overloaded node cancelled all streams of a connection whose task was waiting for a thread.
     #[tokio::test(start_paused = true)]
-    async fn stream_is_stalled_if_its_connection_only_trickles() {
+    async fn trickling_connection_is_stalled_only_if_the_node_could_have_sent_more() {
         let mut progress = Progress::new();
         tokio::time::advance(LIMIT).await;
         let last = progress.count(1, None);
+        for _ in 0..PROBES_MIN {
+            assert!(!progress.is_stalled(last, LIMIT));
+            tokio::time::advance(PROBE_PAUSE_MIN).await;
+            progress.count_probe();
+        }
         assert!(progress.is_stalled(last, LIMIT));
+        progress.excuse();
+        assert!(!progress.is_stalled(last, LIMIT));
     }
 }

@@ -21,11 +21,13 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallTas
     fn execute(&self, call: F) {
         // Boxed, or the task would have room for it twice.
         let (call, abort) = abortable(Box::pin(call));
+        let wakes = Arc::default();
         let control = CallControl {
             client: self.client,
             call: abort,
+            wakes: Arc::clone(&wakes),
             connection: Arc::clone(&self.connection),
         };
-        tokio::spawn(CALL.scope(control, polled_again(call.map(drop))));
+        tokio::spawn(CALL.scope(control, polled_again(wakes, call.map(drop))));
     }
 }

@@ -269,7 +269,8 @@ async fn serve_connection(
         Some(Err(error)) => return debug!(%error, "connection closed before it began"),
         None => return,
     };
-    let tasks = CallTasks { client: origin.address(), connection: Transport::new(closer) };
+    let transport = Transport::new(closer);
+    let tasks = CallTasks { client: origin.address(), connection: Arc::clone(&transport) };
     let service = service_fn(move |request: http::Request<Incoming>| {
         let accepted = (admitted.clone(), Arc::clone(&origin));
         gate::answer(Arc::clone(&node), services.clone(), accepted, request.map(Body::new))
@@ -277,11 +278,11 @@ async fn serve_connection(
     });
     let connection = TokioIo::new(Connection { stream, opening });
     let mut served = pin!(builder(tasks).serve_connection(connection, service));
-    let ended = match stop.run_until_cancelled(&mut served).await {
+    let ended = match stop.run_until_cancelled(transport.serve(&mut served)).await {
         Some(ended) => ended,
         None => {
             served.as_mut().graceful_shutdown();
-            served.await
+            transport.serve(served).await
         }
     };
     if let Err(error) = ended {

@@ -28,6 +28,7 @@ use crate::{
     outcome::Failure,
     quotas::Unread,
     read_memory::{Transfer, Transport, Unsent},
+    threads::repoll::Wakes,
 };
 
 /// Replies that are ready are sent together until they have this size.
@@ -45,6 +46,7 @@ pub(crate) struct CallControl {
     pub(crate) client: IpAddr,
     /// Aborts the task of the call, which resets its HTTP/2 stream.
     pub(crate) call: AbortHandle,
+    pub(crate) wakes: Arc<Wakes>,
     pub(crate) connection: Arc<Transport>,
 }
 
@@ -74,7 +76,8 @@ pub(super) async fn respond<T: Message + 'static>(
 ) -> Result<Response<Replies<T>>, Status> {
     let mut response = context.open_read(method, opening).await?;
     // A caller within the process has no transport, and reads the replies as they are.
-    let Ok(CallControl { client, call, connection }) = CALL.try_with(CallControl::clone) else {
+    let Ok(CallControl { client, call, wakes, connection }) = CALL.try_with(CallControl::clone)
+    else {
         return Ok(response);
     };
     let encoder = Box::new(Encoder {
@@ -83,7 +86,7 @@ pub(super) async fn respond<T: Message + 'static>(
         unread: context.client().map(|client| client.open_stream()).unwrap_or_default(),
         context: context.clone(),
         client,
-        transfer: Transfer::new(call, connection),
+        transfer: Transfer::new(call, wakes, connection),
     });
     let frames = stream::unfold(Some(encoder), |encoder| async move {
         let mut encoder = encoder?;

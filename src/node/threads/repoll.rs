@@ -29,14 +29,22 @@ pub(crate) struct ClientTasks(pub(crate) tokio::runtime::Handle);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for ClientTasks {
     fn execute(&self, task: F) {
-        self.0.spawn(polled_again(task));
+        self.0.spawn(polled_again(Arc::default(), task));
     }
 }
 
-#[derive(Default)]
-struct Wakes {
+/// The wake-ups of one task.
+#[derive(Debug, Default)]
+pub(crate) struct Wakes {
     state: AtomicU8,
     task: AtomicWaker,
+}
+
+impl Wakes {
+    /// Returns whether the task has been woken, and is waiting for a thread.
+    pub(crate) fn is_runnable(&self) -> bool {
+        self.state.load(Ordering::Acquire) == WOKEN
+    }
 }
 
 impl Wake for Wakes {
@@ -51,8 +59,8 @@ impl Wake for Wakes {
     }
 }
 
-pub(crate) async fn polled_again(future: impl Future<Output = ()>) {
-    let (mut future, wakes) = (pin!(future), Arc::new(Wakes::default()));
+pub(crate) async fn polled_again(wakes: Arc<Wakes>, future: impl Future<Output = ()>) {
+    let mut future = pin!(future);
     let waker = Waker::from(Arc::clone(&wakes));
     poll_fn(|context| {
         wakes.task.register(context.waker());
@@ -90,13 +98,16 @@ mod tests {
     fn each_wake_up_leads_to_a_poll_and_only_a_busy_task_yields() {
         for (own_wakes, polls, yields) in [(0, 1, 0), (1, 2, 0), (9, POLLS_MAX, 1)] {
             let wakers = RefCell::new(Vec::new());
-            let mut task = pin!(polled_again(poll_fn(|context| {
-                if wakers.borrow().len() < own_wakes {
-                    context.waker().wake_by_ref();
-                }
-                wakers.borrow_mut().push(context.waker().clone());
-                Poll::Pending
-            })));
+            let mut task = pin!(polled_again(
+                Arc::default(),
+                poll_fn(|context| {
+                    if wakers.borrow().len() < own_wakes {
+                        context.waker().wake_by_ref();
+                    }
+                    wakers.borrow_mut().push(context.waker().clone());
+                    Poll::Pending
+                })
+            ));
             let counter = Arc::new(Counter::default());
             let waker = Waker::from(Arc::clone(&counter));
             let woken = || counter.0.swap(0, Ordering::Relaxed);
