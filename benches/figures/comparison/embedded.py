@@ -23,5 +23,8 @@ def measure(work: str, store: str, setup: Setup) -> Figures:
         file = Path(folder, "results.json")
         run(setup.stores, folder, "--only", store, "--work", work, "--rounds", 1, *sizes, "--no-strace", "--results", file)
         report = json.loads(file.read_text())
-    lookups = {"lookups_s": each["value"] for each in report["records"] if each["what"] == "Lookups(1)"}
-    return dict(report["runs"][0]["figures"]) | lookups
+    figures: Figures = report["runs"][0]["figures"]
+    for record in report["records"]:
+        if record["what"] == "Lookups(1)":
+            figures["lookups_s"] = record["value"]
+    return figures

@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
@@ -27,7 +28,7 @@ class Results:
     # Scales of single comparisons, in place of `scale`.
     scales: dict[str, float] = dataclasses.field(default_factory=dict)
     # Earlier runs, oldest first, with the comparisons that no later run has repeated.
-    earlier: list[Self] = dataclasses.field(default_factory=list)
+    earlier: Sequence[Self] = dataclasses.field(default_factory=list)
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -66,7 +67,7 @@ class Results:
         for run in self.runs():
             if kept := {name: sides for name, sides in run.comparisons.items() if name not in repeated}:
                 earlier.append(dataclasses.replace(run, comparisons=kept, earlier=[]))
-        return dataclasses.replace(later, earlier=earlier + later.earlier)
+        return dataclasses.replace(later, earlier=[*earlier, *later.earlier])
 
     def without_other(self) -> Self:
         """Returns the results of the first build and of the peers."""
