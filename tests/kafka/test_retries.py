@@ -166,3 +166,14 @@ def test_request_is_discarded_only_if_its_client_has_timed_out(tmp_path: Path) -
         values = prkdb("consume t --exit-at-end --columns value --no-headers").split()
         assert sorted(values) == ["first", "hasty", "last", "unacknowledged"]
         until("the commit is applied, because clients do not wait for it", lambda: prkdb("consumer list -o ndjson"))
+
+
+def test_http_write_is_applied_if_its_client_half_closes_at_once(tmp_path: Path) -> None:
+    """The request was cancelled if the node read the end of its input before the write had started."""
+    with Node(PRKDB, tmp_path) as node, connect(node.http) as connection:
+        request = f"PUT /v1/collections/default/keys/k HTTP/1.1\r\nHost: {node.http}\r\nContent-Length: 1\r\n\r\nv"
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        connection.sendall(request.encode())
+        connection.shutdown(socket.SHUT_WR)
+        get = PRKDB, "-s", node.server, "get", "k"
+        until("the value is stored", lambda: run(*get, code=None, env={"HOME": str(tmp_path)}).strip() == "v")

@@ -4,11 +4,14 @@ use std::{collections::VecDeque, convert::Infallible, pin::pin, sync::Arc, time:
 
 use http_body_util::BodyExt as _;
 use hyper::{
+    Request,
+    body::Incoming,
     header::{CONNECTION, HeaderName, HeaderValue},
     server::conn::http1,
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use prkdb_driver::signal::lock;
 use tokio::{
     net::TcpStream,
     task::{AbortHandle, JoinSet},
@@ -19,6 +22,7 @@ use tracing::debug;
 
 use super::{
     Port,
+    half_close::{HalfClose, WriteStart},
     http::{HttpApi, respond},
 };
 use crate::{
@@ -87,12 +91,17 @@ async fn answer(
     let latest = progress.subscribe();
     let mut first_head = pin!(sleep(FIRST_HEAD_TIME_MAX));
     let has_request = || latest.has_changed().unwrap_or(true);
-    let service = service_fn(move |request| {
+    let write_start = WriteStart::default();
+    let stream = HalfClose::new(stream, Arc::clone(&write_start));
+    let service = service_fn(move |request: Request<Incoming>| {
+        let write_start = Arc::clone(&write_start);
+        *lock(&write_start) = (!request.method().is_safe()).then(Instant::now);
         let (node, api, origin) = (Arc::clone(&node), api.clone(), Arc::clone(&origin));
         let progress = Progress::clone(&progress);
         progress.send_replace(Instant::now());
         async move {
             let mut response = respond(&node, api, origin, request).await;
+            *lock(&write_start) = None;
             if !response.headers().contains_key(CONNECTION) {
                 response.headers_mut().extend([KEEP_ALIVE]);
             }

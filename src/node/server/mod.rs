@@ -8,6 +8,7 @@ mod check;
 pub(super) mod directory;
 mod gate;
 mod grpc;
+mod half_close;
 mod http;
 mod http_connections;
 mod listeners;
