@@ -40,25 +40,7 @@ impl Group {
             }
         });
         let requests = Box::pin(requests.take_until(stop.cancelled_owned()));
-        let trial = std::env::var_os("PRKDB_TRIAL_INLINE").is_some();
-        let appended = match self.executor.clone().filter(|_| trial) {
-            None => self.raft.stream_append(requests).boxed(),
-            Some(executor) => {
-                let (sender, passed) = tokio::sync::mpsc::channel(16);
-                let passed = tokio_stream::wrappers::ReceiverStream::new(passed);
-                let raft = self.raft.clone();
-                let opened = executor.spawn(async move { raft.stream_append(passed).boxed() });
-                let mut requests = requests;
-                tokio::spawn(async move {
-                    while let Some(request) = requests.next().await {
-                        let Ok(slot) = sender.reserve().await else { break };
-                        executor.lend(request.entries.len() <= 1);
-                        executor.run_here(|| slot.send(request));
-                    }
-                });
-                stream::once(opened).flat_map(stream::iter).flatten().boxed()
-            }
-        };
+        let appended = self.raft.stream_append(requests);
         appended.map(|result| Ok(messages::from_appended(&result.map_err(failed)?)))
     }
 
