@@ -18,6 +18,7 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
+from socket import create_connection
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from lib import kafka_wire as wire
@@ -193,6 +194,29 @@ async def check_frozen_clients(node: Node) -> None:
     expect(prkdb(node, "scan -c keys").count(MARK.decode()) == KEYS, "a scan has lost keys")
 
 
+def check_slow_consumer(node: Node, kafka: str) -> None:
+    """A Kafka consumer reads too slowly for its socket to become writable. The node must close only the stalled ones."""
+    starts = wire.array([wire.string("large") + wire.array([struct.pack(">iqi", 0, 0, 50 << 20)])])
+    request = struct.pack(">hhihiiiib", 1, 4, 0, -1, -1, 500, 1, 50 << 20, 0) + starts
+    host, _, port = kafka.rpartition(":")
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(create_connection((host, int(port)), SECONDS_MAX)) for _ in range(41)]
+        sockets[0].sendall(len(request).to_bytes(4) + request)
+        response = sockets[0].makefile("rb")
+        left = int.from_bytes(response.read(4))
+        closed = node.log.read_text().count("closing a connection")
+        for stalled in sockets[1:]:
+            stalled.sendall(len(request).to_bytes(4) + request)
+
+        def read_a_little() -> bool:
+            nonlocal left
+            left -= len(response.read(min(left, 16 << 10)))
+            return node.log.read_text().count("closing a connection") > closed + 1
+
+        wait_until("stalled consumers are closed", read_a_little)
+        expect(len(response.read(left)) == left, "a slow consumer was closed")
+
+
 async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     """Runs the readers and the compaction."""
     name = b"\x0a\x04keys"
@@ -244,6 +268,7 @@ def main() -> None:
         fill(node, kafka)
         asyncio.run(check(node, kafka, options.times, options.stall_every))
         asyncio.run(check_frozen_clients(node))
+        check_slow_consumer(node, kafka)
 
 
 if __name__ == "__main__":

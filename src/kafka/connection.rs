@@ -291,7 +291,10 @@ async fn send(
             unread.begin();
             unread
         });
-        if unread.time() >= STALL_TIME_MAX && node.limits().is_short_of_answers() {
+        if unread.time() >= STALL_TIME_MAX
+            && node.limits().is_short_of_answers()
+            && !session.origin.has_read_within(STALL_TIME_MAX)
+        {
             node.metrics().limit(names::NODE_ANSWERS);
             let reason = format!(
                 "the client is not reading its response, and memory is short ({})",

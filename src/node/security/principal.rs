@@ -194,6 +194,13 @@ impl Origin {
         self.socket.get().is_some_and(|socket| socket.has_given_up(self.is_encrypted))
     }
 
+    /// Returns whether the client has accepted data within a time. Writes do not show that for a slow client, because a
+    /// full socket becomes writable only after a third of its buffer has been sent.
+    pub fn has_read_within(&self, time: std::time::Duration) -> bool {
+        let idle = self.socket.get().and_then(super::socket::Observer::since_last_send);
+        idle.is_some_and(|idle| idle < time)
+    }
+
     /// Returns whether it has shown a trusted certificate.
     pub fn has_certificate(&self) -> bool {
         self.certificate.is_some()

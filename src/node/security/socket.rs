@@ -6,6 +6,7 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex, OnceLock, Weak},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures_util::FutureExt as _;
@@ -43,6 +44,13 @@ impl Socket {
 }
 
 impl Observer {
+    /// Returns the time since the kernel last sent data.
+    pub(super) fn since_last_send(&self) -> Option<Duration> {
+        let tcp = self.tcp.upgrade()?;
+        let info = prkdb_storage::log::tcp_info(lock(&tcp).as_fd())?;
+        Some(Duration::from_millis(info.tcpi_last_data_sent.into()))
+    }
+
     /// Returns whether the client has waited in vain for a response, and has then closed the connection.
     pub(super) fn has_given_up(&self, is_encrypted: bool) -> bool {
         let Some(tcp) = self.tcp.upgrade() else { return true };
