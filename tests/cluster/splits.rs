@@ -286,3 +286,19 @@ fn splits_of_level_2_stay_readable_and_are_finished() {
     cluster.has_keys("begun", "a,1 n,2 x,3 y,5 z,4");
     assert_eq!(cluster.records("begun").len(), 5);
 }
+
+#[test]
+fn a_watch_reports_the_time_to_live_of_a_key_whose_child_partition_has_moved() {
+    let cluster = node(&[]);
+    cluster.must(0, "collection create users --partitioner range --ttl 1h");
+    cluster.must(0, "put -c users a 1");
+    let initial = cluster.rows(0, "watch -c users --initial --exit-at-end");
+    let token = initial[0]["token"].as_str().unwrap();
+    cluster.must(0, "put -c users z 1");
+    cluster.split("users:0", "m");
+    for (partition, shard) in [(0, 1), (1, 2)] {
+        cluster.must(0, &format!("partition move users:{partition} --to-shard {shard} --wait"));
+    }
+    let events = cluster.rows(0, &format!("watch -c users --from {token} --exit-at-end"));
+    assert!(events[0]["key"] == "z" && events[0]["ttl_ms"].is_u64(), "{events:?}");
+}

@@ -173,12 +173,15 @@ impl Source {
     /// Replaces the time to live that the record of a put states by the time that remains. Only the index knows that
     /// time, so a value that was replaced meanwhile keeps the stated one; its key has a later event.
     pub(super) fn update_ttl(&self, event: &mut Event) {
+        // After a split, the key may be in a child of the event's partition, and that child in another shard.
+        let has_ranges = !self.route.collection.layout.ranges.is_empty();
+        let number = if has_ranges { self.route.partition_of(&event.key) } else { event.partition };
         if event.kind == EventKind::Put
-            && let Ok((shard, _)) = self.place(event.partition)
+            && let Ok((shard, _)) = self.place(number)
             && let Some(leaf) = shard.leaf(self.route.collection.id, &event.key)
             && leaf.version == event.version
         {
-            event.ttl_ms = self.remaining_ttl(event.partition, &leaf);
+            event.ttl_ms = self.remaining_ttl(number, &leaf);
         }
     }
 
