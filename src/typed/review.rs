@@ -133,7 +133,7 @@ fn with_upgrade_hint(error: DbError) -> DbError {
         return error;
     }
     let message = format!(
-        "{error}. The collection was not upgraded, so use the previous release of the program for that, or correct the struct that reads this record"
+        "{error}. Only the previous release of the program can do that, because the collection was not upgraded. Otherwise, correct the struct that reads this record"
     );
     refused(error.code(), message)
 }
