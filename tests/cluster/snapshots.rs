@@ -146,6 +146,8 @@ async fn a_damaged_old_record_keeps_another_node_away_and_ends_nobody() {
         let produce = ["produce", "c", file.to_str().unwrap(), "--compression", "none"];
         assert!(cluster.prkdb(0, &produce).status.success());
     }
+    // A start verifies the log after the last checkpoint, and would refuse the damage there.
+    cluster.must(0, "snapshot create");
     cluster.signal(0, "TERM");
     assert_eq!(cluster.ended(0), Some(0));
     damage(&cluster.data(0), b"event 77 ");
