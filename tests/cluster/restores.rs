@@ -109,6 +109,23 @@ fn a_copy_that_is_larger_than_its_original_gets_the_retention_that_it_needs() {
     assert_eq!(cluster.must(0, "scan -c copy --count"), "21");
 }
 
+/// The node deletes an inherited key up to a second after it has removed its record, and the backup is usually in between.
+#[test]
+fn a_copy_has_no_inherited_key_whose_record_a_retention_has_removed() {
+    let cluster = Cluster::start(1);
+    cluster.must(0, "collection create users --partitioner range");
+    cluster.must(0, "put -c users x removed");
+    cluster.must(0, "put -c users y kept");
+    cluster.must(0, "partition split users:0 --at m --wait --yes");
+    cluster.must(0, "collection alter users --retention 1B");
+    wait_until("the first record is removed", || {
+        cluster.numbers("collection describe users", "log_start").first() == Some(&1)
+    });
+    cluster.must(0, "backup create backup");
+    cluster.must(0, "backup restore backup --collection users --as copy");
+    assert_eq!(cluster.keys(0, "copy"), "y,kept");
+}
+
 #[test]
 fn the_node_that_serves_a_backup_for_a_copy_takes_only_its_own_key() {
     let mut cluster = Cluster::new(1).with(&WITH_USERS);

@@ -7,6 +7,7 @@ use prkdb_client::{
     Client, ClientError, Clock, Consumer, ConsumerOptions, Delete, Producer, ProducerOptions, Put,
     Record, Row, Scan, latest::wire,
 };
+use prkdb_storage::kv::layout::{Layout, Range};
 use prkdb_types::{
     Compression,
     headers::{self, Operation, Ttl, TtlText},
@@ -171,6 +172,7 @@ async fn correct_keys(
     (cluster, target): Place<'_>,
     time: &mut TargetTime<'_>,
 ) -> Result<()> {
+    let first_versions = first_versions((backup, name)).await?;
     let mut originals = backup.scan(Scan::new(name)).await?;
     let mut copies = cluster.scan(Scan::new(target)).await?;
     let mut copied = copies.next_row().await?;
@@ -188,6 +190,8 @@ async fn correct_keys(
             if is_same_record(row, &original) {
                 continue;
             }
+        } else if first_versions.get(&original.partition).is_some_and(|it| original.version < *it) {
+            continue;
         }
         let mut put =
             Put::new(target, original.key, original.value).timestamp_ms(original.timestamp_ms);
@@ -200,6 +204,22 @@ async fn correct_keys(
         }
         cluster.put(put).await?;
     }
+}
+
+/// Returns for each range the version before which its inherited keys have lost their records. The node deletes such keys
+/// about a second after a retention, so a backup can still contain them.
+async fn first_versions((backup, name): Place<'_>) -> Result<HashMap<u32, u64>> {
+    let described = backup.latest().describe_collection(name).await?.collection.unwrap_or_default();
+    let ranges = described.ranges.iter().map(|range| Range {
+        parent: range.parent,
+        first_offset: range.first_offset,
+        ..Range::default()
+    });
+    let layout = Layout { ranges: ranges.collect(), ..Layout::default() };
+    let bounds = backup.list_offsets(name, Vec::new()).await?;
+    let starts: HashMap<_, _> = bounds.iter().map(|it| (it.partition, it.log_start)).collect();
+    let log_start = |number| starts.get(&number).copied().unwrap_or_default();
+    Ok(starts.keys().map(|child| (*child, layout.trimmed_before(*child, log_start))).collect())
 }
 
 /// An older record of the key may have the same value, and another expiry.
