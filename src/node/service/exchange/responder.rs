@@ -147,7 +147,9 @@ impl Responder {
         let message = |(id, result): (&u64, Result<exchange_reply::Result, Failure>)| {
             let result = result.unwrap_or_else(|failure| {
                 successes -= 1;
-                self.context.count(self.method, self.began, Some(&failure));
+                for _ in 0..self.calls_per_response {
+                    self.context.count(self.method, self.began, Some(&failure));
+                }
                 exchange_reply::Result::Error(to_detail(&failure))
             });
             v1::ExchangeReply { id: *id, result: Some(result) }
