@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use prkdb_types::{ErrorCode, ErrorKind, Retry};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 
 use crate::{
@@ -161,6 +161,16 @@ impl Attempts {
         // Round to whole milliseconds: the microseconds since the caller set the deadline do not matter.
         let millis = Duration::from_millis(timeout.subsec_micros().div_ceil(1_000).into());
         let timeout = Duration::from_secs(timeout.as_secs()).saturating_add(millis);
+        Self::with_timeout(operation, effect, (deadline, timeout), retries)
+    }
+
+    /// As [`Attempts::new`], for a caller that has just computed the deadline from a timeout.
+    pub(crate) fn with_timeout(
+        operation: &'static str,
+        effect: Effect,
+        (deadline, timeout): (Option<Instant>, Duration),
+        retries: u32,
+    ) -> Self {
         Self {
             operation,
             effect,
@@ -222,6 +232,11 @@ impl Attempts {
     /// Builds the error of a write whose outcome stays unknown.
     pub(crate) fn unknown(&self, reason: String) -> ClientError {
         ClientError::UnknownOutcome { operation: self.operation, reason }
+    }
+
+    /// Returns a timer for the deadline, if there is one.
+    pub(crate) fn timer(&self) -> Option<Sleep> {
+        self.deadline.map(sleep_until)
     }
 
     /// Waits for `work` until the deadline. `sent` is whether the request has been sent.

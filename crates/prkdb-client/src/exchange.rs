@@ -7,7 +7,7 @@
 use std::{
     collections::HashMap,
     hash::{BuildHasherDefault, Hasher},
-    pin::pin,
+    pin::{Pin, pin},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
     time::Duration,
@@ -21,7 +21,7 @@ use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot},
 };
-use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
+use tokio_stream::{Stream as _, StreamExt as _, wrappers::ReceiverStream};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
@@ -232,12 +232,15 @@ impl Exchange {
 }
 
 impl Ticket {
-    /// Waits for the answer.
-    pub(crate) async fn answer(mut self) -> Answer {
-        match (&mut self.answer).await {
-            Ok(answer) => answer,
+    #[inline]
+    pub(crate) fn poll_answer(&mut self, task: &mut Context<'_>) -> Poll<Answer> {
+        match Pin::new(&mut self.answer).poll(task) {
+            Poll::Ready(Ok(answer)) => Poll::Ready(answer),
             // The reader was stopped with the stream's owner.
-            Err(_) => Err(Arc::new(Status::cancelled("the client was closed"))),
+            Poll::Ready(Err(_)) => {
+                Poll::Ready(Err(Arc::new(Status::cancelled("the client was closed"))))
+            }
+            Poll::Pending => Poll::Pending,
         }
     }
 }
@@ -258,19 +261,22 @@ async fn read(
     server: Endpoint,
 ) {
     let is_owed = || !waiting.table().answers.is_empty();
-    let status = loop {
-        let mut next = pin!(replies.message());
-        // Replies arrive in groups, and only the first one needs a timer.
-        let polled = is_owed().then(|| next.as_mut().poll(&mut Context::from_waker(Waker::noop())));
-        let message = match polled {
-            Some(Poll::Ready(message)) => Some(message),
-            _ => failing.watch(&server, next, is_owed).await,
-        };
-        match message {
+    let ended = || Status::unavailable("the server ended the stream");
+    let status = 'stream: loop {
+        match failing.watch(&server, pin!(replies.message()), is_owed).await {
             Some(Ok(Some(reply))) => deliver(reply, &waiting),
-            Some(Ok(None)) => break Status::unavailable("the server ended the stream"),
+            Some(Ok(None)) => break ended(),
             Some(Err(status)) => break status,
             None => break Status::unavailable("the server has stopped responding"),
+        }
+        // Replies arrive in groups, and only the first one needs a timer.
+        while is_owed() {
+            match Pin::new(&mut replies).poll_next(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(Some(Ok(reply))) => deliver(reply, &waiting),
+                Poll::Ready(Some(Err(status))) => break 'stream status,
+                Poll::Ready(None) => break 'stream ended(),
+                Poll::Pending => break,
+            }
         }
     };
     tracing::debug!(

@@ -177,7 +177,8 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn known(&self, collection: &str) -> Option<Arc<Partitions>> {
-        self.lock().get(&*folded(collection)).cloned()
+        let known = self.lock();
+        known.get(collection).or_else(|| known.get(&*folded(collection))).cloned()
     }
 
     /// Waits for the turn to ask.

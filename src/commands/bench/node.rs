@@ -140,8 +140,17 @@ impl Bench {
         }
     }
 
-    fn key(&self, number: u64) -> Vec<u8> {
-        format!("{number:0width$}", width = self.key_size).into_bytes()
+    /// Returns the number with leading zeros. `format!` would take an eighth of the measured time of a get.
+    fn key(&self, mut number: u64) -> Vec<u8> {
+        let mut key = vec![b'0'; self.key_size];
+        let mut digits = key.iter_mut().rev();
+        while number > 0
+            && let Some(digit) = digits.next()
+        {
+            *digit += (number % 10) as u8;
+            number /= 10;
+        }
+        key
     }
 }
 

@@ -11,9 +11,16 @@ mod queues;
 mod reads;
 mod responder;
 
-use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::pin,
+    sync::Arc,
+    task::{self, Poll},
+    time::Duration,
+};
 
-use futures_util::FutureExt as _;
+use futures_util::StreamExt as _;
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
 use prkdb_types::{
     ErrorCode,
@@ -109,27 +116,10 @@ impl Reader {
             if self.places.available_permits() == 0 && self.places.acquire().await.is_err() {
                 return;
             }
-            let mut next = tokio::select! {
-                request = requests.message() => Some(request),
+            let has_ended = tokio::select! {
+                has_ended = poll_fn(|task| self.poll_requests(&mut requests, task, &mut ready)) => has_ended,
                 () = &mut closed => return,
                 () = &mut stopped => return self.end().await,
-            };
-            let count_max = self.places.available_permits().min(RUN_PUTS_MAX);
-            let mut bytes = 0;
-            let has_ended = loop {
-                match next {
-                    Some(Ok(Some(request))) => {
-                        let size = request.encoded_len();
-                        bytes += size;
-                        ready.push_back((request, size));
-                    }
-                    Some(Ok(None) | Err(_)) => break true,
-                    None => break false,
-                }
-                if ready.len() >= count_max || bytes >= RUN_BYTES_MAX {
-                    break false;
-                }
-                next = requests.message().now_or_never();
             };
             while !ready.is_empty() {
                 self.begin_next(&mut ready, &mut queues).await;
@@ -139,6 +129,30 @@ impl Reader {
                 return;
             }
         }
+    }
+
+    /// Adds the requests that have arrived to the empty `ready`, up to the size of a run. Returns whether the stream has ended.
+    fn poll_requests(
+        &self,
+        requests: &mut Streaming<v1::ExchangeRequest>,
+        task: &mut task::Context<'_>,
+        ready: &mut Ready,
+    ) -> Poll<bool> {
+        let count_max = self.places.available_permits().min(RUN_PUTS_MAX);
+        let mut bytes = 0;
+        while ready.len() < count_max && bytes < RUN_BYTES_MAX {
+            match requests.poll_next_unpin(task) {
+                Poll::Ready(Some(Ok(request))) => {
+                    let size = request.encoded_len();
+                    bytes += size;
+                    ready.push_back((request, size));
+                }
+                Poll::Ready(None | Some(Err(_))) => return Poll::Ready(true),
+                Poll::Pending if ready.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
+            }
+        }
+        Poll::Ready(false)
     }
 
     /// Sends the reason why the stream ends, once every reply has left.

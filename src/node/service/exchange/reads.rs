@@ -54,11 +54,15 @@ impl Reader {
                 get.consistency == first.consistency && get.collection == first.collection;
             route.shard_of(&get.key).ok().filter(|_| is_alike)
         };
-        let shards: Vec<u32> = ready.iter().map_while(shard_of).collect();
+        let mut shards = Vec::with_capacity(ready.len());
+        shards.extend(ready.iter().map_while(shard_of));
         let mut by_shard = BTreeMap::<u32, (Vec<u64>, Vec<v1::GetRequest>, usize)>::new();
         for ((request, size), shard) in ready.drain(..shards.len()).zip(&shards) {
             let Some(Operation::Get(get)) = request.operation else { continue };
-            let (ids, gets, bytes) = by_shard.entry(*shard).or_default();
+            let (ids, gets, bytes) = by_shard.entry(*shard).or_insert_with(|| {
+                let count = shards.iter().filter(|other| *other == shard).count();
+                (Vec::with_capacity(count), Vec::with_capacity(count), 0)
+            });
             ids.push(request.id);
             gets.push(get);
             *bytes += size;
