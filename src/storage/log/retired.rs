@@ -25,8 +25,13 @@ impl Log {
         Some((self.segment_of(index)?, position))
     }
 
-    /// Forgets the positions of entries in replaced segments.
+    /// Forgets the entries in replaced segments. Readers now find their records at other positions, so the tail cache cannot
+    /// serve them. The cache is contiguous, and therefore drops all earlier entries too.
     pub(crate) fn drop_segments(&mut self, gone: &[u64]) {
+        let stretches = gone.iter().flat_map(|segment| self.stretches_in(*segment));
+        if let Some(last) = stretches.map(|stretch| stretch.last).max() {
+            self.tail.drop_up_to(last);
+        }
         self.summary.index.drop_segments(gone);
     }
 

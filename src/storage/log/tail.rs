@@ -1,6 +1,6 @@
 //! The newest entries, in memory, for apply and for readers at the end of the log.
 //!
-//! An entry stays until it is flushed and applied; after that until newer ones need its room.
+//! An entry stays until it is flushed and applied; after that until newer ones need its memory, or its segment is cleaned.
 
 use std::collections::VecDeque;
 

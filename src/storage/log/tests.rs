@@ -302,3 +302,23 @@ fn the_tail_cache_finds_its_batches_in_full_segments_and_below_a_checkpoint() {
     }
     assert!(log.segments().count() > 2);
 }
+
+// The cache of a quiet shard grew for hours, with entries whose segments had been deleted.
+#[test]
+fn tail_cache_releases_the_entries_of_cleaned_segments() {
+    let options = LogOptions { tail_cache_bytes: u64::MAX, ..options() };
+    let rng = &mut SeededRng::new(1);
+    let (mut log, _) = Log::open(Arc::new(new_disk()), Path::new(DIR), options, rng, 0).unwrap();
+    for index in 0..100 {
+        log.append(vec![entry(index, index + 1, index, &[7; 1000])]).unwrap();
+        drive(&mut log);
+        log.applied(index);
+    }
+    let segment = log.segment_of(50).unwrap();
+    let last = log.last_of(segment).unwrap().index;
+    log.summary.index.retire(last);
+    let before = log.tail_cache_bytes();
+    log.drop_segments(&[segment]);
+    assert_eq!(log.tail.first_index(), Some(last + 1));
+    assert!(log.tail_cache_bytes() < before / 2);
+}
