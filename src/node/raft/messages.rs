@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc};
 
+use bytes::Bytes;
 use openraft::{
     EntryPayload,
     raft::{
@@ -18,6 +19,10 @@ use super::{
     membership::{membership_from_bytes, membership_to_bytes},
     types::{Proposal, TypeConfig, from_log_id, from_vote, to_log_id, to_vote},
 };
+
+/// Smaller batches are copied out of the receive buffer. The tail cache counts only the bytes of a batch, but a slice keeps the
+/// whole buffer in memory, including its heartbeats and its unused capacity.
+const SHARED_BYTES_MIN: usize = 64 << 10;
 
 fn missing(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("a peer's message has no {what}"))
@@ -186,7 +191,9 @@ fn to_entry(entry: v1::LogEntry) -> io::Result<EntryOf<TypeConfig>> {
 
 fn to_write(write: log_entry::Write) -> io::Result<Write> {
     let frames = write.frames.into_iter().map(|frame| {
-        let batch = Batch::parse(frame.batch).map_err(io::Error::other)?;
+        let is_small = frame.batch.len() < SHARED_BYTES_MIN;
+        let bytes = if is_small { Bytes::copy_from_slice(&frame.batch) } else { frame.batch };
+        let batch = Batch::parse(bytes).map_err(io::Error::other)?;
         batch.verify_crc().map_err(io::Error::other)?;
         Ok(Frame {
             partition: frame.partition,
@@ -201,4 +208,25 @@ fn to_write(write: log_entry::Write) -> io::Result<Write> {
         append_time_ms: write.append_time_ms,
         frames: frames.collect::<io::Result<_>>()?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_types::ProducerStamp;
+
+    use super::*;
+
+    // A follower's tail cache used much more memory than it counted, because each small entry kept a receive buffer.
+    #[test]
+    fn replicated_batch_shares_the_receive_buffer_only_if_it_is_large() {
+        for (size, is_shared) in [(100, false), (SHARED_BYTES_MIN, true)] {
+            let batch =
+                Batch::single(ProducerStamp::NONE, 0, None, Some(&vec![7; size]), &[]).unwrap();
+            let buffer = batch.to_bytes();
+            let frames = vec![log_entry::Frame { batch: buffer.clone(), ..Default::default() }];
+            let write = to_write(log_entry::Write { frames, ..Default::default() }).unwrap();
+            assert_eq!(!buffer.is_unique(), is_shared);
+            assert_eq!(write.frames.first().unwrap().batch, batch);
+        }
+    }
 }
