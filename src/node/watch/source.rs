@@ -137,7 +137,8 @@ impl Source {
         let properties = catalog.properties.get(&self.route.collection.id);
         let own = properties
             .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
-        own.unwrap_or(TOMBSTONE_GRACE_MS) / 24 * 23 / 1000
+        let default = compaction::default_tombstone_retention_ms(self.name(), TOMBSTONE_GRACE_MS);
+        own.unwrap_or(default) / 24 * 23 / 1000
     }
 
     pub(super) fn name(&self) -> &str {

@@ -21,6 +21,11 @@ pub const STAYS_MARKED: (&str, &str) = ("compaction", "marked");
 
 const DIRTY_PERCENT_DEFAULT: u64 = 40;
 
+/// The internal collections that nodes read only through the key index. `__access` is not listed, because nodes follow its log.
+const READ_BY_KEY: [&str; 3] = ["__consumer_offsets", "__prkdb_repeats", "__transactions"];
+/// Shortens the default tombstone retention of these collections from a day to a minute.
+const READ_BY_KEY_DIVISOR: u64 = 24 * 60;
+
 /// The properties of a collection.
 pub type Properties = BTreeMap<String, String>;
 
@@ -35,6 +40,14 @@ pub(crate) struct Rules {
 /// Returns the value of a property that is a number of milliseconds.
 pub fn milliseconds(properties: &Properties, name: &str) -> Option<u64> {
     properties.get(name)?.parse().ok()
+}
+
+/// Returns the tombstone retention of a node's collection that does not set its own.
+///
+/// Tombstones exist for readers of the log. Every Kafka transaction and every deleted group writes some to an internal collection
+/// without such readers, so a day of them would only fill the disk.
+pub fn default_tombstone_retention_ms(collection: &str, usual_ms: u64) -> u64 {
+    if READ_BY_KEY.contains(&collection) { usual_ms / READ_BY_KEY_DIVISOR } else { usual_ms }
 }
 
 /// Returns whether a collection has, or had, a lag or a retention of tombstones of its own.

@@ -1,5 +1,6 @@
 //! The bounds of disk space and of written bytes that the docs state.
 
+mod internal;
 mod reads;
 mod rig;
 

@@ -75,16 +75,29 @@ impl StreamIndex {
         }
     }
 
-    /// Returns the number of tombstones in a segment, and their estimated size.
-    pub(crate) fn tombstones_of(&self, segment: u64) -> Amount {
-        let usage = self.usage.get(&segment).filter(|usage| usage.tombstones > 0);
-        let parts = usage.into_iter().flat_map(|usage| usage.parts().values());
-        let bytes = parts.map(|part| part.kept.some(part.tombstones).bytes).sum();
-        Amount { records: usage.map_or(0, |usage| usage.tombstones), bytes }
+    /// Returns the number of old tombstones in a segment, and their estimated size. `is_old` takes a partition and the segment's
+    /// last append time.
+    pub(crate) fn tombstones_of(&self, segment: u64, is_old: impl Fn(u32, i64) -> bool) -> Amount {
+        let Some(usage) = self.usage.get(&segment).filter(|usage| usage.tombstones > 0) else {
+            return Amount::default();
+        };
+        let mut old = Amount { records: usage.tombstones, bytes: 0 };
+        for (partition, part) in usage.parts().iter().filter(|(_, part)| part.tombstones > 0) {
+            if is_old(*partition, usage.last_ms) {
+                old.bytes += part.kept.some(part.tombstones).bytes;
+            } else {
+                old.records = old.records.saturating_sub(part.tombstones);
+            }
+        }
+        old
     }
 
-    /// Examines the tombstones of segments that are old enough.
-    pub(crate) fn tombstones_in(&self, old: &BTreeSet<u64>) -> Tombstones {
+    /// Examines the old tombstones of some segments.
+    pub(crate) fn tombstones_in(
+        &self,
+        old: &BTreeSet<u64>,
+        is_old: impl Fn(u32, i64) -> bool,
+    ) -> Tombstones {
         let parts = old.iter().filter_map(|segment| self.usage.get(segment));
         let parts = parts.flat_map(Usage::parts).filter(|(_, part)| part.tombstones > 0);
         let mut found = Tombstones::default();
@@ -98,6 +111,7 @@ impl StreamIndex {
                 needed_from = needed_from.min(from);
                 earlier.push((*segment, from));
                 if let Some(end) = part.end.filter(|_| part.tombstones > 0 && old.contains(segment))
+                    && self.usage.get(segment).is_some_and(|usage| is_old(number, usage.last_ms))
                 {
                     let amount = part.kept.some(part.tombstones);
                     if needed_from < end {
@@ -181,9 +195,10 @@ impl StreamIndex {
     }
 
     /// Starts and ends the waits of spared tombstones.
-    pub(crate) fn age_spared(&mut self, now_ms: i64, grace_ms: u64) {
-        let step_ms = i64::try_from(grace_ms / WAITS_PER_RETENTION).unwrap_or(i64::MAX).max(1);
-        self.spared.retain(|_, all| {
+    pub(crate) fn age_spared(&mut self, now_ms: i64, retention_ms: impl Fn(u32) -> u64) {
+        self.spared.retain(|partition, all| {
+            let grace_ms = retention_ms(*partition);
+            let step_ms = i64::try_from(grace_ms / WAITS_PER_RETENTION).unwrap_or(i64::MAX).max(1);
             all.retain_mut(|spared| {
                 if !spared.has_started && now_ms > spared.since_ms {
                     (spared.since_ms, spared.has_started) = (now_ms, true);
@@ -239,7 +254,7 @@ mod tests {
     fn the_waits_of_a_busy_partition_are_few_and_end_on_time() {
         let mut index = StreamIndex::new(Arc::new(SimDisk::new()), Path::new("/"), 1);
         for now in 1..5000_u64 {
-            index.age_spared(now.cast_signed(), 1600);
+            index.age_spared(now.cast_signed(), |_| 1600);
             index.spare(1, now, now.cast_signed());
             assert!(index.spared.get(&1).unwrap().len() <= 18);
             let from = index.spared_from(1);

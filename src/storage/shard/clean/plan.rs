@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     checkpoint::checkpoint_room,
+    kv::{catalog::Catalog, compaction::default_tombstone_retention_ms},
     log::{is_history, segment::SEGMENT_HEADER_BYTES},
     stream::{StreamIndex, Tombstones},
 };
@@ -166,6 +167,17 @@ impl Shard {
         }
     }
 
+    /// Returns a lookup of the tombstone retention, in milliseconds, of each partition that the key index compacts.
+    pub(super) fn tombstone_retentions(&self, own: &Catalog) -> impl Fn(u32) -> u64 {
+        let metadata = self.metadata.load_full();
+        let usual_ms = self.tombstone_grace_ms;
+        move |partition| {
+            let put = own.partitions.get(&partition);
+            let row = put.and_then(|put| metadata.as_ref()?.collections.get(&put.collection));
+            row.map_or(usual_ms, |row| default_tombstone_retention_ms(row.name.as_str(), usual_ms))
+        }
+    }
+
     /// Returns the segments that may be cleaned, in the order of the log, and the state of their tombstones.
     fn candidates(&self, may_purge: bool) -> Option<(Vec<Candidate>, Tombstones)> {
         let (applied, _) = self.last_checkpoint()?;
@@ -185,23 +197,27 @@ impl Shard {
         let mut unreadable = self.checkpoints().unreadable.clone();
         unreadable.append(&mut self.held_segments());
         let now_ms = self.log_time_ms();
-        let tombstones_go = !keeps_tombstones(&self.catalog());
+        let catalog = self.catalog();
+        let tombstones_go = !keeps_tombstones(&catalog);
+        let retention_ms = self.tombstone_retentions(&catalog);
+        let is_old = |partition, last_ms: i64| {
+            last_ms.saturating_add_unsigned(retention_ms(partition)) <= now_ms
+        };
         let mut stream = self.stream();
-        stream.age_spared(now_ms, self.tombstone_grace_ms);
+        stream.age_spared(now_ms, &retention_ms);
         let (mut candidates, mut old) = (Vec::new(), BTreeSet::new());
         for (number, bytes) in sealed {
             if Some(number) == kept || !stream.is_finished(number) {
                 break;
             }
-            let (candidate, last_ms) = candidate(&stream, number, bytes, &unreadable);
-            let is_old = last_ms.saturating_add_unsigned(self.tombstone_grace_ms) <= now_ms;
-            let tombstones = (tombstones_go && is_old).then(|| stream.tombstones_of(number));
+            let candidate = candidate(&stream, number, bytes, &unreadable);
+            let tombstones = tombstones_go.then(|| stream.tombstones_of(number, is_old));
             if tombstones.is_some_and(|it| it.records > 0 && candidate.without(it).is_worth_it()) {
                 old.insert(number);
             }
             candidates.push(candidate);
         }
-        let tombstones = stream.tombstones_in(&old);
+        let tombstones = stream.tombstones_in(&old, is_old);
         for candidate in &mut candidates {
             if let Some(free) = tombstones.free.get(&candidate.number) {
                 *candidate = candidate.without(*free);
@@ -211,15 +227,15 @@ impl Shard {
     }
 }
 
-/// Returns the figures of a segment without its tombstones, and when its last record was appended.
+/// Returns the figures of a segment without its tombstones.
 fn candidate(
     stream: &StreamIndex,
     number: u64,
     bytes: u64,
     unreadable: &BTreeSet<u64>,
-) -> (Candidate, i64) {
+) -> Candidate {
     let is_unreadable = unreadable.contains(&number);
-    let (records, last_ms) = stream.usage_of(number).map_or((0, 0), |it| (it.records, it.last_ms));
+    let records = stream.usage_of(number).map_or(0, |it| it.records);
     let garbage = stream.garbage_of(number, bytes);
-    (Candidate { is_unreadable, ..Candidate::new(number, (records, bytes), garbage) }, last_ms)
+    Candidate { is_unreadable, ..Candidate::new(number, (records, bytes), garbage) }
 }

@@ -39,8 +39,6 @@ pub(super) struct CleaningView {
     marked: BTreeMap<u32, BySegment>,
     /// By partition, the end of each run of aborted batches, by its first offset.
     aborted: BTreeMap<u32, BTreeMap<u64, u64>>,
-    /// Tombstones that were appended at this time or before may be removed; none for `None`.
-    tombstones_before_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +51,8 @@ struct Hosted {
     compacted_end: Option<u64>,
     /// Tombstones from this offset on may delete values that a reader has seen.
     tombstones_needed_from: u64,
+    /// Tombstones that were appended at this time or before may be removed; none for `None`.
+    tombstones_before_ms: Option<i64>,
     /// A split or a move needs its tombstones.
     keeps_tombstones: bool,
 }
@@ -109,8 +109,8 @@ impl Shard {
         }
         stream.follow_rules(&rules);
         let marked = rules.into_keys().map(|partition| (partition, stream.obsolete(partition)));
-        let grace_ms = self.tombstone_grace_ms;
-        Some(CleaningView::of((&state, &stream), marked.collect(), grace_ms, run))
+        let retention_ms = self.tombstone_retentions(state.catalog());
+        Some(CleaningView::of((&state, &stream), marked.collect(), retention_ms, run))
     }
 }
 
@@ -129,33 +129,34 @@ impl CleaningView {
     fn of(
         (state, stream): (&State, &StreamIndex),
         marked: BTreeMap<u32, BySegment>,
-        grace_ms: u64,
+        retention_ms: impl Fn(u32) -> u64,
         run: &[u64],
     ) -> (Self, BTreeMap<u32, Root>) {
         let roots = state.roots();
         let catalog = state.catalog();
+        let tombstones_go = !keeps_tombstones(catalog);
         let hosted = catalog.partitions.values().map(|put| {
             let stats = state.partition(put.partition);
             let is_compacted = put.compact && !marked.contains_key(&put.partition);
             let needed_from = || stream.tombstones_needed_from(put.partition, run);
+            let cut_ms = state.log_time_ms().saturating_sub_unsigned(retention_ms(put.partition));
             let hosted = Hosted {
                 collection: put.collection,
                 log_start: stats.map_or(0, |stats| stats.log_start),
                 is_compacted,
                 compacted_end: put.compact.then(|| stream.bounds(put.partition).high_watermark),
                 tombstones_needed_from: if is_compacted { needed_from() } else { 0 },
+                tombstones_before_ms: tombstones_go.then_some(cut_ms),
                 keeps_tombstones: catalog.phase(put.partition) != Phase::Serving,
             };
             (put.partition, hosted)
         });
-        let cut_ms = state.log_time_ms().saturating_sub_unsigned(grace_ms);
         let view = Self {
             indexed: roots.keys().copied().collect(),
             catalog: catalog.clone(),
             partitions: hosted.collect(),
             marked,
             aborted: state.transactions().visibility.aborted(),
-            tombstones_before_ms: (!keeps_tombstones(catalog)).then_some(cut_ms),
         };
         (view, roots)
     }
@@ -257,7 +258,7 @@ impl CleaningView {
         if !hosted.is_compacted || !self.indexed.contains(&hosted.collection) {
             return Ok(Some(frame.clone()));
         }
-        let are_old = self.tombstones_before_ms.is_some_and(|cut| write.append_time_ms <= cut);
+        let are_old = hosted.tombstones_before_ms.is_some_and(|cut| write.append_time_ms <= cut);
         let keeps = |start: u32, record: &RecordView<'_>| {
             if !record.key.is_some_and(is_indexed) {
                 return true;
