@@ -14,7 +14,7 @@ use prkdb_storage::{
     bug::bug,
     kv::catalog::{Catalog, CollectionEntry},
 };
-use prkdb_types::command::PartitionPlace;
+use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -35,6 +35,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 const STEPS_MAX: usize = 8;
 /// How long clients wait for a sealed partition, before its source serves it again (`sealed-time`).
 const SEALED_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a split waits for a leader of the shard that its child should move to, for example after a restart.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(4);
 /// `status` reports a split or a move whose steps have failed for this long.
 const STUCK_TIME: Duration = Duration::from_secs(5);
 /// Elections of the source after its last answer that cannot make the leader epoch of a moved partition fall.
@@ -122,7 +124,7 @@ async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) 
     let Some(row) = stored(node, id) else { return (job, progress) };
     let began = Instant::now();
     let result = match job {
-        Job::Split(_, child) => Box::pin(split(node, &row, child)).await,
+        Job::Split(_, child) => Box::pin(split(node, &row, child, progress.failing_since)).await,
         Job::Move(_, number) => {
             if !std::mem::replace(&mut progress.has_asked_for_level, true) {
                 Box::pin(raise_level(node)).await;
@@ -169,7 +171,12 @@ async fn write(turn: &Turn<'_>, row: &mut CollectionEntry) -> Result<(), Failure
     turn.write_row(row, None).await
 }
 
-async fn split(node: &Node, row: &CollectionEntry, number: u32) -> Result<(), Failure> {
+async fn split(
+    node: &Node,
+    row: &CollectionEntry,
+    number: u32,
+    failing_since: Option<Instant>,
+) -> Result<(), Failure> {
     let Some(child) = row.place(number) else { return Ok(()) };
     if row.layout.annex(child).is_none() {
         return add_annex(node, row.id, number).await;
@@ -193,6 +200,10 @@ async fn split(node: &Node, row: &CollectionEntry, number: u32) -> Result<(), Fa
         && shard != child.shard
         && let Err(failure) = begin_move(node, &mut row, child, shard).await
     {
+        let may_wait = failing_since.is_none_or(|since| since.elapsed() < ELECTION_WAIT_MAX);
+        if may_wait && matches!(failure.code, ErrorCode::NoLeader | ErrorCode::NotLeader) {
+            return Err(failure);
+        }
         warn!(collection = %row.name, partition = number, shard, %failure, "the new partition stays in the shard of its parent");
     }
     write(&turn, &mut row).await?;
