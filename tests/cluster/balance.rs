@@ -57,13 +57,17 @@ pub(crate) fn spread_for_failovers() -> Cluster {
 
 fn start_spread(cluster: Cluster) -> Cluster {
     let cluster = cluster.with(&["--segment-bytes", "1MiB", "--shards", "3"]).started();
-    once_accepted(&cluster, 1, &["rebalance", "--wait"]);
-    cluster.await_settled(&ALL);
-    let shards = leaders(&cluster, 2).unwrap();
-    let data: std::collections::BTreeSet<usize> = (1..4).map(|shard| shards[&shard]).collect();
-    assert_eq!(data.len(), 3, "{shards:?}");
-    let again = once_accepted(&cluster, 0, &["rebalance", "--dry-run", "--no-headers"]);
-    assert_eq!(String::from_utf8_lossy(&again), "");
+    wait_until("each node leads a data shard", || {
+        once_accepted(&cluster, 1, &["rebalance", "--wait"]);
+        cluster.await_settled(&ALL);
+        let shards = leaders(&cluster, 2).unwrap_or_default();
+        let data: std::collections::BTreeSet<_> = (1..4).filter_map(|it| shards.get(&it)).collect();
+        let again = once_accepted(&cluster, 0, &["rebalance", "--dry-run", "--no-headers"]);
+        let is_spread = data.len() == 3 && again.is_empty();
+        // With short timeouts, an election may have moved a leader again.
+        assert!(is_spread || cluster.has_short_timeouts, "{shards:?}: {}", again.escape_ascii());
+        is_spread
+    });
     cluster
 }
 

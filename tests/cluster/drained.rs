@@ -42,9 +42,9 @@ async fn a_drained_node_leads_nothing_until_that_is_undone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_node_leads_where_nobody_else_has_the_last_writes() {
     let mut cluster = Cluster::with_wires(3).await;
-    let leader = cluster.leader_among(&[0, 1, 2]).await;
-    let (drained, behind) = ((leader + 1) % 3, (leader + 2) % 3);
-    assert!(cluster.prkdb(leader, &["drain", &(drained + 1).to_string()]).status.success());
+    cluster.insist(0, "drain 3");
+    let leader = cluster.leader_among(&[0, 1]).await;
+    let behind = 1 - leader;
     cluster.wires().cut([(leader, behind), (behind, leader)]);
     let put = tokio::task::block_in_place(|| cluster.prkdb(leader, &["put", "k", "last"]));
     assert!(put.status.success(), "{put:?}");

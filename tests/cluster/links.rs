@@ -19,7 +19,7 @@ async fn the_node_that_reaches_both_ends_of_a_broken_link_leads() {
         .with(&["--segment-bytes", "1MiB", "--shards", "3"])
         .start_with_wires()
         .await;
-    cluster.must(0, "rebalance --wait");
+    cluster.insist(0, "rebalance --wait");
     cluster.must(0, "collection create t --partitions 3");
     cluster.must(0, "put -c t k v");
     cluster.wires().cut([(0, 1), (1, 0)]);

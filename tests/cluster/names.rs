@@ -73,7 +73,7 @@ async fn history(planted_bug: Option<&'static str>) -> Result<(), String> {
     cluster.must(0, "auth init");
     let cluster = cluster.start_with_wires().await;
     let token = cluster.must(0, "user create shop --role reader:*");
-    cluster.must(0, "rebalance --wait");
+    cluster.insist(0, "rebalance --wait");
     let (mut rng, mut model) = (Rng::from_env(), Model::new());
     for round in 0..ROUNDS {
         let shards = await_leaders(&cluster);
@@ -192,7 +192,7 @@ async fn a_coordinator_that_hears_late_of_a_collection_keeps_members_and_commits
         .start_with_wires()
         .await;
     cluster.must(0, "consume default --group first --exit-at-end");
-    cluster.must(0, "rebalance --wait");
+    cluster.insist(0, "rebalance --wait");
     let shards = await_leaders(&cluster);
     let (leader, keeper) = (*shards.get(&0).unwrap(), *shards.get(&1).unwrap());
     let late = (0..3).find(|node| ![leader, keeper].contains(node)).unwrap();
@@ -211,7 +211,7 @@ async fn a_coordinator_that_hears_late_of_a_collection_keeps_members_and_commits
     cluster.wires().cut([]);
     for (group, reader) in readers.into_iter().enumerate() {
         let first = reader.wait_with_output().unwrap();
-        assert_eq!(text(&first), "once", "{first:?}");
+        assert!(first.status.success() && text(&first) == "once", "{first:?}");
         let again = read(group).wait_with_output().unwrap();
         assert!(again.status.success() && again.stdout.is_empty(), "{again:?}");
     }

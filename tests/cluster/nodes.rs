@@ -24,7 +24,7 @@ pub(crate) struct Cluster {
     /// What every node is started with besides.
     options: Vec<&'static str>,
     /// The nodes have the default election timeout instead of [`LONG_TIMEOUTS`].
-    has_short_timeouts: bool,
+    pub(crate) has_short_timeouts: bool,
     stalls: Stalls,
     /// Where the first node has its data; `None`: where the others have theirs.
     first_disk: Option<PathBuf>,

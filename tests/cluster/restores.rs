@@ -101,12 +101,13 @@ fn a_copy_that_is_larger_than_its_original_gets_the_retention_that_it_needs() {
     let cluster = Cluster::start(1);
     cluster.must(0, "collection create wide --partitions 1 --retention 1MiB");
     cluster.must(0, "put -c wide first plain");
-    let lines: Vec<_> = (0..20).map(|key| format!("{key},{}\n", "x".repeat(100_000))).collect();
+    // Large values would be stored uncompressed, and the original would exceed its own retention.
+    let lines: Vec<_> = (0..2000).map(|key| format!("{key},{}\n", "x".repeat(1000))).collect();
     cluster.put_all(0, "wide --compression lz4", &lines.concat());
     cluster.must(0, "backup create backup");
     let said = cluster.says(0, 0, "backup restore backup --collection wide --as copy");
     assert!(said.contains("and not 1048576 as in the backup"), "{said}");
-    assert_eq!(cluster.must(0, "scan -c copy --count"), "21");
+    assert_eq!(cluster.must(0, "scan -c copy --count"), "2001");
 }
 
 /// The node deletes an inherited key up to a second after it has removed its record, and the backup is usually in between.
