@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use prkdb_types::limits::RUN_PUT_BYTES_MAX;
+
 use super::engine::{Done, OnDone};
 use crate::storage::sequencer::{Condition, PutRun, RunPut, WriteRequest};
 
 /// Maximum number of puts in a run. A longer run would delay its first put, and would not save much more.
 const RUN_PUTS_MAX: usize = 64;
-/// A put whose key and value are larger than this gets its own batch, because copying them is most of its cost.
-const SHARED_PUT_BYTES_MAX: usize = 4 << 10;
 
 /// A write and its callbacks.
 pub(super) struct Submission {
@@ -55,7 +55,7 @@ fn target_of(request: &WriteRequest) -> Option<(u32, u32)> {
             condition: Condition::None,
             headers,
             ..
-        } if headers.is_empty() && key.len() + value.len() <= SHARED_PUT_BYTES_MAX => {
+        } if headers.is_empty() && key.len() + value.len() <= RUN_PUT_BYTES_MAX => {
             Some((*partition, *collection))
         }
         _ => None,
