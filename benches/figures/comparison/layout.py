@@ -8,6 +8,8 @@ MANY_CLIENTS = CLIENTS[1::2]
 KAFKA_HEADER = ["", "PrkDB", "Kafka, synced", "Kafka, not synced", "PrkDB / Kafka, synced"]
 KAFKA_SIDES = "prkdb kafka kafka-cache prkdb/kafka"
 LOOP_SIDES = "prkdb prkdb-direct loop direct prkdb/loop prkdb-direct/loop"
+STORE_HEADER = ["", "PrkDB", "fjall", "LMDB", "redb", "SQLite"]
+STORE_SIDES = "engine fjall lmdb redb sqlite"
 THREE_SIDES = "three three-direct three/prkdb three-direct/prkdb-direct"
 
 
@@ -42,6 +44,7 @@ TABLES = {
             row("own client: produce, MB/s", "produce", "prkdb - - - -", "mb_s"),
             row("own client: consume, MB/s", "consume", "prkdb - - - -", "read_mb_s"),
             row("Kafka clients: produce large batches, MB/s", "batches", "prkdb kafka kafka-cache - -", "mb_s"),
+            row("Kafka clients: the same while a consumer reads, MB/s", "followed", "prkdb - kafka-cache - -", "mb_s"),
             row("Kafka clients: 64 that wait for each answer, records/s", "waiting-64", "prkdb kafka kafka-cache - -", "rate"),
             row("Kafka clients: small batches in 100 partitions, p99, ms", "partitions", "prkdb kafka kafka-cache - -", "p99_ms"),
             row("64 connections, puts/s", "put-64", "connections - - valkey -", "rate"),
@@ -51,6 +54,27 @@ TABLES = {
             row("one client, gets/s", "get", "prkdb - - valkey etcd", "rate"),
         ],
         has_ranges=False,
+    ),
+    "embedded-headline": Table(
+        ["embedded", *STORE_HEADER[1:]],
+        [
+            row("synced puts/s, one at a time", "embedded-puts", STORE_SIDES, "puts_s"),
+            row("synced puts/s, 256 in flight", "embedded-puts", "in-flight - - - -", "puts_s"),
+            row("gets/s, one thread", "embedded", STORE_SIDES, "gets_s_1"),
+        ],
+        has_ranges=False,
+    ),
+    "embedded": Table(
+        STORE_HEADER,
+        [
+            row("synced puts/s, one at a time", "embedded-puts", STORE_SIDES, "puts_s"),
+            row("their p99, µs", "embedded-puts", STORE_SIDES, "p99_us"),
+            row("synced puts/s, 256 in flight", "embedded-puts", "in-flight - - - -", "puts_s"),
+            row("puts/s in batches, not synced", "embedded", STORE_SIDES, "puts_s"),
+            row("gets/s, one thread", "embedded", STORE_SIDES, "gets_s_1"),
+            row("gets/s, two threads", "embedded", STORE_SIDES, "gets_s_2"),
+            row("lookups/s by a unique field", "embedded", "engine fjall - redb sqlite", "lookups_s"),
+        ],
     ),
     "keys": Table(
         ["operations/s", "PrkDB", "PrkDB, calls", "Valkey", "etcd", "PrkDB / Valkey"],
@@ -110,6 +134,13 @@ TABLES = {
         ["", "PrkDB", "PrkDB, direct", *KAFKA_HEADER[2:], "PrkDB, direct / Kafka, synced"],
         stream("batches", "prkdb prkdb-direct kafka kafka-cache prkdb/kafka prkdb-direct/kafka"),
     ),
+    "followed": Table(
+        ["", "PrkDB", "Kafka, not synced", "PrkDB / Kafka"],
+        [
+            row("produced and consumed, MB/s", "followed", "prkdb kafka-cache prkdb/kafka-cache", "mb_s"),
+            row("server CPU, s/GB", "followed", "prkdb kafka-cache prkdb/kafka-cache", "cpu_s_gb"),
+        ],
+    ),
     "partitions": Table(
         KAFKA_HEADER,
         [
@@ -142,6 +173,10 @@ TABLES = {
     "cluster-keys": Table(
         ["operations/s", "three nodes", "etcd, three members", "three nodes / etcd", "three nodes / one"],
         [row(label, name, "three etcd-three three/etcd-three three/prkdb", "rate") for name, label in MANY_CLIENTS],
+    ),
+    "cluster-get": Table(
+        ["", "three nodes"],
+        [row("gets/s", "get-three", "three", "rate"), row("CPU of all nodes for one get, µs", "get-three", "three", "cpu_us")],
     ),
     "cluster-leaders": Table(
         ["operations/s", "all lead", "all lead / one leads"],

@@ -7,7 +7,8 @@ from . import chart, goals, sources, tables
 from .layout import CHART, TABLES
 from .results import Results
 
-PAGES = ["README.md", "docs/benchmarks.md", *(f"docs/benchmarks/{name}.md" for name in ("streams", "keys", "clusters"))]
+TOPICS = ["streams", "keys", "clusters", "embedded"]
+PAGES = ["README.md", "docs/benchmarks.md", *(f"docs/benchmarks/{name}.md" for name in TOPICS)]
 CHART_FILE = "docs/benchmarks/chart.svg"
 RESULTS_FILE = "benches/results/comparisons.json"
 PUBLISHED_SCALE_MIN = 0.1
@@ -39,7 +40,8 @@ def publish(results: Results, project: Path) -> None:
 
 def report(results: Results) -> str:
     """Returns the measured rows of all tables, the figures of a second build, and the goals."""
-    shown = {name: tables.render(table, results, only_measured=True) for name, table in TABLES.items() if name != "headline"}
+    detailed = {name: table for name, table in TABLES.items() if "headline" not in name}
+    shown = {name: tables.render(table, results, only_measured=True) for name, table in detailed.items()}
     shown["beside the other build"] = tables.beside_other(results)
     shown["goals"] = goals.table(results)
     return "\n".join(f"## {name}\n\n{text}" for name, text in shown.items() if text)
