@@ -12,5 +12,5 @@ while (($#)); do
   esac
 done
 export PRKDB_CRASH_ROUNDS=$rounds
-exec cargo test --locked --workspace --test crash -- --nocapture \
+exec cargo test --locked --workspace --test crash -- --include-ignored --nocapture \
   after_any_power_cut without_losing_what_it_said is_refused_where_it_was_synced loses_what_was_acknowledged

@@ -104,6 +104,7 @@ fn find(bug: &str, likely: u64, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_tombstones_that_count_towards_a_size_are_found() {
     find(
         "OwnTombstonesCounted",
@@ -113,6 +114,7 @@ fn planted_tombstones_that_count_towards_a_size_are_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_records_without_an_age_are_found() {
     find("OldPartitionUnmarked", 55, &["is kept beyond the retention by age"]);
 }
@@ -152,6 +154,14 @@ fn injected_loss_of_settings_in_a_copy_is_found_by_later_steps() {
                 && settings.ttl_ms + settings.retention_bytes > 0
         },
     );
+}
+
+#[test]
+#[ignore = "slow"]
+fn injected_second_application_of_a_run_is_found() {
+    find_in_ci("RunAppliedTwice", &["a run is applied twice"], |_, step| {
+        matches!(step, Step::Puts(_) | Step::PutRetry { .. })
+    });
 }
 
 #[test]

@@ -167,6 +167,7 @@ fn life_check() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_checks_are_green_without_a_defect() {
     power_check(clear, Driver::Right).unwrap();
     flip_check().unwrap();

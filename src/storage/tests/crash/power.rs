@@ -238,7 +238,8 @@ pub(crate) fn say(line: &str) {
     std::io::stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
 }
 
-fn check_load(seed: u64) -> Result<Tally, String> {
+/// Cuts the power at every `step`-th boundary of a load.
+fn check_load(seed: u64, step: usize) -> Result<Tally, String> {
     let load = record(seed, 220, clear, Driver::Right);
     let count = |is: fn(&Op) -> bool| load.history.ops().filter(|op| is(op)).count();
     assert!(count(|op| matches!(op, Op::Entry(_))) >= 200);
@@ -257,7 +258,7 @@ fn check_load(seed: u64) -> Result<Tally, String> {
     ] {
         assert!(count(is) > 0, "load {seed} has every kind of entry");
     }
-    let tally = check(&load, (0, 1), Depth { coins: 8, second_every: 40 })?;
+    let tally = check(&load, (0, step), Depth { coins: 8, second_every: 40 })?;
     say(&format!(
         "load {seed}: {} operations, {} segments, {} boundaries: {tally}",
         load.history.ops().count(),
@@ -268,12 +269,21 @@ fn check_load(seed: u64) -> Result<Tally, String> {
 }
 
 #[test]
+fn acknowledged_entries_survive_a_sample_of_power_cuts() {
+    let tally = check_load(1, 7).unwrap();
+    assert!(tally.distinct.len() >= 500 && tally.second > 0, "{tally}");
+}
+
+#[test]
+#[ignore = "slow"]
 #[expect(clippy::disallowed_methods, reason = "the time a check takes is one of its figures")]
 fn acknowledged_is_within_recovered_is_within_attempted_after_any_power_cut() {
     let started = Instant::now();
     let tallies = thread::scope(|scope| {
         let threads = [1, 2].map(|first| {
-            let check_some = move || seeds(first..=first + 2).step_by(2).map(check_load).collect();
+            let check_some = move || {
+                seeds(first..=first + 2).step_by(2).map(|seed| check_load(seed, 1)).collect()
+            };
             scope.spawn(check_some)
         });
         threads.map(|thread| -> Vec<Tally> {
