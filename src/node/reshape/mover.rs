@@ -292,7 +292,7 @@ async fn copy(
         let message = format!(
             "it has an open Kafka transaction, which can move only with version {VERSION} on every node"
         );
-        return Err(Failure::new(prkdb_types::ErrorCode::Deadline, message));
+        return Err(Failure::new(ErrorCode::Deadline, message));
     }
     reached(row, number, "the copy is near the end").await;
     // The lock is held from the seal to the commit, so that no other change makes the clients wait longer.
@@ -309,10 +309,8 @@ async fn copy(
     row.set_sealed(number, !bug!(MoveWithoutSeal));
     write(&turn, &mut row).await?;
     reached(&row, number, "the seal is stored").await;
-    let mut last = Failure::new(
-        prkdb_types::ErrorCode::Deadline,
-        "the rest of the copy took too long (sealed-time)",
-    );
+    let mut last =
+        Failure::new(ErrorCode::Deadline, "the rest of the copy took too long (sealed-time)");
     let completed = timeout(SEALED_TIME_MAX, async {
         loop {
             match copy_some(node, &row, places, !bug!(MoveWithoutSeal), backlog).await {
