@@ -48,6 +48,8 @@ RESTING_MIB = 8
 BURST_MIB = 80
 # These fill several segments of shard 0, which would otherwise reach its steady number of files only in the last third.
 FIRST_TRANSACTIONS, LONG_NAME = 1000, "w" * 1000
+# A shard remembers its last 65,536 deleted keys, in a ring buffer of twice that size. The load would take hours to fill it.
+FIRST_DELETIONS, DELETED_AT_ONCE = 140_000, 1000
 COUNTED = "checkpoints, MiB"
 Sample = dict[str, float]
 
@@ -89,11 +91,21 @@ class Load:
         large = batch([(None, self.random.randbytes(MIB // 64)) for _ in range(8)])
         for _ in range(RESTING_MIB * 8):
             self.produce("resting", 1, large)
+        self.fill_recent_deletions()
         for _ in range(BURST_MIB):
             self.produce("sized", 8, large)
         self.produce("state", 1, batch([(b"%d" % key, bytes(100)) for key in range(STATE_KEYS)]))
         for _ in range(FIRST_TRANSACTIONS):
             self.at_leader(lambda connection: connection.transact(LONG_NAME, "paid", 1, [(None, b"")], commits=True))
+
+    def fill_recent_deletions(self) -> None:
+        """Writes and deletes keys until the data shard's list of recent deletions has reached its limit."""
+        self.run("collection create deleted --partitions 1")
+        for first in range(0, FIRST_DELETIONS, DELETED_AT_ONCE):
+            keys = [b"%011d" % key for key in range(first, first + DELETED_AT_ONCE)]
+            for value in (b"v", None):
+                self.produce("deleted", 1, batch([(key, value) for key in keys]))
+        self.run("collection drop deleted --confirm deleted")
 
     def streams(self, _: int) -> None:
         """Appends events that leave by their age, and others that leave by the size of their partition."""
