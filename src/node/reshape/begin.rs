@@ -21,6 +21,8 @@ use crate::{
 
 /// How long a stored split or move waits for its shards to learn of it. After that the mover tells them.
 const UPDATE_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
+/// How long the target of a move may take to report its free space. Other changes of the catalogue wait meanwhile.
+const ROOM_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 
 /// Returns the next version of a collection's row, and one of its partitions.
 fn next_row(
@@ -156,7 +158,11 @@ pub(super) async fn begin_move(
     }
     let measured =
         ask_first(node, (source.shard, source.partition), Step::Measure(Measure {})).await?;
-    ask_first(node, (shard, 0), Step::Room(measured.size.unwrap_or_default())).await?;
+    let room = ask_first(node, (shard, 0), Step::Room(measured.size.unwrap_or_default()));
+    timeout(node.timeouts().of(ROOM_TIME_MAX), room).await.map_err(|_elapsed| {
+        Failure::new(ErrorCode::NoLeader, format!("the leader of shard {shard} does not respond"))
+            .with_hint("prkdb status")
+    })??;
     let target = PartitionPlace { partition: next_partition(node)?, number: source.number, shard };
     row.begin_move(target, node.cluster_id());
     Ok(())

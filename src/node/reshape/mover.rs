@@ -201,7 +201,7 @@ async fn split(
         && let Err(failure) = begin_move(node, &mut row, child, shard).await
     {
         let may_wait = failing_since.is_none_or(|since| since.elapsed() < ELECTION_WAIT_MAX);
-        if may_wait && matches!(failure.code, ErrorCode::NoLeader | ErrorCode::NotLeader) {
+        if may_wait && failure.code == ErrorCode::NoLeader {
             return Err(failure);
         }
         warn!(collection = %row.name, partition = number, shard, %failure, "the new partition stays in the shard of its parent");
