@@ -58,7 +58,7 @@ pub fn hint(error: &ClientError) -> Option<String> {
             Some("a node cancels an unread scan when memory is short (read-stream-bytes); write to a file instead of a pager".to_owned())
         }
         ClientError::Refused(refusal) if !refusal.hint.is_empty() => Some(refusal.hint.clone()),
-        ClientError::UnknownOutcome { .. } => {
+        ClientError::UnknownOutcome { operation: "put" | "delete" | "expire", .. } => {
             Some("read the key to see whether it was applied".to_owned())
         }
         _ if error.outcome() == Some(prkdb_client::Outcome::Unknown) => {

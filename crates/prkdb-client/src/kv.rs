@@ -245,7 +245,7 @@ pub struct Written {
     pub revision: u64,
     /// The shard's time when it was appended, in milliseconds since 1970.
     pub append_time_ms: i64,
-    /// Whether the key had a value before.
+    /// Whether the key had a value before. It is always true for a `duplicate`, and can be true for a value that has just expired.
     pub existed: bool,
     /// The value before, if it was asked for and there was one.
     pub previous: Option<Bytes>,

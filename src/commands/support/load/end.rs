@@ -84,7 +84,8 @@ pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> 
     let done = pipeline.tally.written;
     if done > 0 {
         let verb = if matches!(job.kind, Kind::Puts { .. }) { "put" } else { "produced" };
-        let done = format!("{done} {verb} before it");
+        // Batches that were in flight to other partitions may be stored too.
+        let done = format!("at least {done} {verb} before it");
         // If the run can continue without a change, the exit code is that of the error.
         let is_refused = failure.exit() == exit::FAILURE;
         failure = if is_refused { failure.into_partial(done) } else { failure.after(done) };
