@@ -14,11 +14,15 @@ import struct
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections import Counter
+from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from pathlib import Path
-from socket import create_connection
+from socket import IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET, TCP_MAXSEG, create_connection
+from socket import socket as tcp_socket
+from typing import TypeVar
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from lib import kafka_wire as wire
@@ -36,8 +40,32 @@ VALUES = "".join(f"{number},{MARK.decode():.<1000}\n" for number in range(KEYS))
 DATA, HEADERS, RESET, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
 # Stalled streams share their connections with other streams.
 GRPC_CONNECTIONS = 7
+# Ethernet's segment size, and the receive buffer of Kafka's Java consumer. With the defaults of loopback, a thousand connections
+# exceed `net.ipv4.tcp_mem`. The kernel then drops packets, and readers stall that are not meant to.
+SEGMENT_BYTES, RECEIVE_BUFFER_BYTES = 1460, 64 << 10
 
 Socket = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+Result = TypeVar("Result")
+
+
+class LoopThread:
+    """A separate event loop for the Kafka consumers, so that they cannot delay the replies to the node's gRPC keepalives."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        threading.Thread(target=self.loop.run_forever, daemon=True).start()
+        self.longest_pause = 0.0
+        self.loop.call_soon_threadsafe(self.measure_pause, time.monotonic())
+
+    def measure_pause(self, before: float) -> None:
+        """Records how late the loop runs. The node treats a consumer as stalled after ten seconds without a read."""
+        now = time.monotonic()
+        self.longest_pause = max(self.longest_pause, now - before)
+        self.loop.call_later(0.1, self.measure_pause, now)
+
+    async def run(self, work: Coroutine[object, object, Result]) -> Result:
+        """Runs a coroutine on this loop, and returns its result."""
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
 
 
 async def connect(address: str) -> Socket:
@@ -48,7 +76,12 @@ async def connect(address: str) -> Socket:
 
 async def connect_kafka(address: str) -> Socket:
     """Opens a connection with `ApiVersions`, as clients do. The node may have refused the connection."""
-    socket = await connect(address)
+    host, _, port = address.rpartition(":")
+    raw = tcp_socket()
+    raw.setsockopt(IPPROTO_TCP, TCP_MAXSEG, SEGMENT_BYTES)
+    raw.setsockopt(SOL_SOCKET, SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+    raw.connect((host, int(port)))
+    socket = await asyncio.open_connection(sock=raw)
     socket[1].write(struct.pack(">ihhih", 10, 18, 0, 0, -1))
     with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
         await socket[0].readexactly(int.from_bytes(await socket[0].readexactly(4)))
@@ -173,6 +206,10 @@ async def load(node: Node, channels: list[Channel], reserved: list[Socket]) -> s
         for call in channel.calls.values():
             await call.opened.wait()
     for _, output in reserved:
+        output.write_eof()
+    for responses, output in reserved:
+        # A slot is free only when the node has closed its side.
+        await responses.read()
         output.close()
     await asyncio.to_thread(prkdb, node, "produce live --format delimited --compression none", VALUES)
     return "finished"
@@ -225,8 +262,9 @@ async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     channels = [Channel(await connect(node.server)) for _ in range(GRPC_CONNECTIONS)]
     prkdb(node, "collection alter prices --cleanup compact")
     reserved = [await connect_kafka(kafka) for _ in range(20)]
-    sockets = [await connect_kafka(kafka) for _ in range(200 * times)]
-    readers = [("Kafka", consume(socket, number % stall_every == 0)) for number, socket in enumerate(sockets)]
+    consumers = LoopThread()
+    sockets = [await consumers.run(connect_kafka(kafka)) for _ in range(200 * times)]
+    readers = [("Kafka", consumers.run(consume(socket, number % stall_every == 0))) for number, socket in enumerate(sockets)]
     # These fetches stall in their last page, and together need more than all memory for pages.
     readers += [("Stream/Fetch", channels[0].read("Stream/Fetch", name + starts + b"\x28\x01", True)) for _ in range(100)]
     for number in range(50 * times):
@@ -238,7 +276,8 @@ async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     peak = 0.0
     while not (reading.done() and await asyncio.to_thread(is_compacted, node)):
         expect(time.monotonic() < deadline, f"the {'compaction' if reading.done() else 'readers'} did not finish")
-        expect(not any(channel.receiver.done() for channel in channels), "the node has closed a gRPC connection")
+        if any(channel.receiver.done() for channel in channels):
+            raise node.failure("has closed a gRPC connection")
         for _ in range(50):
             peak = max(peak, memory_mib(node.process.pid, "RssAnon"))
             await asyncio.sleep(0.01)
@@ -246,6 +285,7 @@ async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     for (kind, outcome), count in sorted(Counter(zip((kind for kind, _ in readers), outcomes, strict=True)).items()):
         print(f"{kind}: {count} {outcome}")
     print(*(line for line in node.metrics().splitlines() if line.startswith("prkdb_limit") and not line.endswith(" 0")), sep="\n")
+    print(f"longest pause of the Kafka consumers: {consumers.longest_pause:.1f} s")
     print(f"peak anonymous memory: {peak:.0f} MiB")
     expect("failed" not in outcomes, "a reader that did not stall has failed")
     refusals = node.metric('prkdb_limit_rejections_total{limit="max-connections"}')
