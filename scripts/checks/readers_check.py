@@ -74,14 +74,15 @@ async def connect(address: str) -> Socket:
     return await asyncio.open_connection(host, port)
 
 
-async def connect_kafka(address: str) -> Socket:
+async def connect_kafka(address: str, stalls: bool = False) -> Socket:
     """Opens a connection with `ApiVersions`, as clients do. The node may have refused the connection."""
     host, _, port = address.rpartition(":")
     raw = tcp_socket()
     raw.setsockopt(IPPROTO_TCP, TCP_MAXSEG, SEGMENT_BYTES)
     raw.setsockopt(SOL_SOCKET, SO_RCVBUF, RECEIVE_BUFFER_BYTES)
     raw.connect((host, int(port)))
-    socket = await asyncio.open_connection(sock=raw)
+    # asyncio stops reading at this limit, even in the middle of a response.
+    socket = await asyncio.open_connection(sock=raw, limit=RECEIVE_BUFFER_BYTES if stalls else 50 << 20)
     socket[1].write(struct.pack(">ihhih", 10, 18, 0, 0, -1))
     with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
         await socket[0].readexactly(int.from_bytes(await socket[0].readexactly(4)))
@@ -263,7 +264,7 @@ async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     prkdb(node, "collection alter prices --cleanup compact")
     reserved = [await connect_kafka(kafka) for _ in range(20)]
     consumers = LoopThread()
-    sockets = [await consumers.run(connect_kafka(kafka)) for _ in range(200 * times)]
+    sockets = [await consumers.run(connect_kafka(kafka, number % stall_every == 0)) for number in range(200 * times)]
     readers = [("Kafka", consumers.run(consume(socket, number % stall_every == 0))) for number, socket in enumerate(sockets)]
     # These fetches stall in their last page, and together need more than all memory for pages.
     readers += [("Stream/Fetch", channels[0].read("Stream/Fetch", name + starts + b"\x28\x01", True)) for _ in range(100)]
