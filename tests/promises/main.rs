@@ -159,8 +159,10 @@ fn injected_loss_of_settings_in_a_copy_is_found_by_later_steps() {
 #[test]
 #[ignore = "slow"]
 fn injected_second_application_of_a_run_is_found() {
-    find_in_ci("RunAppliedTwice", &["a run is applied twice"], |_, step| {
-        matches!(step, Step::Puts(_) | Step::PutRetry { .. })
+    find_in_ci("RunAppliedTwice", &["a run is applied twice"], |plan, step| match step {
+        Step::Puts(keys) => !plan.options.has_script && keys.count > 1 && keys.deletions == 0,
+        Step::PutRetry { keys, .. } => keys.first % 2 == 0,
+        _ => false,
     });
 }
 
