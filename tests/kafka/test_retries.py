@@ -33,19 +33,32 @@ class RandomProxy(LossyProxy):
     """Closes a connection at one request in thirty, before or after the node has received it."""
 
     rng = random.Random(int(os.environ.get("PRKDB_SEED", "1")))
+    # Held during an abort, and while a connection that sends batches is cut. `cut` explains why they must not overlap.
+    abort_lock = threading.Lock()
 
     def relay(self, client: socket.socket, broker: str) -> None:
-        def forward(source: socket.socket, target: socket.socket) -> bool:
+        def frame(source: socket.socket) -> bytes:
             size = source.recv(4, socket.MSG_WAITALL)
-            if not size or self.rng.randrange(60) == 0:
+            return size and size + source.recv(int.from_bytes(size), socket.MSG_WAITALL)
+
+        def forward(message: bytes, target: socket.socket, is_coordinator: bool) -> bool:
+            is_dropped = self.rng.randrange(60) == 0
+            if not message or (is_dropped and is_coordinator):
+                self.cut(client)
                 return False
-            target.sendall(size + source.recv(int.from_bytes(size), socket.MSG_WAITALL))
+            if is_dropped and self.abort_lock.acquire(blocking=False):
+                self.cut(client)
+                self.abort_lock.release()
+                return False
+            target.sendall(message)
             return True
 
         with contextlib.suppress(OSError), client, connect(broker) as server:
-            while forward(client, server) and forward(server, client):
-                pass
-            self.has_cut.set()
+            while request := frame(client):
+                # librdkafka sends these on a connection without batches.
+                is_coordinator = int.from_bytes(request[4:6]) in (wire.INIT_PRODUCER, wire.ADD_PARTITIONS, wire.END_TRANSACTION)
+                if not (forward(request, server, is_coordinator) and forward(frame(server), client, is_coordinator)):
+                    break
 
 
 def test_exactly_the_committed_records_are_read_when_connections_drop(tmp_path: Path, request: pytest.FixtureRequest) -> None:
@@ -56,7 +69,7 @@ def test_exactly_the_committed_records_are_read_when_connections_drop(tmp_path: 
     node.start(1)
     node.prkdb("collection create t --no-index --partitions 2")
     threading.Thread(target=proxy.serve, args=[node.kafka[1]], daemon=True).start()
-    config = {"bootstrap.servers": proxy.address, "log_level": 0, "reconnect.backoff.max.ms": 100, "linger.ms": 0}
+    config = proxy.config | {"log_level": 0, "reconnect.backoff.max.ms": 100, "linger.ms": 0}
     writer = producer(node, config=config)
     committed: list[str] = []
     outcomes: Counter[str] = Counter()
@@ -79,7 +92,8 @@ def test_exactly_the_committed_records_are_read_when_connections_drop(tmp_path: 
         except KafkaException as error:
             assert not error.args[0].fatal() and not error.args[0].retriable(), error
         try:
-            writer.abort_transaction(PATIENCE)
+            with proxy.abort_lock:
+                writer.abort_transaction(PATIENCE)
             outcomes["aborted"] += 1
         except KafkaException as error:
             # The request that begins the transaction was lost, so the node takes this for an abort of the last commit.

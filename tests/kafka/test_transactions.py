@@ -104,6 +104,20 @@ class LossyProxy:
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
         self.is_armed, self.has_cut = threading.Event(), threading.Event()
+        # While librdkafka bootstraps again, an abort can miss a queued batch, with the effect that `cut` describes.
+        self.config = {"bootstrap.servers": self.address, "metadata.recovery.strategy": "none"}
+
+    def cut(self, client):
+        """Closes a connection, and reports that once the client has closed it too.
+
+        If librdkafka loses a batch's connection during an abort, the abort waits until the batch times out. That timeout
+        races with the end of the abort, and can fail an assertion that ends the process.
+        """
+        with contextlib.suppress(OSError):
+            client.shutdown(socket.SHUT_WR)
+            while client.recv(1 << 16):
+                pass
+        self.has_cut.set()
 
     def serve(self, broker):
         with contextlib.suppress(OSError):
@@ -121,7 +135,7 @@ class LossyProxy:
                 response = frame(server)
                 if request[4:6] == b"\0\0" and self.is_armed.is_set():
                     self.is_armed.clear()
-                    self.has_cut.set()
+                    self.cut(client)
                     return
                 client.sendall(response)
 
@@ -135,7 +149,7 @@ def test_batch_after_an_abort_is_not_taken_for_a_retry(tmp_path):
         stack.callback(node.stop)
         node.start(1)
         node.create("t")
-        writer = producer(node, config={"bootstrap.servers": proxy.address, "retry.backoff.ms": 1000})
+        writer = producer(node, config=proxy.config | {"retry.backoff.ms": 1000})
         write(writer, "first")
         writer.commit_transaction(PATIENCE)
         proxy.is_armed.set()
