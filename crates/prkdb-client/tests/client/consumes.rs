@@ -1,6 +1,7 @@
 //! A consumer gives every record once, in order per partition, whatever happens to its streams.
 
 mod faults;
+mod groups;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,10 +1,10 @@
-//! The collections and consumer groups of the fake server.
+//! The collections of the fake server.
 
-use prkdb_proto::v1::{self, collections_server, groups_server};
+use prkdb_proto::v1::{self, collections_server};
 use prkdb_types::ErrorCode;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status};
 
-use super::{COLLECTION_ID, Fake, PARTITIONS, Replies, State, refusal, status_with};
+use super::{COLLECTION_ID, Fake, PARTITIONS, State, refusal, status_with};
 
 fn refused(code: Code, error: ErrorCode) -> Status {
     status_with(code, &refusal(error, v1::Outcome::NotApplied))
@@ -149,28 +149,5 @@ impl collections_server::Collections for Fake {
         state.collections.remove(&request.get_ref().name).ok_or_else(not_found)?;
         state.changes += 1;
         Ok(Response::new(v1::DropCollectionReply {}))
-    }
-}
-
-#[tonic::async_trait]
-impl groups_server::Groups for Fake {
-    type JoinStream = Replies<v1::JoinReply>;
-
-    unimplemented_calls! {
-        join(Streaming<v1::JoinRequest>) -> Self::JoinStream;
-        delete_group(v1::DeleteGroupRequest) -> v1::DeleteGroupReply;
-        delete_offsets(v1::DeleteOffsetsRequest) -> v1::DeleteOffsetsReply;
-        remove_member(v1::RemoveGroupMemberRequest) -> v1::RemoveGroupMemberReply;
-        list_resets(v1::ListResetsRequest) -> v1::ListResetsReply;
-        describe_groups(v1::DescribeGroupsRequest) -> v1::DescribeGroupsReply;
-        fetch_offsets(v1::FetchOffsetsRequest) -> v1::FetchOffsetsReply;
-        commit_offsets(v1::CommitOffsetsRequest) -> v1::CommitOffsetsReply;
-    }
-
-    async fn list_groups(
-        &self,
-        _: Request<v1::ListGroupsRequest>,
-    ) -> Result<Response<v1::ListGroupsReply>, Status> {
-        Ok(Response::new(v1::ListGroupsReply { groups: self.state().groups.clone() }))
     }
 }

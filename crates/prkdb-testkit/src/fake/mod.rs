@@ -23,6 +23,7 @@ macro_rules! unimplemented_calls {
 mod admin;
 mod batches;
 mod collections;
+mod groups;
 mod kv;
 mod logs;
 
@@ -134,6 +135,8 @@ pub struct State {
 
     waiting_bytes: usize,
     standbys: Vec<String>,
+    /// The committed offsets by partition, of all groups and collections together.
+    commits: BTreeMap<u32, v1::CommittedOffset>,
     /// The answers to writes, by producer, partition and sequence.
     answered: HashMap<(u64, u32, u32), v1::WriteReply>,
     next_offset: u64,
@@ -147,8 +150,9 @@ pub struct Fake {
     state: Arc<Mutex<State>>,
     /// Counts operations, batches, and the pages of scans as they are sent.
     received: watch::Sender<usize>,
-    /// Batches are answered while this is true.
+    /// Batches are answered, and offsets are committed, while this is true.
     acks: watch::Sender<bool>,
+    assignment: watch::Sender<v1::JoinReply>,
     task: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
@@ -169,6 +173,7 @@ impl Fake {
             state: Arc::new(Mutex::new(state)),
             received: watch::Sender::new(0),
             acks: watch::Sender::new(true),
+            assignment: watch::Sender::default(),
             task: None,
         };
         let serving = Server::builder()
@@ -201,7 +206,7 @@ impl Fake {
         within_limit("the fake server receives the requests", enough).await.unwrap();
     }
 
-    /// Keeps the answers to batches back.
+    /// Delays the responses to batches, and the commits of offsets.
     pub fn hold_acks(&self) {
         self.acks.send_replace(false);
     }
