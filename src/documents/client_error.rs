@@ -61,6 +61,12 @@ pub fn hint(error: &ClientError) -> Option<String> {
         ClientError::UnknownOutcome { operation: "put" | "delete" | "expire", .. } => {
             Some("read the key to see whether it was applied".to_owned())
         }
+        _ if error.code() == ErrorCode::KeyTooLarge => {
+            Some("use a shorter key, or raise the limit: prkdb serve --max-key SIZE".to_owned())
+        }
+        _ if error.code() == ErrorCode::ValueTooLarge => {
+            Some("use a smaller value, or raise the limit: prkdb serve --max-value SIZE".to_owned())
+        }
         _ if error.outcome() == Some(prkdb_client::Outcome::Unknown) => {
             Some("the request may have been applied: check that before you retry it".to_owned())
         }

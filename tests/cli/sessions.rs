@@ -51,6 +51,7 @@ fn a_megabyte_of_any_bytes_comes_back_unchanged() {
     assert_eq!(node.run("get --raw blob").stdout, blob);
     let too_large = said(node.prepare("put big").write_stdin(vec![0; (1 << 20) + 1]));
     assert_eq!(too_large.code, 1, "{}", too_large.stderr);
+    assert!(too_large.stderr.contains("serve --max-value"), "{}", too_large.stderr);
     assert_eq!(said(node.prepare("put limit").write_stdin(vec![0; 1 << 20])).code, 0);
 }
 

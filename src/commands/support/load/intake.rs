@@ -113,8 +113,9 @@ impl Pipeline<'_> {
     fn refusal(&self, record: &Record) -> Option<String> {
         let over = |what: &str, bytes: &[u8], limit: u64| {
             let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-            (length > limit).then(|| {
-                format!("{what} is {}, limit {}", readable_size(length), readable_size(limit))
+            (length > limit).then(|| match [length, limit].map(readable_size) {
+                [length, limit] if length != limit => format!("{what} is {length}, limit {limit}"),
+                _ => format!("{what} is {length} bytes, limit {limit} bytes"),
             })
         };
         let key = record.key.as_deref().unwrap_or_default();
