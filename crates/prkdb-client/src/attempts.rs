@@ -4,12 +4,16 @@
 //! been applied: from then on only a decision of the server about this very write settles the outcome. Sends nothing
 //! itself.
 
+mod pauses;
+
 use std::{sync::Arc, time::Duration};
 
 use prkdb_types::{ErrorCode, ErrorKind, Retry};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 
+pub(crate) use self::pauses::Pauses;
+use self::pauses::jittered;
 use crate::{
     detail,
     error::{Attempt, ClientError, Outcome, Refusal},
@@ -27,39 +31,6 @@ const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(200);
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 /// A server that was not reached is asked again only if this time is left, or a quarter of the time limit.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(250);
-
-/// How often a transaction that conflicts is run.
-const RUNS_MAX: u32 = 64;
-/// The first pause between two of them.
-const RUN_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest.
-const RUN_PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// The pauses between the runs of a transaction that conflicts.
-#[derive(Debug)]
-pub(crate) struct Pauses {
-    left: u32,
-    pause: Duration,
-}
-
-impl Default for Pauses {
-    fn default() -> Self {
-        Self { left: RUNS_MAX - 1, pause: RUN_PAUSE_MIN }
-    }
-}
-
-impl Pauses {
-    /// Waits before the next run; returns the conflict if no run is left.
-    pub(crate) async fn rest(&mut self, conflict: ClientError) -> Result<(), ClientError> {
-        if self.left == 0 {
-            return Err(conflict);
-        }
-        self.left -= 1;
-        sleep_until(Instant::now() + jittered(self.pause)).await;
-        self.pause = (self.pause * 2).min(RUN_PAUSE_MAX);
-        Ok(())
-    }
-}
 
 /// The effect of an operation on the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -450,15 +421,6 @@ pub(crate) fn is_judgement(code: ErrorCode) -> bool {
         && matches!(code.kind(), ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Conflict)
 }
 
-/// Shortens a pause by up to a half, so that callers that failed together do not retry together.
-fn jittered(pause: Duration) -> Duration {
-    // Without random bytes the pause keeps its full length, which is correct and only less even.
-    let random = getrandom::u32().unwrap_or(u32::MAX);
-    let half = pause / 2;
-    let part = u64::from(random >> 16);
-    let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
-    half + Duration::from_nanos(nanos / 65_535 * part)
-}
 /// Returns whether no working server was reached.
 fn is_unreachable(fault: &Fault) -> bool {
     match fault {
