@@ -29,6 +29,23 @@ fn a_signal_behind_a_backlog_ends_after_a_whole_record_and_commits_it() {
 }
 
 #[test]
+fn records_that_wait_in_the_pipe_do_not_undo_a_forced_reset() {
+    let node = Node::start();
+    node.write("jobs", "a\nb\nc\nd\n");
+    node.done("produce jobs jobs --create=1");
+    node.done("consume jobs --group g -n 2");
+    let mut child = node.follow(&["consume", "jobs", "--group", "g", "-f", "%v"]);
+    let mut stdout = child.stdout.take().unwrap();
+    wait_until("the pipe has c and d", || rustix::io::ioctl_fionread(&stdout).unwrap() == 2);
+    node.done("reset-offset g --topic jobs --to-earliest --force-active --confirm g");
+    wait_until("all records follow", || rustix::io::ioctl_fionread(&stdout).unwrap() == 6);
+    stdout.read_exact(&mut [0]).unwrap();
+    drop(stdout);
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_eq!(node.done("consume jobs --group g --exit-at-end -f %v"), "abcd");
+}
+
+#[test]
 fn a_member_that_keeps_records_from_an_export_is_named() {
     let node = Node::start();
     node.done("collection create jobs --partitions 1");

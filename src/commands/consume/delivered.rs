@@ -3,7 +3,10 @@
 //! A record in a file or on a terminal counts as taken once it is flushed. A record in a pipe counts only after the
 //! reader has read all of its bytes, because the reader may fail before it gets there.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use prkdb_client::{CollectionPartition, FetchedBatch, GroupConsumer};
 
@@ -21,12 +24,14 @@ struct Mark {
 pub(super) struct Undelivered {
     collection: Option<Arc<str>>,
     marks: VecDeque<Mark>,
+    /// The offset of the latest mark of each partition.
+    printed: BTreeMap<u32, u64>,
     is_pipe: bool,
 }
 
 impl Undelivered {
     pub(super) fn new(is_pipe: bool) -> Self {
-        Self { collection: None, marks: VecDeque::new(), is_pipe }
+        Self { collection: None, marks: VecDeque::new(), printed: BTreeMap::new(), is_pipe }
     }
 
     /// Returns whether the reader can take a part of the flushed output, so that each record needs its own mark.
@@ -41,6 +46,10 @@ impl Undelivered {
     /// Notes that the records of a batch before `next` are printed.
     pub(super) fn add(&mut self, batch: &FetchedBatch, next: u64, output: &Output) {
         self.collection.get_or_insert_with(|| Arc::clone(batch.collection()));
+        if self.printed.insert(batch.partition, next).is_some_and(|before| next < before) {
+            // The partition has started again, after a reset for example. An older mark would skip the repeated records.
+            self.marks.retain(|mark| mark.partition != batch.partition);
+        }
         // A table keeps its rows until it is flushed, so their position is not known yet.
         let is_known = self.is_pipe && output.options.format != Format::Table;
         let position = if is_known { output.position() } else { u64::MAX };
