@@ -74,6 +74,13 @@ impl Budget {
         self.pass.map_or(0, |(_, end)| end.saturating_sub(self.bytes))
     }
 
+    /// Returns whether to respond now. While memory is short, a fetch that waited with its batches would block the others.
+    fn is_enough(&self, call: &Call, min_bytes: usize) -> bool {
+        self.is_final
+            || self.bytes >= min_bytes
+            || (self.bytes > 0 && call.node().limits().is_short_of_answers())
+    }
+
     /// Releases the memory that a pass has not used, because the fetch may wait for long.
     fn end_pass(&mut self) {
         let Some((before, _)) = self.pass.take() else { return };
@@ -128,7 +135,7 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     // Start with another partition each time, so that none starves when the answer is full.
     let first = call.session.next_turn() % cursors.len().max(1);
     cursors.rotate_left(first);
-    let is_enough = |budget: &Budget| budget.is_final || budget.bytes >= size(request.min_bytes);
+    let is_enough = |budget: &Budget| budget.is_enough(call, size(request.min_bytes));
     read_all(call, &mut cursors, &mut budget).await;
     if !is_enough(&budget) {
         let subscriber = Arc::new(Subscriber::default());
