@@ -1,10 +1,13 @@
-"""Consumers on a node whose memory for responses is short."""
+"""Consumers on a node whose memory is short."""
 
+import random
 import select
 import struct
 
-from nodes import PATIENCE
+from confluent_kafka import TopicPartition
+from nodes import PATIENCE, read
 from test_retries import connect, kafka_request, of_partition
+from test_transactions import producer
 
 FETCH = 1
 
@@ -32,3 +35,17 @@ def test_fetches_stop_waiting_for_min_bytes_while_memory_is_short(start, request
     assert not node.produce("t", [{"value": bytes(1000)}])
     sizes = [len(next_response()) for _ in range(len(waiting))]
     assert max(sizes) > min_bytes, "the first response came only when all fetches had timed out"
+
+
+def test_a_transaction_commits_the_first_offset_of_a_group_while_the_key_index_is_full(start):
+    node, rng = start(1, "--index-memory=1MiB", "--shards=1"), random.Random(1)
+    node.create("t")
+    assert not node.produce("t", [{"value": "x"}])
+    keys = "".join(f"{rng.randbytes(75).hex()},v\n" for _ in range(20_000))
+    assert "index-memory" in node.prkdb("batch-put --batch-size 50", input=keys, code=8)
+    member, writer = node.member("t"), producer(node)
+    read(member, 1)
+    writer.begin_transaction()
+    writer.send_offsets_to_transaction([TopicPartition("t", 0, 1)], member.consumer_group_metadata(), PATIENCE)
+    writer.commit_transaction(PATIENCE)
+    assert member.committed([TopicPartition("t", 0)], PATIENCE)[0].offset == 1

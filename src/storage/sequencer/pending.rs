@@ -116,8 +116,11 @@ impl Sequencer {
             let answer = Answer::Refused(Refusal::new(ErrorCode::ProducerFenced, message));
             return Err(Verdict::Answered { rests_on, answer });
         }
-        if number > open {
+        // The node's own rows, which are a group's offsets here, are accepted even if the index is full.
+        if pending.versions.is_none() {
             self.check_index_memory_of(state, collection, batch.batch())?;
+        }
+        if number > open {
             let (id, has_keys_of_any_partition) =
                 (pending.id.clone(), batch.has_keys_of_any_partition());
             let begin =
