@@ -1,6 +1,9 @@
 //! `consume` and resets end where they say.
 
-use std::io::Read as _;
+use std::{
+    io::Read as _,
+    time::{Duration, Instant},
+};
 
 use prkdb_testkit::{signal, wait_until};
 
@@ -43,6 +46,28 @@ fn records_that_wait_in_the_pipe_do_not_undo_a_forced_reset() {
     drop(stdout);
     assert_eq!(child.wait().unwrap().code(), Some(0));
     assert_eq!(node.done("consume jobs --group g --exit-at-end -f %v"), "abcd");
+}
+
+#[test]
+fn a_slow_reader_gets_commits_in_the_middle_of_a_batch() {
+    let node = Node::start();
+    node.write("jobs", lines(1000, |n| n.to_string()));
+    node.done("produce jobs jobs --create=1");
+    // Each record fills a page of the pipe.
+    let format = format!("%v{}", "x".repeat(4000));
+    let mut child = node.follow(&["consume", "jobs", "--group", "g", "-f", &format]);
+    let mut stdout = child.stdout.take().unwrap();
+    let (mut pages, mut last_read) = (0, Instant::now());
+    wait_until("an offset is committed", || {
+        if last_read.elapsed() >= Duration::from_millis(250) {
+            stdout.read_exact(&mut [0; 4096]).unwrap();
+            (pages, last_read) = (pages + 1, Instant::now());
+        }
+        pages > 0 && node.done("consumer lag g --columns lag") != "1000\n"
+    });
+    assert!(pages < 900, "the batch has ended");
+    drop(stdout);
+    assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub(super) struct PartitionProgress {
     done: u64,
     committed: u64,
     pub(super) is_paused: bool,
-    /// Since when another member waits for it.
+    /// Since when another member waits for it without any progress of this one.
     revoked: Option<Instant>,
 }
 
@@ -93,11 +93,18 @@ impl Progress {
         }
     }
 
-    /// Records that the returned records of a partition before `offset` were processed.
-    pub(super) fn finish_before(&mut self, partition: &CollectionPartition, offset: u64) {
+    /// Records that the returned records of a partition before `offset` were processed. A caller that makes progress gets
+    /// more time before the partition is released.
+    pub(super) fn finish_before(
+        &mut self,
+        partition: &CollectionPartition,
+        offset: u64,
+        now: Instant,
+    ) {
         let progress = self.partitions.get_mut(partition);
         if let Some(progress) = progress.filter(|it| it.done < offset && offset <= it.next) {
             progress.done = offset;
+            progress.revoked = progress.revoked.map(|_| now);
             // The clone counts a reference.
             self.uncommitted.insert(partition.clone());
         }
@@ -237,6 +244,18 @@ mod tests {
         progress.revoke(&partition(0), Some(now));
         assert!(progress.take_finished(now).is_empty());
         assert_eq!(progress.take_finished(now + UNDONE), [partition(0)]);
+    }
+
+    #[test]
+    fn progress_delays_the_release_of_unprocessed_records() {
+        let (mut progress, now) = (Progress::default(), Instant::now());
+        progress.begin(partition(0), 5);
+        progress.hand_out(&partition(0), 9);
+        progress.revoke(&partition(0), Some(now));
+        progress.finish_before(&partition(0), 6, now + UNDONE);
+        progress.commit(&Arc::from("events"), &[(0, 6)]);
+        assert!(progress.take_finished(now + UNDONE).is_empty());
+        assert_eq!(progress.take_finished(now + 2 * UNDONE), [partition(0)]);
     }
 
     #[test]
