@@ -1,14 +1,29 @@
 //! The conditions `If-Match` and `If-None-Match` (RFC 9110, section 13). The entity tag of a key is its version.
 
 use headers::{ETag, Header, IfMatch, IfNoneMatch};
-use hyper::{HeaderMap, header::HeaderValue};
+use hyper::{
+    HeaderMap,
+    header::{HeaderValue, IF_MATCH, IF_NONE_MATCH},
+};
 use prkdb_client::ErrorCode;
 use prkdb_documents::failure::Failure;
 
-use super::{Result, reply::invalid};
+use super::{Result, reply::invalid, routes::Route};
 
 pub(super) fn tag(version: u64) -> String {
     format!("\"{version}\"")
+}
+
+/// Refuses a conditional change that its route would apply unconditionally. Creating a collection never replaces one.
+pub(super) fn refuse_unsupported(route: &Route, headers: &HeaderMap) -> Result<()> {
+    let ignores_them = matches!(route.method, "POST" | "DELETE") && !route.path.contains("/keys");
+    if ignores_them && (headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH)) {
+        let message =
+            "this request does not support If-Match or If-None-Match; nothing was changed";
+        let hint = "remove the header, or write a key with PUT /v1/collections/C/keys/K";
+        return Err(invalid(message).hint(hint).into());
+    }
+    Ok(())
 }
 
 /// What a key must be for a write to be applied.

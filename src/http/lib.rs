@@ -177,6 +177,7 @@ impl Api {
             metered.charge_body(body.len());
         }
         body::check(&head.headers)?;
+        conditions::refuse_unsupported(route, &head.headers)?;
         let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
         let call = Call {
             api: Arc::clone(self),

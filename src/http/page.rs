@@ -45,15 +45,20 @@ impl<'a> Page<'a> {
     /// Waits until the node has memory for a whole page.
     pub(super) async fn reserve(&mut self) -> Result<()> {
         self.room = Some(self.call.api.limits.page().await?);
-        let Call { api, caller, .. } = self.call;
-        self.bytes_max = quotas::answer_bytes(&api.node, &caller.principal, ANSWER_BYTES_MAX);
+        self.fit_to_rate();
         Ok(())
     }
 
     /// Reserves the memory if it is free now, and returns whether it was.
     pub(super) fn try_reserve(&mut self) -> bool {
         self.room = self.call.api.limits.free_page();
+        self.fit_to_rate();
         self.room.is_some()
+    }
+
+    fn fit_to_rate(&mut self) {
+        let Call { api, caller, .. } = self.call;
+        self.bytes_max = quotas::answer_bytes(&api.node, &caller.principal, ANSWER_BYTES_MAX);
     }
 
     /// Gives the memory back while the page is empty and waits for records.

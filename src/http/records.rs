@@ -170,7 +170,8 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
             let message = format!(
                 "partition {partition} has the offsets {log_start} to {log_end}, not {next}"
             );
-            let hint = "start again with ?from=earliest or ?from=latest, or reset the group";
+            let hint =
+                "reset the group, or replace ?after and ?group with ?from=earliest or ?from=latest";
             return Err(Failure::of(ErrorCode::OffsetOutOfRange, message).hint(hint).into());
         }
         let log_end = log_end.max(next);
