@@ -40,6 +40,8 @@ pub(super) struct Lease {
     version: Option<u64>,
     /// When the last acknowledged write was first sent. The key cannot expire earlier than `ttl` after it.
     renewed: Instant,
+    /// Why the current renewal has not succeeded yet.
+    pub(super) renewal_error: Option<ClientError>,
 }
 
 impl Lease {
@@ -60,7 +62,16 @@ impl Lease {
         let holder = Holder { host, pid: std::process::id(), id: hex::encode(id) };
         let value = serde_json::to_vec(&holder).unwrap_or_default().into();
         let (key, renewed) = (key.into(), Instant::now());
-        Ok(Self { client, collection, key, value, ttl, version: None, renewed })
+        Ok(Self {
+            client,
+            collection,
+            key,
+            value,
+            ttl,
+            version: None,
+            renewed,
+            renewal_error: None,
+        })
     }
 
     /// Returns the time at which this percentage of the time to live has passed.
@@ -117,7 +128,13 @@ impl Lease {
     ///
     /// Cancel safety: as [`Self::try_take`].
     pub(super) async fn renew(&mut self) -> bool {
-        while !matches!(self.write().await, Ok(true)) {
+        loop {
+            let written = self.write().await;
+            let is_renewed = matches!(written, Ok(true));
+            self.renewal_error = written.err();
+            if is_renewed {
+                return true;
+            }
             // An attempt whose answer was lost may have changed the version.
             match self.read().await {
                 Ok(Some(found)) if found.value == self.value => self.version = Some(found.version),
@@ -126,7 +143,6 @@ impl Lease {
             }
             sleep(RETRY_PAUSE).await;
         }
-        true
     }
 
     /// Deletes the key if it still has our value.

@@ -102,6 +102,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             // The signal may have interrupted a write.
             Err(stop) => Err(stop),
         };
+        if let Some(error) = &lease.renewal_error {
+            session.stderr.warning(&format!("cannot renew lock '{name}': {error}"));
+        }
         if !matches!(timeout(args.ttl / 3, lease.release()).await, Ok(Ok(()))) {
             let ttl = humantime::format_duration(args.ttl);
             session
