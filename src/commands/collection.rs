@@ -1,5 +1,6 @@
 //! `prkdb collection`: creates, changes and lists collections.
 
+pub(crate) mod retention;
 pub(crate) mod settings;
 mod truncate;
 
@@ -10,17 +11,15 @@ use prkdb_client::{Client, ClientError, CollectionChanges, Listing as Which, Ttl
 use prkdb_documents::{
     collections::{
         self, COLUMNS_SHOWN, LISTING, PARTITIONS, RetentionArg, add_collection, name,
-        partition_rows, retention, row, ttl,
+        partition_rows, row, ttl,
     },
     failure::{Failure, Result},
 };
 use prkdb_types::{ErrorCode, SettingsError};
 
+use self::retention::GivenRetention;
 pub use self::settings::PartitionerArg;
-use self::settings::{
-    CleanupArg, CompactionArgs, DurabilityArg, MappingArg, check_retention, request,
-    retention_or_none, ttl_or_none,
-};
+use self::settings::{CleanupArg, CompactionArgs, DurabilityArg, MappingArg, request, ttl_or_none};
 use crate::apply::{risks, settings::Settings};
 use crate::support::{
     complete,
@@ -105,8 +104,8 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_enum)]
     pub(crate) cleanup: Option<CleanupArg>,
     /// Retention of each partition: an age such as 7d, or a size such as 10GiB; repeat the option to set both
-    #[arg(long, value_name = "DUR|SIZE", value_parser = retention)]
-    pub(crate) retention: Vec<RetentionArg>,
+    #[arg(long, value_name = "DUR|SIZE", value_parser = GivenRetention::parse)]
+    pub(crate) retention: Vec<GivenRetention>,
     #[command(flatten)]
     pub(crate) compaction: CompactionArgs,
     /// Default time to live of values, such as 30s or 1h
@@ -185,8 +184,8 @@ struct AlterArgs {
     ttl: Option<Ttl>,
     /// Retention of each partition: an age such as 7d, a size such as 10GiB, or none; repeat the option to set both an
     /// age and a size
-    #[arg(long, value_name = "DUR|SIZE", value_parser = retention_or_none)]
-    retention: Vec<RetentionArg>,
+    #[arg(long, value_name = "DUR|SIZE", value_parser = GivenRetention::parse_or_none)]
+    retention: Vec<GivenRetention>,
     /// Cleanup policy for old records [default: derived from --retention]
     #[arg(long, value_enum)]
     cleanup: Option<CleanupArg>,
@@ -230,7 +229,7 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
         let message = SettingsError::Partitions(0).to_string();
         return Err(Failure::of(ErrorCode::InvalidArgument, message).into());
     }
-    check_retention(&args.retention)?;
+    GivenRetention::check(&args.retention, session.stderr)?;
     let request = request(args)?;
     let client = session.client().await?;
     let created = session.writing(client.latest().create(request)).await;
@@ -250,7 +249,7 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
 }
 
 async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
-    check_retention(&args.retention)?;
+    GivenRetention::check(&args.retention, session.stderr)?;
     if args.movable {
         session.stderr.warning("once partitions have moved, a transaction over keys of two shards fails with cross_shard");
         session
@@ -261,7 +260,7 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     let mut changes =
         CollectionChanges { partitions: args.partitions, ttl: args.ttl, ..Default::default() };
     for retention in &args.retention {
-        match *retention {
+        match retention.limit {
             RetentionArg::None => {
                 (changes.retention_ms, changes.retention_bytes) = (Some(0), Some(0));
             }

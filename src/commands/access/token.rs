@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
+use clap::builder::NonEmptyStringValueParser;
 use prkdb_client::wire;
 use prkdb_documents::{
     access::{self, LISTED_TOKENS, TOKENS},
@@ -27,7 +28,7 @@ enum Command {
     )]
     Create {
         /// User that the token authenticates [default: the current user]
-        #[arg(long, value_name = "NAME")]
+        #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
         user: Option<String>,
         /// Lifetime of the token [default: unlimited]
         #[arg(long, value_name = "DUR", value_parser = values::duration)]

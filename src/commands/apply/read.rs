@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     access::quota,
+    collection::retention::ambiguity,
     collection::settings::{
         DurabilityArg, MappingArg, check_retention, retention_or_none, ttl_or_none,
     },
@@ -202,15 +203,10 @@ fn milliseconds(text: &str) -> std::result::Result<Option<u64>, String> {
 }
 
 fn retention(entry: Entry<'_>) -> Result<Retention> {
-    let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
-    let limits = entry.each(|text| match text.trim() {
-        // Kafka counts a retention in milliseconds: as bytes, such a number would remove records.
-        text if is_number(text) => Err(format!("add a unit, such as {text}ms or {text}B")),
-        text if text.strip_suffix('M').is_some_and(is_number) => {
-            Err(format!("{text} may be a size or an age: write {text}B, or days such as 30d"))
-        }
+    let limits = entry.each(|text| match (ambiguity(text), text.trim()) {
+        (Some(advice), _) => Err(advice),
         // A size with a unit is read as a float, which rounds the largest ones.
-        text => retention_or_none(
+        (None, text) => retention_or_none(
             text.strip_suffix('B').filter(|bytes| bytes.parse::<u64>().is_ok()).unwrap_or(text),
         ),
     })?;

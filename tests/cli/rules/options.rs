@@ -43,6 +43,28 @@ fn options_of_lists_are_applied_refused_or_reported() {
 }
 
 #[test]
+fn ambiguous_values_are_reported_or_refused() {
+    let node = Node::start();
+    for (line, code, message) in [
+        ("collection create a --retention 86400", 0, "read as a number of bytes"),
+        ("collection alter a --retention 500M", 0, "read as a number of months"),
+        ("token create --user=", 2, "--user"),
+    ] {
+        let run = node.run(line);
+        assert!(run.code == code && run.stderr.contains(message), "{line}: {}", run.stderr);
+    }
+    assert_eq!(node.run("collection create b --retention 7d --retention 1GiB").stderr, "");
+}
+
+#[test]
+fn apply_prints_all_its_changes_despite_a_limit() {
+    let node = Node::start();
+    node.write("settings.toml", "[collections.first]\n[collections.second]\n");
+    let plan = node.done("apply settings.toml --limit 1 --yes");
+    assert!(plan.contains("first") && plan.contains("second"), "{plan}");
+}
+
+#[test]
 fn default_of_get_is_not_found_and_has_no_version() {
     let node = Node::start();
     let document = &node.documents("get n --default 0 --with-meta")[0];
