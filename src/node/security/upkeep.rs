@@ -35,6 +35,13 @@ pub(crate) async fn run(node: Arc<Node>) {
     tokio::join!(users, audit, files);
 }
 
+/// Reads the users and quotas before a node starts to serve. The last periodic read may have seen a partly replayed log.
+pub(crate) fn read_users(node: &Node) {
+    if node.security().keys().is_some() {
+        let _the_periodic_read_retries = Users::refresh(node);
+    }
+}
+
 /// Writes the lines that wait.
 pub(crate) async fn write_audit_log(node: &Node) {
     // A new data directory must stay empty until the node has claimed it.

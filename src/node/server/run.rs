@@ -181,6 +181,7 @@ async fn live(
             }
         }
     };
+    upkeep::read_users(&node);
     node.enter(Phase::Serving);
     announce(&node, (grpc, http, kafka), on_ready)?;
     let signal = tokio::select! {
