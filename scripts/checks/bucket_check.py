@@ -234,7 +234,7 @@ def faulty(minio: Minio, fault: Fault, cause: str) -> str:
 
 def hangs(minio: Minio) -> str:
     """The store takes requests, and does not answer."""
-    return faulty(minio, Fault.HANGS, "is slow|no answer")
+    return faulty(minio, Fault.HANGS, "is slow|no response")
 
 
 def full(minio: Minio) -> str:

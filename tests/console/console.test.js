@@ -131,7 +131,7 @@ test("every page shows the problems of the cluster, with their nodes and hints",
   await go("cluster", "tbody tr:nth-child(3)");
   await page.waitForSelector("text=/degraded on node 2: \\d+ of 1024 bytes of memory for keys/");
   await third.stop();
-  const banner = page.locator("[role=status] .problem", { hasText: `degraded: node 3 (${third.grpc}) does not answer` });
+  const banner = page.locator("[role=status] .problem", { hasText: `degraded: node 3 (${third.grpc}) does not respond` });
   await banner.waitFor();
   for (const address of ["", "collections/default/tail", "groups", "cluster"]) {
     await go(address, "h1");
