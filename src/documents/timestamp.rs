@@ -1,8 +1,8 @@
 //! Parses timestamps into milliseconds since 1970.
 
 use chrono::{
-    DateTime, NaiveDate, NaiveDateTime,
-    format::{Item, StrftimeItems},
+    DateTime, Datelike, NaiveDate, NaiveDateTime,
+    format::{Item, Parsed, StrftimeItems, parse},
 };
 
 /// Format of timestamps.
@@ -82,13 +82,14 @@ fn fractional_seconds(text: &str) -> Option<i64> {
 
 /// Parses RFC 3339, or a time without a zone as UTC.
 fn moment(text: &str) -> Option<i64> {
-    zoned(text).or_else(|| Some(civil(text)?.and_utc().timestamp_millis()))
+    zoned(text)
+        .or_else(|| Some(civil(text).filter(has_four_digit_year)?.and_utc().timestamp_millis()))
 }
 
 /// Parses RFC 3339, also with a space instead of the T, and with zones such as `+0530` and `+00`.
 pub fn zoned(text: &str) -> Option<i64> {
     let formats = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%d %H:%M:%S%.f%#z", "%Y-%m-%dT%H:%M%#z"];
-    let read = |format| DateTime::parse_from_str(text, format).ok();
+    let read = |format| DateTime::parse_from_str(text, format).ok().filter(has_four_digit_year);
     let time =
         DateTime::parse_from_rfc3339(text).ok().or_else(|| formats.into_iter().find_map(read));
     time.map(|time| time.timestamp_millis())
@@ -108,13 +109,23 @@ fn formatted(text: &str, format: &str) -> Option<i64> {
         let named = |zone| format.replace("%Z", zone);
         return ["UTC", "GMT", "Z"].into_iter().find_map(|zone| formatted(text, &named(zone)));
     }
-    if let Ok(time) = DateTime::parse_from_str(text, format) {
-        return Some(time.timestamp_millis());
+    let mut parsed = Parsed::new();
+    parse(&mut parsed, text, StrftimeItems::new(format)).ok()?;
+    if parsed.timestamp().is_none() && parsed.minute().is_none() {
+        parsed.set_minute(0).ok()?;
+        if parsed.hour_mod_12().is_none() {
+            parsed.set_hour(0).ok()?;
+        }
     }
-    let naive = NaiveDateTime::parse_from_str(text, format).ok();
-    let naive =
-        naive.or_else(|| NaiveDate::parse_from_str(text, format).ok()?.and_hms_opt(0, 0, 0));
-    naive.map(|time| time.and_utc().timestamp_millis())
+    if parsed.offset().is_none() {
+        parsed.set_offset(0).ok()?;
+    }
+    parsed.to_datetime().ok().filter(has_four_digit_year).map(|time| time.timestamp_millis())
+}
+
+/// `%Y` also accepts a year with two digits, and `%s` a number of milliseconds.
+fn has_four_digit_year(time: &impl Datelike) -> bool {
+    (1000..=9999).contains(&time.year())
 }
 
 #[cfg(test)]
@@ -147,9 +158,14 @@ mod tests {
         let refused = |text: &str| TimestampFormat::Auto.read(text.as_bytes()).unwrap_err();
         assert_eq!(refused("NA"), "timestamp 'NA' is not RFC 3339");
         assert!(refused("123").contains("10, 13 or 16 digits"));
-        for text in
-            ["", "2013-13-01", "2013-01-01T24:00:00Z", "-1356998400", "99999999999999999999"]
-        {
+        for text in [
+            "",
+            "15-06-24 10:00",
+            "2013-13-01",
+            "2013-01-01T24:00:00Z",
+            "-1356998400",
+            "99999999999999999999",
+        ] {
             refused(text);
         }
     }
@@ -161,6 +177,8 @@ mod tests {
             ("%Y%m%d", "20130101"),
             ("%Y-%m-%d %H:%M:%S %z", "2013-01-01 01:00:00 +0100"),
             ("%s", "1356998400"),
+            ("%F %H%z", "2013-01-01 05+0500"),
+            ("%F %I %p %z", "2012-12-31 11 PM -0100"),
             ("%Y-%m-%d %H:%M:%S.%f", "2013-01-01 00:00:00.000"),
             ("%Y-%m-%d %H:%M %Z", "2013-01-01 00:00 GMT"),
         ] {
@@ -171,6 +189,11 @@ mod tests {
         assert_eq!(half.read(b"00:00:00.5 2013-01-01"), Ok(TEN + 500));
         let zone = TimestampFormat::parse("%Y-%m-%d %H:%M %Z").unwrap();
         assert!(zone.read(b"2013-01-01 00:00 EST").unwrap_err().contains("UTC, GMT or Z"));
+        for (format, text) in
+            [("%F %I:%M", "2013-01-01 05:30"), ("%m/%d/%Y", "6/1/24"), ("%s", "1356998400000")]
+        {
+            TimestampFormat::parse(format).unwrap().read(text.as_bytes()).unwrap_err();
+        }
         assert!(TimestampFormat::parse("%S,%f").is_err());
         assert!(TimestampFormat::parse("%Q").is_err());
         assert!(TimestampFormat::parse("").is_err());
