@@ -2,7 +2,9 @@
 
 mod lease;
 
-use std::{ffi::OsString, pin::pin, process::Command, time::Duration};
+use std::{
+    ffi::OsString, os::unix::process::ExitStatusExt, pin::pin, process::Command, time::Duration,
+};
 
 use prkdb_documents::{
     exit,
@@ -185,6 +187,11 @@ async fn hold(
     let is_stopping = std::cell::Cell::new(false);
     let mut exited = pin!(async {
         let status = process_group::wait(child).await;
+        // Ctrl-C reaches only the command, and a hangup does not stop every command.
+        let signal = status.as_ref().ok().and_then(ExitStatusExt::signal);
+        if [Signal::INT, Signal::HUP].iter().any(|it| signal == Some(it.as_raw())) {
+            is_stopping.set(true);
+        }
         // A shell exits at a signal, while its children may still be shutting down.
         while is_stopping.get() && mark.has_processes() {
             tokio::time::sleep(CHECK_PROCESSES).await;
@@ -202,6 +209,7 @@ async fn hold(
             tokio::select! {
                 biased;
                 () = sleep_until(terminate_at) => {
+                    is_stopping.set(true);
                     group.signal(Signal::TERM);
                     let _ended = tokio::time::timeout_at(kill_at, &mut exited).await;
                     return Err(unrenewed());
