@@ -126,6 +126,8 @@ fn a_run_that_lost_its_node_is_resumed_and_puts_nothing_twice() {
         assert!(failed.stdout.is_empty());
     }
     node.state().fails_after = None;
+    node.run("batch-put d.txt --checkpoint c.json --on-error continue --resume --dry-run");
+    assert!(node.home.dir.path().join("c.json").exists(), "a dry run keeps the checkpoint");
     let resumed = said(node.command(line).args(["--resume", "-o", "json"]));
     assert_eq!(resumed.code, 8, "{}", resumed.stderr);
     let json: serde_json::Value = serde_json::from_slice(&resumed.stdout).unwrap();

@@ -40,6 +40,7 @@ pub(crate) enum End {
 pub(crate) fn finished(job: &Job<'_>, pipeline: &mut Pipeline<'_>) -> Result<End> {
     let is_complete = !pipeline.is_stopping;
     match &job.run.checkpoint {
+        _ if job.run.dry_run => {}
         Some(path) if is_complete => checkpoint::remove(path)?,
         _ => pipeline.last_checkpoint()?,
     }
