@@ -74,8 +74,8 @@ pub struct Args {
 /// 2 for a wrong file, 6 for a missing right, 7 for an impossible change, 8 after a failure halfway, 9 without a
 /// confirmation.
 pub fn run(session: &mut Session, args: &Args) -> Result {
-    if !args.dry_run && !args.check && session.output.options.limit.take().is_some() {
-        session.stderr.warning("--limit has no effect: apply prints every change that it makes");
+    if !args.dry_run && !args.check {
+        session.ignore_limit();
     }
     session.output.begin(PLAN)?;
     // Read before the signal handlers are installed, so that Ctrl-C ends a wait for standard input.

@@ -1,10 +1,12 @@
 //! `prkdb collection truncate`: deletes the oldest records of a collection.
 
+use std::ops::Range;
+
 use prkdb_client::{
     Client, Scan,
     wire::{TruncateCollectionRequest, truncate_collection_request::Before},
 };
-use prkdb_documents::failure::Result;
+use prkdb_documents::failure::{Failure, Result};
 
 use crate::{
     consume::{At, PositionArg},
@@ -15,6 +17,9 @@ use crate::{
     },
     transaction::warn_open,
 };
+
+/// The years 2008 to 2033, in seconds since 1970. Round numbers that scripts use for "everything" are outside.
+const UNIX_TIMES: Range<u64> = 1_200_000_000..1_999_999_999;
 
 const LISTING: Listing = Listing {
     schema: "prkdb.collection-truncate/1",
@@ -46,7 +51,7 @@ pub(super) struct Args {
 /// Runs `collection truncate`.
 ///
 /// # Errors
-/// 3 if the collection or the partition does not exist, 9 if it is not confirmed.
+/// 2 for a time without `@`, 3 if the collection or the partition does not exist, 9 if it is not confirmed.
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.begin(LISTING)?;
     let before = match args.before.at(session, "--before")? {
@@ -63,6 +68,9 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let what = format!("delete the oldest records of {of}collection '{}'", args.name);
     session.confirmation.destructive(&what)?;
     let client = session.client().await?;
+    if let Before::Offset(offset @ 1..u64::MAX) = before {
+        check_offset(session, &client, args, offset).await?;
+    }
     let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
     let keys_before = range_keys(&client, &args.name).await;
     let client = client.with_deadline(session.deadline());
@@ -107,6 +115,27 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
             warn_open(session.stderr, (&args.name, end.partition), end.log_end, id);
         }
     }
+    Ok(())
+}
+
+/// Warns of an offset that deletes all records, and refuses one that is probably a time.
+async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u64) -> Result {
+    // The truncation itself reports a collection that is missing or unavailable.
+    let ends = client.latest().list_offsets(&args.name, Vec::new()).await.unwrap_or_default();
+    let selected = ends.iter().filter(|end| args.partition.is_none_or(|it| it == end.partition));
+    if selected
+        .map(|end| end.log_end.saturating_add(end.held))
+        .max()
+        .is_none_or(|end| offset <= end)
+    {
+        return Ok(());
+    }
+    let message = format!("--before {offset}: this offset is after the last record");
+    if UNIX_TIMES.contains(&offset) || UNIX_TIMES.contains(&(offset / 1000)) {
+        let hint = format!("write @{offset} for a time, or latest to delete all records");
+        return Err(Failure::usage(message).hint(hint).into());
+    }
+    session.stderr.warning(&format!("{message}, so all records are deleted"));
     Ok(())
 }
 

@@ -154,6 +154,13 @@ impl Session {
         }
     }
 
+    /// Discards `--limit` for a command that prints a plan and executes it, so that no change is hidden.
+    pub fn ignore_limit(&mut self) {
+        if self.output.options.limit.take().is_some() {
+            self.stderr.warning("--limit has no effect: the plan lists every change");
+        }
+    }
+
     /// Keeps attempting the first connection for at least this time.
     pub fn wait_for_nodes(&mut self, time: Option<Duration>) {
         self.patience.time = self.patience.time.max(time.unwrap_or_default());

@@ -48,6 +48,8 @@ fn ambiguous_values_are_reported_or_refused() {
     for (line, code, message) in [
         ("collection create a --retention 86400", 0, "read as a number of bytes"),
         ("collection alter a --retention 500M", 0, "read as a number of months"),
+        ("collection truncate a --before 1700000000 --yes", 2, "write @1700000000"),
+        ("collection truncate a --before 20240601 --yes", 0, "all records are deleted"),
         ("token create --user=", 2, "--user"),
     ] {
         let run = node.run(line);
