@@ -26,6 +26,8 @@ pub(super) struct Progress {
     uncommitted: BTreeSet<CollectionPartition>,
     /// Number of partitions that others are to get.
     revoked: usize,
+    /// When the caller last processed a part of the returned records.
+    progressed: Option<Instant>,
 }
 
 /// Progress in one partition.
@@ -37,7 +39,7 @@ pub(super) struct PartitionProgress {
     done: u64,
     committed: u64,
     pub(super) is_paused: bool,
-    /// Since when another member waits for it without any progress of this one.
+    /// Since when another member waits for it.
     revoked: Option<Instant>,
 }
 
@@ -94,7 +96,7 @@ impl Progress {
     }
 
     /// Records that the returned records of a partition before `offset` were processed. A caller that makes progress gets
-    /// more time before the partition is released.
+    /// more time before any partition is released, because its records may wait behind those of others.
     pub(super) fn finish_before(
         &mut self,
         partition: &CollectionPartition,
@@ -104,7 +106,7 @@ impl Progress {
         let progress = self.partitions.get_mut(partition);
         if let Some(progress) = progress.filter(|it| it.done < offset && offset <= it.next) {
             progress.done = offset;
-            progress.revoked = progress.revoked.map(|_| now);
+            self.progressed = Some(now);
             // The clone counts a reference.
             self.uncommitted.insert(partition.clone());
         }
@@ -185,6 +187,7 @@ impl Progress {
     pub(super) fn take_finished(&mut self, now: Instant) -> Vec<CollectionPartition> {
         let is_finished = |progress: &PartitionProgress| {
             progress.revoked.is_some_and(|since| {
+                let since = self.progressed.map_or(since, |progressed| progressed.max(since));
                 let is_given_up = now.duration_since(since) >= UNDONE;
                 progress.done == progress.committed
                     && (progress.next == progress.done || is_given_up)
@@ -252,8 +255,9 @@ mod tests {
         progress.begin(partition(0), 5);
         progress.hand_out(&partition(0), 9);
         progress.revoke(&partition(0), Some(now));
-        progress.finish_before(&partition(0), 6, now + UNDONE);
-        progress.commit(&Arc::from("events"), &[(0, 6)]);
+        progress.begin(partition(1), 5);
+        progress.hand_out(&partition(1), 9);
+        progress.finish_before(&partition(1), 6, now + UNDONE);
         assert!(progress.take_finished(now + UNDONE).is_empty());
         assert_eq!(progress.take_finished(now + 2 * UNDONE), [partition(0)]);
     }
