@@ -255,6 +255,16 @@ def check_slow_consumer(node: Node, kafka: str) -> None:
         expect(len(response.read(left)) == left, "a slow consumer was closed")
 
 
+def print_outcomes(node: Node, readers: list[tuple[str, asyncio.Task[str]]], longest_pause: float, peak: float) -> None:
+    """Prints the state of each kind of reader, the limits that were reached, and the measurements."""
+    outcomes = Counter((kind, task.result() if task.done() else "still reading") for kind, task in readers)
+    for (kind, outcome), count in sorted(outcomes.items()):
+        print(f"{kind}: {count} {outcome}")
+    print(*(line for line in node.metrics().splitlines() if line.startswith("prkdb_limit") and not line.endswith(" 0")), sep="\n")
+    print(f"longest pause of the Kafka consumers: {longest_pause:.1f} s")
+    print(f"peak anonymous memory: {peak:.0f} MiB")
+
+
 async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
     """Runs the readers and the compaction."""
     name = b"\x0a\x04keys"
@@ -272,22 +282,21 @@ async def check(node: Node, kafka: str, times: int, stall_every: int) -> None:
         channel = channels[number % len(channels)]
         readers += [(method, channel.read(method, request, number % stall_every == 0)) for method, request in requests.items()]
         readers.append(("Watch/Watch", channel.read("Watch/Watch", b"\x0a\x04live", number % stall_every == 0)))
-    reading = asyncio.gather(*(reader for _, reader in readers), load(node, channels, reserved))
+    tasks = [(kind, asyncio.create_task(reader)) for kind, reader in readers]
+    reading = asyncio.gather(*(task for _, task in tasks), load(node, channels, reserved))
     deadline = time.monotonic() + SECONDS_MAX
     peak = 0.0
     while not (reading.done() and await asyncio.to_thread(is_compacted, node)):
-        expect(time.monotonic() < deadline, f"the {'compaction' if reading.done() else 'readers'} did not finish")
+        if time.monotonic() >= deadline:
+            print_outcomes(node, tasks, consumers.longest_pause, peak)
+            raise SystemExit(f"FAILED: the {'compaction' if reading.done() else 'readers'} did not finish in {SECONDS_MAX} s")
         if any(channel.receiver.done() for channel in channels):
             raise node.failure("has closed a gRPC connection")
         for _ in range(50):
             peak = max(peak, memory_mib(node.process.pid, "RssAnon"))
             await asyncio.sleep(0.01)
     outcomes = reading.result()[:-1]
-    for (kind, outcome), count in sorted(Counter(zip((kind for kind, _ in readers), outcomes, strict=True)).items()):
-        print(f"{kind}: {count} {outcome}")
-    print(*(line for line in node.metrics().splitlines() if line.startswith("prkdb_limit") and not line.endswith(" 0")), sep="\n")
-    print(f"longest pause of the Kafka consumers: {consumers.longest_pause:.1f} s")
-    print(f"peak anonymous memory: {peak:.0f} MiB")
+    print_outcomes(node, tasks, consumers.longest_pause, peak)
     expect("failed" not in outcomes, "a reader that did not stall has failed")
     refusals = node.metric('prkdb_limit_rejections_total{limit="max-connections"}')
     expect(outcomes.count("refused") <= refusals, "a reader was refused without the name of a limit")
