@@ -62,12 +62,13 @@ fn a_value_over_the_limit_is_a_rejected_record() {
     let node = Fake::new();
     let mut text = b"a,1\nbig,".to_vec();
     text.extend_from_slice(&vec![b'x'; 3 << 19]);
-    text.extend_from_slice(b"\nb,2\nbarely,");
-    text.extend_from_slice(&vec![b'x'; (1 << 20) + 1]);
+    text.extend_from_slice(b"\nb,2\n");
     node.write("d.txt", text);
     let put = node.run("batch-put d.txt --on-error continue");
     assert_eq!(put.code, 8);
     assert!(put.stderr.contains("d.txt:2: value is 1.5 MiB, limit 1.0 MiB"), "{}", put.stderr);
+    node.write("barely.txt", format!("k,{}\n", "x".repeat((1 << 20) + 1)));
+    let put = node.run("batch-put barely.txt");
     assert!(put.stderr.contains("1048577 bytes, limit 1048576 bytes"), "{}", put.stderr);
     assert_eq!(node.state().keys.len(), 2);
 }
