@@ -54,7 +54,8 @@ pub(super) struct Args {
 /// 2 for a time without `@`, 3 if the collection or the partition does not exist, 9 if it is not confirmed.
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.begin(LISTING)?;
-    let before = match args.before.at(session, "--before")? {
+    let position = args.before.at(session, "--before")?;
+    let before = match position {
         At::Time(time_ms) => Before::TimestampMs(time_ms),
         At::Offset(offset) => Before::Offset(offset),
         At::Earliest => Before::Offset(0),
@@ -68,7 +69,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let what = format!("delete the oldest records of {of}collection '{}'", args.name);
     session.confirmation.destructive(&what)?;
     let client = session.client().await?;
-    if let Before::Offset(offset @ 1..u64::MAX) = before {
+    if let At::Offset(offset) = position {
         check_offset(session, &client, args, offset).await?;
     }
     let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
