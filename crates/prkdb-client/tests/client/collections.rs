@@ -65,7 +65,7 @@ async fn calls_of_administration_reach_the_server() {
     assert!(client.metrics().await.unwrap().ends_with(" 7\n# EOF\n"));
     let metadata = client.metadata(&["default"]).await.unwrap();
     assert_eq!(metadata.collections.len(), 1);
-    let error = client.fetch_offsets("g", "default").await.unwrap_err();
+    let error = client.describe_groups(Vec::new()).await.unwrap_err();
     assert_eq!((error.code(), error.exit_code()), (ErrorCode::Unsupported, 14));
 }
 
