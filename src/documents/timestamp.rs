@@ -82,14 +82,22 @@ fn fractional_seconds(text: &str) -> Option<i64> {
 
 /// Parses RFC 3339, or a time without a zone as UTC.
 fn moment(text: &str) -> Option<i64> {
-    zoned(text)
-        .or_else(|| Some(civil(text).filter(has_four_digit_year)?.and_utc().timestamp_millis()))
+    zoned(text).or_else(|| {
+        Some(
+            civil(text)
+                .filter(|time| has_four_digit_year(time, text))?
+                .and_utc()
+                .timestamp_millis(),
+        )
+    })
 }
 
 /// Parses RFC 3339, also with a space instead of the T, and with zones such as `+0530` and `+00`.
 pub fn zoned(text: &str) -> Option<i64> {
     let formats = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%d %H:%M:%S%.f%#z", "%Y-%m-%dT%H:%M%#z"];
-    let read = |format| DateTime::parse_from_str(text, format).ok().filter(has_four_digit_year);
+    let read = |format| {
+        DateTime::parse_from_str(text, format).ok().filter(|time| has_four_digit_year(time, text))
+    };
     let time =
         DateTime::parse_from_rfc3339(text).ok().or_else(|| formats.into_iter().find_map(read));
     time.map(|time| time.timestamp_millis())
@@ -120,12 +128,19 @@ fn formatted(text: &str, format: &str) -> Option<i64> {
     if parsed.offset().is_none() {
         parsed.set_offset(0).ok()?;
     }
-    parsed.to_datetime().ok().filter(has_four_digit_year).map(|time| time.timestamp_millis())
+    parsed
+        .to_datetime()
+        .ok()
+        .filter(|time| has_four_digit_year(time, text))
+        .map(|time| time.timestamp_millis())
 }
 
 /// `%Y` also accepts a year with two digits, and `%s` a number of milliseconds.
-fn has_four_digit_year(time: &impl Datelike) -> bool {
-    (1000..=9999).contains(&time.year())
+fn has_four_digit_year(time: &impl Datelike, text: &str) -> bool {
+    match time.year() {
+        year @ 0..1000 => text.contains(&format!("{year:04}")),
+        year => (1000..=9999).contains(&year),
+    }
 }
 
 #[cfg(test)]
@@ -150,6 +165,13 @@ mod tests {
             "1356998400000999",
         ] {
             assert_eq!(TimestampFormat::Auto.read(text.as_bytes()), Ok(TEN), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_early_year_is_accepted_if_it_has_four_digits() {
+        for format in [TimestampFormat::Auto, TimestampFormat::parse("%F %T").unwrap()] {
+            assert_eq!(format.read(b"0001-01-01 00:00:00"), Ok(-62_135_596_800_000));
         }
     }
 
