@@ -176,8 +176,16 @@ fn place(
     keyless: u32,
 ) -> std::result::Result<u32, ClientError> {
     let config = call.api.node.config();
-    let partition =
-        record.partition.or(record.key.as_ref().map(|key| partitions.of(key))).unwrap_or(keyless);
+    // A printed record has its partition in the source collection, which may be partitioned differently.
+    let follows_key = record.is_printed
+        && record.key.is_some()
+        && (partitions.has_ranges()
+            || is_keyed(partitions) && !partitions.has_client_partitioner());
+    let partition = record
+        .partition
+        .filter(|_| !follows_key)
+        .or(record.key.as_ref().map(|key| partitions.of(key)))
+        .unwrap_or(keyless);
     if partition >= partitions.count() {
         let message = format!("collection '{}' has no partition {partition}", call.name);
         return Err(ClientError::Request { code: ErrorCode::PartitionNotFound, message });

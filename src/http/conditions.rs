@@ -17,7 +17,12 @@ pub(super) fn tag(version: u64) -> String {
 /// Refuses a conditional change that its route would apply unconditionally. Creating a collection never replaces one.
 pub(super) fn refuse_unsupported(route: &Route, headers: &HeaderMap) -> Result<()> {
     let ignores_them = matches!(route.method, "POST" | "DELETE") && !route.path.contains("/keys");
-    if ignores_them && (headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH)) {
+    // A deletion requires that its target exists, which is all that `If-Match: *` asks for.
+    let is_implied = |value: &HeaderValue| route.method == "DELETE" && value == "*";
+    if ignores_them
+        && (!headers.get_all(IF_MATCH).iter().all(is_implied)
+            || headers.contains_key(IF_NONE_MATCH))
+    {
         let message =
             "this request does not support If-Match or If-None-Match; nothing was changed";
         let hint = "remove the header, or write a key with PUT /v1/collections/C/keys/K";

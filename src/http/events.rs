@@ -3,7 +3,7 @@
 use std::{convert::Infallible, fmt::Display, io::Write as _, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{Stream, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::{body::Frame, header::HeaderName};
 use prkdb_client::ErrorCode;
@@ -72,6 +72,17 @@ async fn cut_off(node: &Node) -> Failure {
     Failure::of(ErrorCode::NoLeader, message).hint("resume at another node, with Last-Event-ID")
 }
 
+/// Adds comments while a stream is idle or waits for its user's rate. Each frame must end between two events.
+pub(super) fn with_comments<E>(
+    frames: impl Stream<Item = std::result::Result<Frame<Bytes>, E>>,
+) -> impl Stream<Item = std::result::Result<Frame<Bytes>, E>> {
+    stream::unfold(Box::pin(frames), |mut frames| async move {
+        let comment = |_| Some(Ok(Frame::data(Bytes::from_static(b":\n\n"))));
+        let frame = timeout(COMMENT_EVERY, frames.next()).await.unwrap_or_else(comment)?;
+        Some((frame, frames))
+    })
+}
+
 /// Answers with the events that `send` adds. Its error is the last event.
 pub(super) fn stream<F>(call: &Call, send: impl FnOnce(Events) -> F) -> Result
 where
@@ -100,8 +111,7 @@ where
         }
     }));
     let body = stream::unfold((received, (task, place)), async |(mut received, kept)| {
-        let chunk = timeout(COMMENT_EVERY, received.recv()).await;
-        let chunk = chunk.unwrap_or(Some(Bytes::from_static(b":\n\n")))?;
+        let chunk = received.recv().await?;
         Some((Ok::<_, Infallible>(Frame::data(chunk)), (received, kept)))
     });
     let response = reply::streamed(reply::EVENTS, StreamBody::new(body).boxed_unsync());

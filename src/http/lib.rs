@@ -33,13 +33,14 @@ mod query;
 mod rates;
 mod records;
 mod reply;
+mod rotation;
 mod routes;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 pub use guard::Settings;
 use hyper::{
-    Request, StatusCode,
+    Method, Request, StatusCode,
     body::{Body as _, Incoming},
     header::{ALLOW, AUTHORIZATION, USER_AGENT},
 };
@@ -158,7 +159,7 @@ impl Api {
         parts: &[String],
         request: Request<Incoming>,
     ) -> Result {
-        let place = self.limits.call()?;
+        let _place = self.limits.call()?;
         let (head, body) = request.into_parts();
         let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
         let name = format!("{} {}", route.method, route.path);
@@ -166,12 +167,9 @@ impl Api {
         let client = Client::of_http(&self.node, &caller);
         client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
         let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
-        // A request that waits for its rate leaves its place to those of other users.
-        let place = metered.as_ref().is_none_or(|it| !it.has_rate()).then_some(place);
         if let Some(metered) = &metered {
-            metered.take_turn().await?;
+            metered.take_turn(&self.limits).await?;
         }
-        let _place = place.map_or_else(|| self.limits.call(), Ok)?;
         let (body, _room) = self.limits.read(&head.headers, body).await?;
         if let Some(metered) = &metered {
             metered.charge_body(body.len());
@@ -202,7 +200,8 @@ impl Api {
         } else {
             (route.handler)(call).await?
         };
-        Ok(match metered {
+        let has_body = head.method != Method::HEAD && response.status() != StatusCode::NOT_MODIFIED;
+        Ok(match metered.filter(|_| has_body) {
             Some(metered) => metered.charge_answer(response),
             None => response,
         })

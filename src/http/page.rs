@@ -44,7 +44,9 @@ impl<'a> Page<'a> {
 
     /// Waits until the node has memory for a whole page.
     pub(super) async fn reserve(&mut self) -> Result<()> {
-        self.room = Some(self.call.api.limits.page().await?);
+        if self.room.is_none() {
+            self.room = Some(self.call.api.limits.page().await?);
+        }
         self.fit_to_rate();
         Ok(())
     }

@@ -2,9 +2,9 @@
 //!
 //! The calls that the API then makes come from a node, and are not charged again.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::Body as _;
 use prkdb_node::{
@@ -13,7 +13,7 @@ use prkdb_node::{
 };
 use tokio::time::Instant;
 
-use super::{Result, routes::Route};
+use super::{Result, events::with_comments, limits::Limits, routes::Route};
 
 /// How long a request waits for its user's rate: half of the time of a call.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -52,14 +52,16 @@ impl Metered {
         })
     }
 
-    pub(super) fn has_rate(&self) -> bool {
-        self.client.has_rate(self.direction)
-    }
-
     /// Waits until the caller has no debt, and charges what the request announces.
-    pub(super) async fn take_turn(&self) -> Result<()> {
+    pub(super) async fn take_turn(&self, limits: &Limits) -> Result<()> {
         let (sizes, deadline) = ((self.announced, WAITING_BYTES), Some(Instant::now() + WAIT_MAX));
-        Ok(self.client.wait_and_charge(&self.node, self.direction, sizes, deadline).await?)
+        let mut turn =
+            pin!(self.client.wait_and_charge(&self.node, self.direction, sizes, deadline));
+        if let Some(result) = turn.as_mut().now_or_never() {
+            return Ok(result?);
+        }
+        let _permit = limits.throttled_call()?;
+        Ok(turn.await?)
     }
 
     /// Charges the part of a body that was not announced.
@@ -92,7 +94,7 @@ impl Metered {
                     frame
                 }
             });
-            StreamBody::new(frames).boxed_unsync()
+            StreamBody::new(with_comments(frames)).boxed_unsync()
         })
     }
 }

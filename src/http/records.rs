@@ -22,6 +22,7 @@ use super::{
     identity::{CollectionId, MARK},
     page::Page,
     reply::invalid,
+    rotation,
 };
 
 /// A position of more partitions would not fit into the head of a request.
@@ -203,6 +204,13 @@ pub(super) async fn read(call: Call) -> Result {
         return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
     let (mut position, ends) = bounds(&call).await?;
+    if call.query.bytes("until").is_none()
+        && (call.after()?.is_some() || call.query.bytes("group").is_some())
+    {
+        let has_ranges = call.client().partitions(&call.name).await?.has_ranges();
+        let preferred = rotation::preferred_ends(&position.0, &ends, has_ranges);
+        fill(&call, &mut position, preferred, &selection, &mut page).await?;
+    }
     fill(&call, &mut position, ends, &selection, &mut page).await?;
     if let Some(wait) = wait.filter(|_| page.is_empty()) {
         page.release();
@@ -231,7 +239,7 @@ async fn fill(
     selection: &Selection,
     page: &mut Page<'_>,
 ) -> Result<()> {
-    if position.0 == ends {
+    if position.0 == ends || page.is_full() {
         return Ok(());
     }
     page.reserve().await?;

@@ -171,7 +171,7 @@ test("in a large collection a time is found at once, and a filter shows its prog
   await page.fill("[name=at]", "");
   await page.fill("[name=text]", "order 7 of");
   await page.keyboard.press("Enter");
-  await page.waitForSelector("text=/^Searched [\\d,]+ of [\\d,]+ earlier records, found 0/");
+  await page.waitForSelector("text=/^Searched [\\d,]+ of [\\d,]+ earlier offsets, found 0/");
   assert.ok((await page.$eval("progress", (bar) => bar.position)) > 0);
   await page.click("button >> text=Stop");
   await page.waitForSelector("text=Stopped after");

@@ -90,6 +90,24 @@ test("pages and streams go on without a gap or a repeat", async (t) => {
   assert.deepEqual((await events(watching, 2)).map((event) => event.event), ["put", "delete"]);
 });
 
+test("a busy partition does not fill every page", async (t) => {
+  const node = await start(t);
+  await node.append("c/records?create=3&partition=2", [{ value: "old" }]);
+  await node.append("c/records?partition=0", Array(1000).fill({ value: "busy" }));
+  let page = { items: [], next: "0:0" };
+  while (!page.items.some((item) => item.value === "old")) page = await node.json(`collections/c/records?limit=10&after=${page.next}`);
+  assert.doesNotMatch(page.next, /^0:1000,/);
+});
+
+test("printed records are appended to a collection with another partition count", async (t) => {
+  const node = await start(t);
+  await node.append("c/records?create=5", numbered(20));
+  const lines = (await node.prkdb("consume c --exit-at-end -o ndjson")).trim().split("\n");
+  assert.equal((await node.append("copy/records?create=2", lines.map((line) => JSON.parse(line)))).status, 200);
+  assert.equal((await node.json("collections/copy/keys")).items.length, 20);
+  assert.equal((await node.api("collections/c?confirm=c", { method: "DELETE", headers: { "If-Match": "*" } })).status, 200);
+});
+
 test("a bad line appends nothing, and a collection that was made again takes records", async (t) => {
   const node = await start(t);
   for (const [bad, status] of [[{ key: "", value: "v" }, 400], [{ value: "x".repeat(2 ** 20 + 1) }, 413], [{ value: "v", partition: 9 }, 404]]) {

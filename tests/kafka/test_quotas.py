@@ -9,6 +9,7 @@ import socket
 import struct
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
@@ -90,11 +91,11 @@ class Secured:
     def connect(self, user, node=0):
         return Connection(self.stack, self.kafka[node], self.tokens[user])
 
-    def http(self, path, body=None):
-        """Returns the status and the body of the answer to ads."""
-        headers = {"Authorization": f"Bearer {self.tokens['ads']}", "User-Agent": "importer"}
+    def http(self, path, body=None, method=None, user="ads", headers=()):
+        """Returns the status and the body of the response."""
+        headers = {"Authorization": f"Bearer {self.tokens[user]}", "User-Agent": "importer", **dict(headers)}
         url = f"http://{self.cluster.nodes[0].http}/v1/{path}"
-        request = urllib.request.Request(url, body, headers, method="PUT" if body else "GET")
+        request = urllib.request.Request(url, body, headers, method=method or ("PUT" if body else "GET"))
         try:
             with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
                 return answer.status, answer.read()
@@ -114,6 +115,8 @@ def test_kafka_and_http_share_the_rates_of_a_user(secured):
     assert ads.produce(LARGE) == (0, 0)
     assert node.http(key, LARGE)[0] < 300
     assert node.http(key) == (200, LARGE)
+    assert node.http(key, method="HEAD") == (200, b"")
+    assert node.http(key, headers={"If-None-Match": "*"}) == (304, b"")
     assert ads.fetch() == (2, 0)
     for direction, count in ("write", 2), ("read", 3):
         charged = node.metric(f'prkdb_user_bytes_total{{user="ads",direction="{direction}"}}')
@@ -146,6 +149,29 @@ def test_kafka_and_http_share_the_rates_of_a_user(secured):
     assert until("the leader measures", lambda: node.metric('prkdb_space_used_bytes{collections="t"}')) > 300_000
     node.run("quota set --collections t --space 1MB")
     assert ads.produce(b"v") == (0, 0)
+
+
+def test_a_small_write_passes_the_debt_of_a_bulk_load(secured):
+    node = secured(1)
+    node.run("quota set --user ads --write-rate 4KiB")
+    assert node.http("collections/t/keys/k", LARGE * 10)[0] == 200
+    code, throttle_ms = node.connect("ads").produce(b"v")
+    assert code == 0 and throttle_ms > 1000
+    assert node.http("collections/t/keys/k", LARGE)[0] == 429
+
+
+def test_throttled_http_requests_leave_room_for_other_users(secured):
+    node, key = secured(1), "collections/t/keys/k"
+    node.tokens["bob"] = node.run("user create bob --role owner:t").strip()
+    users = ["ads", "bob"]
+    for user in users:
+        node.run(f"quota set --user {user} --write-rate 10")
+    with ThreadPoolExecutor(120) as pool:
+        calls = [pool.submit(node.http, key, b"v", user=user) for user in users * 60]
+        assert any(b"requests that wait for a rate" in call.result()[1] for call in as_completed(calls))
+        assert node.http(key, b"v", user="ann")[0] == 200
+        for user in users:
+            node.run(f"quota set --user {user} --write-rate none")
 
 
 def test_any_broker_sets_and_describes_rates(secured):

@@ -75,7 +75,7 @@ export function find(view, name) {
 
     const limit = isForward ? end : first;
     const total = distance(start, limit);
-    const share = (/** @type {number} */ searched) => `${count(String(searched))} of ${count(String(total))} ${isForward ? "later" : "earlier"} records`;
+    const share = (/** @type {number} */ searched) => `${count(String(searched))} of ${count(String(total))} ${isForward ? "later" : "earlier"} offsets`;
     const query = { partition: asked.partition, key: asked.key, contains: asked.text, preview: PREVIEW_BYTES };
     const source = { path, query, options: { signal, headers: /** @type {Record<string, string>} */ (id ? { [ID]: id } : {}) } };
     const { records, reached } = await searchPage(source, { start, limit, isForward }, (searched, found) => {

@@ -18,6 +18,10 @@ const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const RECHECK_EVERY: Duration = Duration::from_millis(100);
 /// Memory of the requests that wait for one rate (`user-waiting-bytes`).
 pub(super) const WAITING_BYTES_MAX: u64 = 64 << 20;
+/// A write up to this size may pass the queue, so that the renewal of a lock does not wait for a bulk load.
+pub(super) const SMALL_WRITE_BYTES_MAX: u64 = 1 << 10;
+/// Writes that pass the queue get at most the rate divided by this.
+const SMALL_WRITE_DIVISOR: u64 = 16;
 
 /// The content of a bucket, in billionths of a byte, so that no refill is rounded away.
 #[derive(Debug, Default)]
@@ -65,6 +69,8 @@ pub(super) struct Bucket {
     /// Bytes per second; 0 without a quota.
     rate: AtomicU64,
     level: Mutex<Level>,
+    /// The part of the rate that small writes can use without waiting.
+    small_writes: Mutex<Level>,
     /// Held by the first request of the queue. The others get it in the order of their arrival.
     turn: tokio::sync::Mutex<()>,
     waiting_bytes: AtomicU64,
@@ -106,6 +112,19 @@ impl Bucket {
     pub(super) fn try_take(&self, bytes: u64) -> bool {
         let turn = self.turn.try_lock().ok().filter(|_| self.debt().is_zero());
         turn.map(|_turn| self.take(bytes)).is_some()
+    }
+
+    /// Takes the bytes of a small write out ahead of the queue, if their share of the rate allows it. The queue pays for them.
+    pub(super) fn try_pass_queue(&self, bytes: u64) -> bool {
+        let (rate, now) = (self.rate().unwrap_or(0) / SMALL_WRITE_DIVISOR, Instant::now());
+        let mut share = lock(&self.small_writes);
+        share.refill(rate, now);
+        let is_allowed = share.credit >= i128::from(bytes) * NANOS_PER_SECOND;
+        if is_allowed {
+            share.take(bytes, rate, now);
+            self.take(bytes);
+        }
+        is_allowed
     }
 
     /// Waits for earlier requests and their debt, and then takes `bytes` out. The request has `memory` bytes meanwhile.
@@ -180,6 +199,16 @@ mod tests {
             let due = u128::from(rate) * (now - start + SECOND).as_nanos() / 1_000_000_000;
             assert!(sum.abs_diff(due) <= due / 100_000 + 1, "{rate} {bytes}: {sum}, not {due}");
         }
+    }
+
+    #[test]
+    fn small_writes_pass_the_queue_only_within_their_share_of_the_rate() {
+        let (bucket, start) = (Bucket::default(), Instant::now());
+        bucket.set_rate(Some(1024 * SMALL_WRITE_DIVISOR));
+        assert!(bucket.try_take(1 << 40));
+        let passed = (0..1000).filter(|_| bucket.try_pass_queue(256)).count() as u64;
+        assert!((4..4 * (2 + start.elapsed().as_secs())).contains(&passed), "{passed}");
+        assert!(!in_debt_for_days().try_pass_queue(256));
     }
 
     fn in_debt_for_days() -> Bucket {

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::{
     Account, Direction, Quotas, REQUEST_BYTES_MIN, Unread,
-    bucket::{Bucket, NoTurn, WAITING_BYTES_MAX},
+    bucket::{Bucket, NoTurn, SMALL_WRITE_BYTES_MAX, WAITING_BYTES_MAX},
 };
 use crate::{
     Node,
@@ -222,7 +222,10 @@ impl Client {
         deadline: Option<Instant>,
     ) -> Result<(), Failure> {
         let (bytes, memory) = (bytes as u64, memory as u64);
-        if let Some(bucket) = self.bucket(direction).filter(|bucket| !bucket.try_take(bytes)) {
+        // The size of a response, or of an HTTP body that has not arrived, is not known yet.
+        let is_small = direction == Direction::Write && bytes.max(memory) <= SMALL_WRITE_BYTES_MAX;
+        let admits = |it: &Bucket| it.try_take(bytes) || is_small && it.try_pass_queue(bytes);
+        if let Some(bucket) = self.bucket(direction).filter(|bucket| !admits(bucket)) {
             let now = Instant::now();
             let _counted = Throttled(self, direction, now);
             let earlier =
