@@ -1,5 +1,6 @@
 //! `prkdb collection`: creates, changes and lists collections.
 
+mod consumers;
 pub(crate) mod retention;
 pub(crate) mod settings;
 mod truncate;
@@ -329,8 +330,12 @@ fn shortens_retention(before: &Settings, changes: &CollectionChanges) -> bool {
 async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
     let RenameArgs { name, new_name } = args;
     let client = session.client().await?;
+    let warning = consumers::warning(&client, name).await;
     let renamed = session.writing(client.rename_collection(name, new_name)).await;
     let collection = renamed.map_err(|error| session::failure(&error))?;
+    if let Some(warning) = warning {
+        session.stderr.warning(&warning);
+    }
     let status = client.latest().status().await.ok().and_then(|status| status.node);
     if status.is_some_and(|node| !node.kafka_address.is_empty()) {
         session.stderr.notice(&format!("a Kafka producer that still writes to '{name}' creates a new topic of that name, unless the nodes have --kafka-auto-create off"));
@@ -387,12 +392,16 @@ async fn drop(session: &mut Session, args: &DropArgs) -> Result {
     let what = format!("drop collection '{}'", args.name);
     session.confirmation.severe(&what, &args.name, args.confirm.as_deref())?;
     let client = session.client().await?;
+    let warning = consumers::warning(&client, &args.name).await;
     let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
     let is_changed = match session.writing(client.drop_collection(&args.name)).await {
         Ok(()) => true,
         Err(error) if args.if_exists && is_missing(&error) => false,
         Err(error) => return Err(session::failure(&error).into()),
     };
+    if let Some(warning) = warning {
+        session.stderr.warning(&warning);
+    }
     let point = point.filter(|_| is_changed).map(|point| point.announce(session, &args.name));
     if session.output.options.format.is_json() {
         let mut document = collections::dropped(&args.name, is_changed);

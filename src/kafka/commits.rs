@@ -221,7 +221,9 @@ async fn fetch_group(
     for (name, indexes) in topics {
         let (mut route, mut starts) = (call.topic(Action::Observe, &name).await, BTreeMap::new());
         if let Ok(known) = &route {
-            match prkdb_node::groups::commits::starts_after_splits(call.node(), known, &group).await
+            let is_asked = |number: u32| indexes.contains(&number.cast_signed());
+            match prkdb_node::groups::commits::starts_of_added(call.node(), known, &group, is_asked)
+                .await
             {
                 Ok(found) => starts = found,
                 Err(failure) => route = Err(failure.into()),

@@ -125,34 +125,40 @@ async fn read_stable(context: &Context, name: &str, collection: u32) -> Result<G
     Ok(group)
 }
 
-/// Returns where a group begins in the children of splits that it has not read yet: at their first offsets, as if it
-/// had committed those. It so gets every record that follows its commit in the parent, whatever its settings say.
+/// Returns where a group begins in added partitions and the children of splits that it has not read yet: at their first
+/// offsets, as if it had committed those. It so gets every record, whatever its settings say.
 ///
 /// # Errors
 /// [`ErrorCode::NoLeader`].
-pub async fn starts_after_splits(
+pub async fn starts_of_added(
     node: &Node,
     route: &Route,
     group: &Group,
+    is_asked: impl Fn(u32) -> bool,
 ) -> Result<BTreeMap<u32, u64>, Failure> {
-    let (row, mut starts) = (&route.collection, BTreeMap::new());
+    let (row, mut starts, mut unknown) = (&route.collection, BTreeMap::new(), Vec::new());
     let key = |partition| CommitKey { collection: row.id, partition };
     let is_committed = |number| group.commits.contains_key(&key(number));
-    for (number, range) in (0..).zip(&row.layout.ranges) {
-        if is_committed(number)
-            || !group.is_added(key(number))
-            || !row.layout.ancestors(number).any(is_committed)
-        {
+    if group.roster.members.is_empty() && of_collection(group, row.id).next().is_none() {
+        return Ok(starts);
+    }
+    for place in &row.partitions {
+        let number = place.number;
+        if !is_asked(number) || is_committed(number) || !group.is_added(key(number)) {
             continue;
         }
-        let mut first = range.first_offset;
-        if range.is_inheriting {
-            let found =
-                Box::pin(resolve_all(node, &[(route.place(number)?, Position::Earliest)])).await?;
-            first = found.first().map_or(first, |found| found.offset);
+        match row.layout.ranges.get(number as usize) {
+            Some(range)
+                if !range.is_inheriting && row.layout.ancestors(number).any(is_committed) =>
+            {
+                starts.insert(number, range.first_offset);
+            }
+            _ => unknown.push((*place, Position::Earliest)),
         }
-        starts.insert(number, first);
     }
+    let found = Box::pin(resolve_all(node, &unknown)).await?;
+    starts
+        .extend(unknown.iter().zip(found).map(|((place, _), found)| (place.number, found.offset)));
     Ok(starts)
 }
 

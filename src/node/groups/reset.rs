@@ -17,7 +17,8 @@ use super::{
     commits::{admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write},
     describe::{offsets_of, state},
     is_visible,
-    plan::{OutOfRange, Wanted, plan},
+    lag::vacant,
+    plan::{OutOfRange, Wanted, add_note, plan},
     store, visible_part,
 };
 use crate::{
@@ -100,6 +101,9 @@ pub async fn plan_reset(
             planner.check_known(&request.group, &scopes)?;
         }
         planner.add_scopes(scopes, &destination, timestamp_ms).await?;
+        if matches!(destination, Destination::Shift(_)) {
+            Box::pin(note_vacant(node, &mut planner.offsets)).await?;
+        }
     }
     Ok(v1::PlanOffsetResetReply {
         state,
@@ -107,6 +111,29 @@ pub async fn plan_reset(
         offsets: planner.offsets.into_values().collect(),
         timestamp_ms,
     })
+}
+
+/// Notes where a shift passes offsets without a record, because it then skips or repeats fewer records than it was asked to.
+async fn note_vacant(
+    node: &Node,
+    offsets: &mut BTreeMap<(String, u32), v1::PlannedOffset>,
+) -> Result<(), Failure> {
+    let (mut from, mut to) = (Vec::new(), Vec::new());
+    for planned in offsets.values() {
+        let place = node.route(&planned.collection)?.place(planned.partition)?;
+        from.push((place, planned.current.unwrap_or(0)));
+        to.push((place, planned.new.unwrap_or(0)));
+    }
+    // Compacted records are not counted: that needs reads, whose limit would make the two counts incomparable.
+    let (before, after) =
+        (vacant(node, from, &mut 0).await, vacant(node, to.clone(), &mut 0).await);
+    for (planned, (place, _)) in offsets.values_mut().zip(to) {
+        let counts = before.get(&place.partition).zip(after.get(&place.partition));
+        if counts.is_some_and(|(before, after)| before != after) {
+            add_note(&mut planned.note, "the shift counts offsets that have no record");
+        }
+    }
+    Ok(())
 }
 
 /// Returns the collections in which a group has committed offsets, as far as the caller may see them.
@@ -130,7 +157,7 @@ impl Planner<'_> {
         catch_up(&self.context.node, wanted.iter().map(|(route, number, _)| (route, *number)))
             .await?;
         for (route, partition, wanted) in wanted {
-            self.add(&route, partition, wanted)?;
+            self.add(&route, partition, wanted, None)?;
         }
         Ok(())
     }
@@ -167,12 +194,17 @@ impl Planner<'_> {
                 Destination::GroupLike(_) | Destination::Targets(_) => {
                     let key = CommitKey { collection: route.collection.id, partition };
                     let commit = like.as_ref().and_then(|like| like.get(&key));
-                    // The other group has not begun to read here.
-                    let Some(commit) = commit else { continue };
+                    let Some(commit) = commit else {
+                        if self.group.commits.contains_key(&key) {
+                            let remark = "the other group has no offset here";
+                            self.add(&route, partition, Wanted::Current, Some(remark))?;
+                        }
+                        continue;
+                    };
                     commit.map_or(Wanted::Earliest, Wanted::Offset)
                 }
             };
-            self.add(&route, partition, wanted)?;
+            self.add(&route, partition, wanted, None)?;
         }
         Ok(())
     }
@@ -215,7 +247,13 @@ impl Planner<'_> {
         }
     }
 
-    fn add(&mut self, route: &Route, partition: u32, wanted: Wanted) -> Result<(), Failure> {
+    fn add(
+        &mut self,
+        route: &Route,
+        partition: u32,
+        wanted: Wanted,
+        remark: Option<&str>,
+    ) -> Result<(), Failure> {
         let name = route.collection.name.as_str();
         let collection_id = route.collection.id;
         let (node, place) = (&self.context.node, route.place(partition)?);
@@ -225,6 +263,9 @@ impl Planner<'_> {
         let next = current.or(self.group.is_added(key).then_some(bounds.log_start));
         let called = format!("{name}/{partition}");
         let mut planned = plan(&called, wanted, next, bounds, self.out_of_range)?;
+        if let Some(remark) = remark {
+            add_note(&mut planned.note, remark);
+        }
         let readable = figures::of(node, place);
         if readable.held > 0 && planned.new >= Some(readable.log_end) {
             planned.note_transaction(
@@ -309,11 +350,7 @@ pub async fn reset(
         if changes.is_empty() && !is_active {
             return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
         }
-        let row = if is_active {
-            RowEdit::Roster(Arc::new(group.roster.emptied()))
-        } else {
-            RowEdit::Keep
-        };
+        let row = if is_active { RowEdit::Dismiss } else { RowEdit::Keep };
         let reset = reset_row(node, &request.reason, &group, &changes);
         let edit = Edit { commits: changes, row, reset, ..Edit::default() };
         // After a conflict, the next attempt finds its reason, or finds that the offsets are the same.

@@ -103,9 +103,14 @@ pub(super) async fn confirm(node: &Node, term: u64) -> Result<(), Failure> {
     if node.shard(0)?.term() == term { Ok(()) } else { Err(no_leader()) }
 }
 
-/// Returns the time of the metadata shard's log, by which transactions time out.
+/// Returns the time of the metadata shard's log, by which transactions time out. If that time is paused, they
+/// follow the clock.
 pub(super) fn now_ms(node: &Node) -> Result<i64, Failure> {
-    Ok(node.shard(0)?.now_ms())
+    Ok(if node.config().pauses_retention {
+        node.clock().wall_ms()
+    } else {
+        node.shard(0)?.now_ms()
+    })
 }
 
 pub(super) fn cluster(node: &Node) -> u32 {

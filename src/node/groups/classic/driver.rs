@@ -128,6 +128,12 @@ async fn serve(
                     machine.answers.push((ticket, Err(Refusal::InconsistentProtocol)));
                 }
                 Command::Member(ticket, caller, request) => {
+                    if let Request::Join(join) = &request
+                        && caller.member.is_empty()
+                        && machine.group.is_outdated_for(node, &stored, &join.member)
+                    {
+                        machine.rebalance();
+                    }
                     machine.handle(ticket, &caller, request, started.elapsed());
                 }
             }

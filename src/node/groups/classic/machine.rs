@@ -235,7 +235,7 @@ impl<Ticket> Machine<Ticket> {
         }
     }
 
-    fn rebalance(&mut self) {
+    pub(super) fn rebalance(&mut self) {
         if self.group.phase() != Phase::Joining {
             self.enter(Phase::Joining);
         }

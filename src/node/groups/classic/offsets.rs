@@ -1,6 +1,6 @@
 //! The offsets of a group as Kafka clients use them: several collections at once, fenced by the generation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Caller, Refusal, admit_member};
 use crate::{
@@ -44,7 +44,11 @@ pub async fn commit(
 ) -> Result<(), Refusal> {
     admit_member(context, name).await?;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
-    write_if(context, name, edit_of(offsets), |group| check_member(group, caller, &keys)).await
+    write_if(context, name, edit_of(offsets), |group| {
+        check_not_dismissed(context, group)?;
+        check_member(group, caller, &keys)
+    })
+    .await
 }
 
 /// Returns the rows of offsets for a transaction, with the condition that the group stays as it is. A transaction may
@@ -57,7 +61,19 @@ pub(crate) async fn pending_rows(
 ) -> Result<RowChanges, Refusal> {
     admit_member(context, name).await?;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
-    let group = store::read_commits(&context.node, name, &[]).await?;
+    let mut group = store::read_commits(&context.node, name, &[]).await?;
+    let (begun, mut attempts) =
+        (BTreeSet::from_iter(keys.iter().map(|key| key.collection)), Attempts::default());
+    // Written outside the transaction, because members cannot join while the group's own row is pending.
+    while group.version.is_some() && begun.iter().any(|id| group.begins_with_commit(*id)) {
+        let edit = Edit { begun: begun.clone(), ..Edit::default() };
+        let written = Box::pin(commits::write(&context.node, name, (&group, &[]), edit)).await;
+        group = store::read_commits(&context.node, name, &[]).await?;
+        if attempts.is_applied(written)? {
+            break;
+        }
+    }
+    check_not_dismissed(context, &group)?;
     match check_member(&group, caller, &keys) {
         Err(_) if caller.generation < 0 && caller.member.is_empty() => {}
         Ok(()) | Err(Refusal::Rebalancing) => {}
@@ -76,6 +92,13 @@ fn edit_of(offsets: BTreeMap<CommitKey, Offset>) -> Edit {
         notes: offsets.into_iter().map(|(key, (_, note))| (key, note)).collect(),
         ..Edit::default()
     }
+}
+
+/// Refuses commits between a forced reset and the next join. Some consumers commit their old position once more when they
+/// learn of their removal, and do so without their member ID.
+fn check_not_dismissed(context: &Context, group: &Group) -> Result<(), Refusal> {
+    let is_dismissed = context.node.clock().wall_ms() < group.dismissed_until_ms;
+    if is_dismissed { Err(Refusal::UnknownMember) } else { Ok(()) }
 }
 
 fn check_member(group: &Group, caller: &Caller, keys: &[CommitKey]) -> Result<(), Refusal> {
@@ -102,9 +125,14 @@ pub async fn delete_offsets(
     keys: &[CommitKey],
 ) -> Result<(), Refusal> {
     admit(context, Action::Delete, name)?;
-    commits::check_none_pending(name, &store::read(&context.node, name).await?)?;
+    let group = store::read(&context.node, name).await?;
+    commits::check_none_pending(name, &group)?;
+    let mut forgotten: BTreeSet<u32> = keys.iter().map(|key| key.collection).collect();
+    for kept in group.commits.keys().filter(|key| !keys.contains(key)) {
+        forgotten.remove(&kept.collection);
+    }
     let commits = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
-    write_if(context, name, Edit { commits, ..Edit::default() }, |group| {
+    write_if(context, name, Edit { commits, forgotten, ..Edit::default() }, |group| {
         let mut read = group.roster.members.values().flat_map(|member| &member.collections);
         let is_read = read.any(|id| keys.iter().any(|key| key.collection == *id));
         match group.version {

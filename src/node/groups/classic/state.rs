@@ -1,6 +1,9 @@
 //! The stored state of a classic group, and the roster derived from it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::{Buf as _, Bytes};
 use prost::Message;
@@ -149,6 +152,27 @@ impl ClassicGroup {
         roster
     }
 
+    /// Returns whether a static consumer that returns needs a new assignment, because it subscribes to other topics or
+    /// to partitions without an owner. It would not ask for one, since it does not know what has changed while it was down.
+    pub(super) fn is_outdated_for(
+        &self,
+        node: &Node,
+        roster: &Roster,
+        member: &ClassicMember,
+    ) -> bool {
+        let former = self.member_of(&member.instance).and_then(|id| self.members.get(id));
+        let is_assigned = self.protocol_type == "consumer" && self.phase() == Phase::Stable;
+        let Some(former) = former.filter(|_| is_assigned) else { return false };
+        let [before, now] =
+            [former, member].map(|it| read_subscription(it.metadata(&self.protocol)?));
+        let mut routes = now.iter().flatten().filter_map(|topic| node.route(topic).ok());
+        before != now
+            || routes.any(|route| {
+                let key = |partition| CommitKey { collection: route.collection.id, partition };
+                (0..route.table.partitions()).any(|it| !roster.owners.contains_key(&key(it)))
+            })
+    }
+
     fn stored(&self) -> Self {
         let mut stored = self.clone();
         if stored.encoded_len() > STORED_BYTES_MAX {
@@ -162,12 +186,22 @@ impl ClassicGroup {
     }
 }
 
+/// Reads the topics of a `ConsumerProtocolSubscription`, whose versions all begin alike.
+fn read_subscription(mut bytes: &[u8]) -> Option<BTreeSet<&str>> {
+    let _version = bytes.try_get_i16().ok()?;
+    (0..bytes.try_get_i32().ok()?).map(|_| read_name(&mut bytes)).collect()
+}
+
+fn read_name<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+    let length = usize::from(bytes.try_get_u16().ok()?);
+    str::from_utf8(bytes.split_off(..length)?).ok()
+}
+
 /// Reads the partitions of a `ConsumerProtocolAssignment`, whose versions all begin alike.
 fn read_assignment(node: &Node, mut bytes: &[u8], owned: &mut Vec<CommitKey>) -> Option<()> {
     let _version = bytes.try_get_i16().ok()?;
     for _ in 0..bytes.try_get_i32().ok()? {
-        let length = usize::from(bytes.try_get_u16().ok()?);
-        let route = node.route(str::from_utf8(bytes.split_off(..length)?).ok()?).ok();
+        let route = node.route(read_name(&mut bytes)?).ok();
         for _ in 0..bytes.try_get_i32().ok()? {
             let partition = bytes.try_get_u32().ok()?;
             if let Some(route) = route.as_ref().filter(|route| route.place(partition).is_ok()) {

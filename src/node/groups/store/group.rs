@@ -19,6 +19,8 @@ pub struct Group {
     pub created_ms: i64,
     /// Number of offset resets so far.
     pub(super) resets: u64,
+    /// Until this time, a commit without a member ID may come from a Kafka consumer that a reset has removed.
+    pub(in crate::groups) dismissed_until_ms: i64,
     /// Number of partitions that each collection had when the group began to read it, by collection id.
     pub partitions_at_start: BTreeMap<u32, u32>,
     /// Members and their partitions.
@@ -81,6 +83,8 @@ pub struct Edit {
     pub reset: Option<ResetRow>,
     /// Collections that the group reads as if for the first time from now on.
     pub forgotten: BTreeSet<u32>,
+    /// Collections that the group begins to read, although the edit has no offset for them.
+    pub begun: BTreeSet<u32>,
 }
 
 impl Group {
@@ -88,6 +92,11 @@ impl Group {
     /// partitions from their first record.
     pub fn is_added(&self, key: CommitKey) -> bool {
         self.partitions_at_start.get(&key.collection).is_some_and(|count| key.partition >= *count)
+    }
+
+    /// Returns whether a commit must store the partition count of a collection. Members do that when they join.
+    pub(in crate::groups) fn begins_with_commit(&self, collection: u32) -> bool {
+        self.roster.members.is_empty() && !self.partitions_at_start.contains_key(&collection)
     }
 
     /// Returns the sequence number of a member's last commit in a partition, whose offset must have been read.
@@ -106,6 +115,8 @@ pub enum RowEdit {
     Keep,
     /// New members, or new owners of partitions.
     Roster(Arc<Roster>),
+    /// Remove all members, which are still running.
+    Dismiss,
     /// Remove the group.
     Remove,
 }

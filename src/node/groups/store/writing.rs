@@ -27,7 +27,7 @@ use crate::{
 /// members, partitions or offsets.
 fn partitions_at_start(
     group: &Group,
-    (commits, forgotten): (&[Change], &BTreeSet<u32>),
+    (begun, forgotten): (&BTreeSet<u32>, &BTreeSet<u32>),
     roster: &Roster,
     catalog: &Catalog,
 ) -> BTreeMap<u32, u32> {
@@ -41,9 +41,9 @@ fn partitions_at_start(
         counts.entry(id).or_insert_with(|| owned.map(|key| key.partition + 1).max().unwrap_or(now));
     }
     // A reset or a commit can begin a group that has no members.
-    for Change { key, .. } in commits.iter().filter(|change| change.offset.is_some()) {
-        if let Some(row) = catalog.collections.get(&key.collection) {
-            counts.entry(key.collection).or_insert(row.settings.partitions);
+    for id in begun {
+        if let Some(row) = catalog.collections.get(id) {
+            counts.entry(*id).or_insert(row.settings.partitions);
         }
     }
     counts
@@ -127,14 +127,26 @@ pub(in crate::groups) fn changes(
         values.push((rows::reset_key(name, resets), Some(reset.encode_to_vec().into())));
         resets += 1;
     }
+    let (mut begun, mut dismissed_until_ms) = (edit.begun, group.dismissed_until_ms);
+    begun.extend(
+        edit.commits.iter().filter_map(|change| change.offset.and(Some(change.key.collection))),
+    );
     let roster = match edit.row {
         // Repeat the row unchanged: its version guards the commit.
         RowEdit::Keep => {
-            let is_new =
-                group.version.is_none() || resets != group.resets || !edit.forgotten.is_empty();
+            let is_new = group.version.is_none()
+                || resets != group.resets
+                || !edit.forgotten.is_empty()
+                || begun.iter().any(|id| group.begins_with_commit(*id));
             is_new.then(|| Arc::clone(&group.roster))
         }
         RowEdit::Roster(roster) => Some(roster),
+        RowEdit::Dismiss => {
+            let members = group.roster.classic.iter().flat_map(|classic| classic.members.values());
+            let session_ms = members.map(|member| i64::from(member.session_ms)).max();
+            dismissed_until_ms = session_ms.map_or(0, |session_ms| timestamp_ms + session_ms);
+            Some(Arc::new(group.roster.emptied()))
+        }
         RowEdit::Remove => {
             assert!(group.roster.members.is_empty(), "a group with members is not removed");
             values.push((rows::group_key(name), None));
@@ -146,9 +158,10 @@ pub(in crate::groups) fn changes(
         let created_ms = group.version.map_or(timestamp_ms, |_| group.created_ms);
         let catalog = node.catalog();
         let partitions_at_start =
-            partitions_at_start(group, (&edit.commits, &edit.forgotten), &roster, &catalog);
+            partitions_at_start(group, (&begun, &edit.forgotten), &roster, &catalog);
         let (row, of_members) = rows_of(node, (name, group), &roster);
-        let row = GroupRow { created_ms, resets, partitions_at_start, ..row };
+        let dismissed_until_ms = if roster.members.is_empty() { dismissed_until_ms } else { 0 };
+        let row = GroupRow { created_ms, resets, dismissed_until_ms, partitions_at_start, ..row };
         // First, so that the write returns its version.
         values.insert(0, (rows::group_key(name), Some(row.encode_to_vec().into())));
         values.extend(of_members);

@@ -1,0 +1,80 @@
+"""A group neither skips records nor loses a reset when its topics or members change."""
+
+import pytest
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import NewPartitions
+from nodes import PATIENCE, read, result, until
+
+
+@pytest.fixture
+def outsider(node):
+    """A consumer that commits for the group without being a member."""
+    consumer = Consumer({"bootstrap.servers": node.bootstrap, "group.id": "g", "enable.auto.commit": False})
+    yield consumer
+    consumer.close()
+
+
+def commit(consumer, topic, offset):
+    consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
+
+
+def transaction(node, timeout_ms=300_000):
+    producer = Producer({"bootstrap.servers": node.bootstrap, "transactional.id": "x", "transaction.timeout.ms": timeout_ms})
+    producer.init_transactions(PATIENCE)
+    producer.begin_transaction()
+    return producer
+
+
+def test_added_partitions_of_every_topic_begin_at_their_first_record(node, outsider):
+    for topic in "abc":
+        node.create(topic)
+    commit(outsider, "a", 0)
+    commit(outsider, "b", 0)
+    producer = transaction(node)
+    producer.send_offsets_to_transaction([TopicPartition("c", 0, 0)], outsider.consumer_group_metadata(), PATIENCE)
+    producer.commit_transaction(PATIENCE)
+    for topic in "abc":
+        result(node.admin.create_partitions([NewPartitions(topic, 2)]))
+        assert outsider.committed([TopicPartition(topic, 1)], PATIENCE)[0].offset == 0, topic
+
+
+def test_a_commit_without_a_member_id_does_not_undo_a_forced_reset(node, outsider):
+    node.create("t")
+    node.produce("t", [{"value": "v"}] * 3)
+    member = node.member("t", {"group.instance.id": "pod", "session.timeout.ms": 300_000})
+    member.commit(read(member, 3)[-1], asynchronous=False)
+    member.close()
+    node.prkdb("reset-offset g --topic t --to-offset 1 --force-active --confirm g")
+    with pytest.raises(KafkaException, match="UNKNOWN_MEMBER_ID"):
+        commit(outsider, "t", 3)
+    member = node.member("t")
+    assert read(member, 1)[0].offset() == 1
+    member.close()
+    node.prkdb("consumer wait g --state empty")
+    commit(outsider, "t", 3)
+
+
+def test_a_static_member_returns_to_new_topics_and_partitions(node):
+    def restart(topic, count):
+        member = node.member(topic, {"group.instance.id": "pod", "session.timeout.ms": 300_000})
+        until("it is assigned", lambda: not member.poll(0.02) and [it.topic for it in member.assignment()] == [topic] * count)
+        member.close()
+
+    node.create("t")
+    node.create("u")
+    restart("t", 1)
+    result(node.admin.create_partitions([NewPartitions("t", 2)]))
+    restart("t", 2)
+    restart("u", 1)
+
+
+def test_a_plan_notes_offsets_that_it_does_not_move_as_asked(node):
+    node.create("t", 2)
+    producer = transaction(node)
+    producer.produce("t", "aborted", partition=0)
+    producer.flush(PATIENCE)
+    producer.abort_transaction(PATIENCE)
+    node.prkdb("reset-offset g --topic t --to-earliest --allow-new --execute")
+    node.prkdb("reset-offset other --topic t:0 --to-earliest --allow-new --execute")
+    assert "offsets that have no record" in node.prkdb("reset-offset g --topic t --shift-by 1 --dry-run -o json")
+    assert "has no offset here" in node.prkdb("reset-offset g --topic t --to-group other --dry-run -o json")
