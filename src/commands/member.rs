@@ -165,6 +165,11 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let client = session.client().await?;
             let promoted = session.writing(client.promote_member(node, dry_run)).await;
             let voters = promoted.map_err(|error| session::failure(&error))?;
+            if voters.before != voters.after
+                && client.latest().list_shards().await.is_ok_and(|list| list.replicas > 0)
+            {
+                session.stderr.warning(&format!("as a voter, node {node} keeps only the shards that are placed on it, and deletes its other copies; to place some there, run: prkdb rebalance"));
+            }
             let change = Change { node, is_changed: !dry_run, voters };
             print(session, &change, dry_run, &format!("node {node} votes"))
         }
@@ -265,6 +270,10 @@ async fn await_removal(client: &Client, limit: Duration, nodes: &[u64]) -> Resul
 async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
     let ReplaceArgs { node, wait, dry_run } = args;
     let client = session.client().await?;
+    let members = client.latest().list_members().await.unwrap_or_default().members;
+    if members.iter().any(|member| member.node == node && member.is_standby) {
+        session.stderr.warning(&format!("node {node} is a standby, and becomes a voter if it rejoins with --join or --peers; to keep its role, start it with --standby, and run: prkdb replication add HOST:PORT"));
+    }
     if !dry_run {
         session
             .confirmation

@@ -26,6 +26,14 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
                 hint: "stop it before clients write there; then start it with an empty directory and --join".to_owned(),
                 ..Default::default()
             }],
+            Err(failure) if failure.code() == ErrorCode::Replaying.name() => vec![wire::Reason {
+                severity: wire::Severity::Degraded.into(),
+                code: "node_down".to_owned(),
+                node: Some(node.id),
+                message: format!("node {} ({}) is not ready: {}", node.id, node.address, failure.message()),
+                hint: "wait for the node; if it does not become ready, read its log".to_owned(),
+                ..Default::default()
+            }],
             Err(failure) => vec![wire::Reason {
                 severity: wire::Severity::Degraded.into(),
                 code: "node_down".to_owned(),

@@ -126,6 +126,7 @@ async fn search_for(
     let mut places = vec![member.address.clone()];
     places.extend(node.peers().announced(member.node_id));
     places.extend(named.map(|(_, address)| address.clone()));
+    places.extend(node.config().join.clone());
     let found = find_replica(node, *id, &places).await;
     node.peers().set_down(member.node_id, found.is_none());
     if let Some(found) = found {

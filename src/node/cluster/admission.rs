@@ -164,7 +164,9 @@ impl Cluster<'_> {
         if !short_logs(&asks, &acknowledged).is_empty() {
             reply.ends.extend(acknowledged);
         }
-        reply.replaced_in = self.replaced_in(&asks).await;
+        if !asks.from.as_ref().is_some_and(|from| self.has_successor(from)) {
+            reply.replaced_in = self.replaced_in(&asks).await;
+        }
         reply.cluster_id = self.node.cluster_id().to_vec().into();
         reply
     }
@@ -212,6 +214,14 @@ impl Cluster<'_> {
             return Ok(self.candidates.free_id(&from.address, self.node.node_id(), &members));
         }
         let is_member = own_ids.contains(&asks.replica);
+        if !is_member && self.has_successor(&from) {
+            let message = format!(
+                "node {id} was removed from the cluster or replaced, and a node at another address has its ID"
+            );
+            let hint =
+                "to join again, start it with an empty data directory and an unused --node-id";
+            return Err(mismatch(message).with_hint(hint));
+        }
         if !own_ids.is_empty() && !is_member {
             if asks.repairs {
                 // It asks for a replacement, and is checked there.
@@ -247,6 +257,18 @@ impl Cluster<'_> {
             self.node.wake.all();
         }
         Ok(id)
+    }
+
+    /// Returns whether a former member's ID now belongs to another machine. A repair of the former would evict the latter.
+    fn has_successor(self, from: &v1::Introduction) -> bool {
+        let mut holders = self.members();
+        holders.retain(|member| member.node_id == from.node_id);
+        let is_other =
+            |member: &v1::Member| member.address != from.address && member.replica != from.replica;
+        from.replica != 0
+            && !from.replicas.iter().any(|replica| replica.shard == 0 && replica.is_filling)
+            && !holders.is_empty()
+            && holders.iter().all(is_other)
     }
 
     /// Returns which entry this leader cannot send, and why; empty if it can send all.

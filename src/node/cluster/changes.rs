@@ -14,7 +14,7 @@ use tokio::{
 use super::{
     Cluster,
     admission::{VOTERS_MAX, node_of},
-    duplicates, eligibility,
+    duplicates,
     leaders::leave,
     next_change::for_promotion,
     spare::Absence,
@@ -403,7 +403,7 @@ impl<'a> Cluster<'a> {
                     .with_hint("start the node, and then promote it"));
             }
         }
-        if self.node.peers().report(node_id).is_some_and(|report| eligibility::is_full(&report)) {
+        if self.has_full_disk(node_id) {
             return Err(refused(format!("node {node_id} cannot become a voter: its disk is full"))
                 .with_hint("free disk space on that node, and then promote it"));
         }

@@ -57,6 +57,13 @@ pub(super) fn is_full(report: &v1::Introduction) -> bool {
     report.replicas.iter().any(|replica| replica.is_full)
 }
 
+impl super::Cluster<'_> {
+    /// Returns whether a node had a full disk at its last report.
+    pub(crate) fn has_full_disk(self, node_id: u64) -> bool {
+        self.introduction_of(node_id).is_some_and(|report| is_full(&report))
+    }
+}
+
 /// Checks the last report of a node. A node without a report is not excluded.
 pub(super) fn check_last_report(node: &Node, target: u64, shard: u32) -> Result<(), Ineligible> {
     node.peers().report(target).map_or(Ok(()), |report| check_report(&report, shard))

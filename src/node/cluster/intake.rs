@@ -123,8 +123,8 @@ async fn reached(node: &Node, candidates: Vec<Candidate>) -> Vec<Candidate> {
 /// would delay every write.
 type Goals = BTreeMap<(u32, u64), u64>;
 
-/// Returns the nodes that have caught up in every shard. A vote in one shard alone would make the cluster depend on
-/// a node that is not ready, and that its operator may abandon.
+/// Returns the nodes that have caught up in every shard, and have disk space. A vote in one shard alone would make the
+/// cluster depend on a node that is not ready, and that its operator may abandon.
 fn caught_up(node: &Node, reached: &[Candidate], goals: &mut Goals) -> BTreeSet<u64> {
     goals.retain(|(shard, id), _| reached.iter().any(|candidate| candidate.id_in(*shard) == *id));
     let mut has_caught_up = |handle: &ShardHandle, replica: &Replica| {
@@ -134,6 +134,7 @@ fn caught_up(node: &Node, reached: &[Candidate], goals: &mut Goals) -> BTreeSet<
         }
     };
     let mut nodes: BTreeSet<u64> = reached.iter().map(|it| it.member.node_id).collect();
+    nodes.retain(|id| !node.cluster().has_full_disk(*id));
     let Ok(shards) = node.shards().everywhere() else { return BTreeSet::new() };
     for handle in shards {
         let mut replicas = handle.replicas();

@@ -43,7 +43,7 @@ use self::{
     steps::ask,
 };
 use super::changes::refused;
-use crate::{Node, outcome::Failure, raft::Member};
+use crate::{Node, catalog::levels::LEVEL, outcome::Failure, raft::Member};
 
 /// Pause before the next round, if a step has to wait.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -69,7 +69,7 @@ struct Recovery<'a> {
 ///
 /// # Errors
 /// [`ErrorCode::MemberRefused`] if a lost node answers, another member does not, or a shard has no replica left;
-/// [`ErrorCode::NodeNotFound`]; [`ErrorCode::NoLeader`] if a step has not ended by the deadline.
+/// [`ErrorCode::NodeNotFound`]; [`ErrorCode::Deadline`] if a step has not ended by the deadline.
 ///
 /// Cancel safety: the next call goes on.
 pub async fn recover(
@@ -107,7 +107,8 @@ pub async fn recover(
     let margin = ANSWER_TIME.min(deadline.saturating_duration_since(Instant::now()) / 4);
     let ended = timeout_at(deadline - margin, Box::pin(rounds)).await;
     ended.unwrap_or_else(|_| {
-        Err(waiting(format!("the recovery has not finished: {reason}"))
+        // A client would retry after `NoLeader`, and then report its own timeout instead of the reason.
+        Err(Failure::new(ErrorCode::Deadline, format!("the recovery has not finished: {reason}"))
             .with_hint("run the command again"))
     })
 }
@@ -116,6 +117,12 @@ impl Recovery<'_> {
     /// Takes the next step; returns the reply after the last one.
     async fn round(&mut self) -> Result<Option<v1::RecoverReply>, Failure> {
         let (survivors, silent) = self.survey().await?;
+        if let Some(other) = survivors.all().find(|it| it.said.level != LEVEL) {
+            let (id, own) = (other.member.node_id, self.node.node_id());
+            return Err(refused(format!("nodes {id} and {own} run different versions")).with_hint(
+                "restart all remaining nodes with the newer version, and run the command again",
+            ));
+        }
         if self.reply.is_none() {
             self.probe(&survivors).await?;
         }

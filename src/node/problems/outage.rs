@@ -37,7 +37,7 @@ pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
     (node.is_recovering() && node.check_leads(0).is_ok()).then(|| {
         let message =
             "a recovery has not finished: its shards do not accept records, and collections cannot be changed";
-        let hint = format!("if the command is no longer running, repeat it: {}", command(node, &[]));
+        let hint = format!("if the command is no longer running, repeat it: {}", command(node, &Voters::default()));
         node.reason(v1::Severity::Critical, "recovering", None, message.to_owned(), &hint)
     })
 }
@@ -47,16 +47,25 @@ fn remedy_of(node: &Node, shard: u32) -> String {
     if node.is_recovering_shard(shard) {
         return format!(
             "a recovery has not finished; if the command is no longer running, repeat it: {}",
-            command(node, &[])
+            command(node, &Voters::default())
         );
     }
-    remedy(&voters, &command(node, &voters.down))
+    let mut full = voters.up.clone();
+    full.retain(|id| node.cluster().has_full_disk(*id));
+    match remedy(&voters, &command(node, &voters)) {
+        hint if hint == WAIT && !full.is_empty() => {
+            format!("free disk space on {}, or enlarge the disk", nodes(&full))
+        }
+        hint => hint,
+    }
 }
 
-/// Returns the command that shows the plan of a recovery without these nodes, and without all members that are down.
-fn command(node: &Node, down: &[u64]) -> String {
+/// Returns the command that shows the plan of a recovery without the members that are down.
+fn command(node: &Node, voters: &Voters) -> String {
     let mut lost = node.cluster().down();
-    lost.extend(down);
+    lost.extend(&voters.down);
+    // A node with a new disk counts as down, but a recovery refuses to declare it lost.
+    lost.retain(|id| !voters.empty.contains(id));
     if node.is_recovering() {
         lost.extend(node.fencing().get().lost.iter().map(|it| it.node));
     }

@@ -123,7 +123,9 @@ fn missing(node: &Node) -> Option<String> {
         let is_standby = own.is_some_and(|own| own.member.is_standby);
         // Until then this node cannot replace another one that dies.
         if !is_standby && !handle.group.has_vote() && voters(&handle) < cluster::VOTERS_MAX {
-            return Some(format!("waiting to become a voter of shard {number}"));
+            let is_full = node.cluster().has_full_disk(node.node_id());
+            let cause = if is_full { ": the disk is full" } else { "" };
+            return Some(format!("waiting to become a voter of shard {number}{cause}"));
         }
         if node.leader_of_shard(number).is_none() {
             return Some(problems::of_leaderless_start(node, number));

@@ -26,7 +26,7 @@ mod tests;
 pub(super) struct Survivor {
     pub(super) member: Member,
     pub(super) state: State,
-    said: Introduction,
+    pub(super) said: Introduction,
     replicas: Vec<Replica>,
 }
 

@@ -186,9 +186,13 @@ fn look(node: &Node) -> State {
 async fn answering(node: &Node, members: Vec<v1::Member>) -> Vec<u64> {
     let asked = members.into_iter().map(async |v1::Member { address, node_id, .. }| {
         let address = node.connections().address(&Member { address, node_id, is_standby: false });
-        let from = node.cluster().node_at(&address).await?;
-        let is_own = from.cluster_id.is_empty() || *from.cluster_id == node.cluster_id();
-        (is_own && from.node_id == node_id).then_some(node_id)
+        let announced = node.peers().announced(node_id).filter(|other| *other != address);
+        let places = std::iter::once(&address).chain(&announced);
+        let found = join_all(places.map(|place| node.cluster().node_at(place))).await;
+        found.iter().flatten().find_map(|from| {
+            let is_own = from.cluster_id.is_empty() || *from.cluster_id == node.cluster_id();
+            (is_own && from.node_id == node_id).then_some(node_id)
+        })
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
