@@ -76,6 +76,19 @@ impl Folder {
         Err(Error::unavailable(format!("page {} of the journal exists already", page.number)))
     }
 
+    /// Checks that the store has the base backups of a page, and the last new log object of each shard.
+    pub async fn check_uploads(&self, page: &Page) -> Result<()> {
+        for row in page.shards.iter().flatten() {
+            if let Some(base) = &row.base {
+                self.check_base(base).await?;
+            }
+            if let Some(object) = row.logs.last() {
+                self.read(&object.name).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns pages in the order of some numbers.
     pub(crate) fn pages<'a>(
         &'a self,

@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::BufRead as _,
-    process::Stdio,
+    process::{Command, Stdio},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -159,7 +159,7 @@ fn restore_waits_for_an_unavailable_store_until_its_timeout() {
     assert!(notice.contains("the store is unavailable"), "{notice}");
 }
 
-/// The procedure of the guide's section "Undo a wrong load".
+/// `scripts/checks/undo_check.py` runs the exact commands of the guide's section "Undo a wrong load".
 #[test]
 fn wrong_load_is_undone_from_the_restore_point_that_it_reports() {
     let vault = Vault::new();
@@ -279,4 +279,52 @@ fn store_that_was_set_back_is_reported_and_has_a_gap() {
     sync(&node);
     assert!(has_reason(&node, "archive_damaged"));
     assert_ne!(json(&node, "archive list")["items"][0]["gaps"], serde_json::json!([]));
+}
+
+/// Without a command, the writer continued from the page in its memory, and its later restore points could not be restored.
+#[test]
+fn ordinary_round_notices_a_store_that_was_replaced() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-interval", "100ms"]);
+    let exchange = |away: &str, back: &str| {
+        fs::rename(vault.dir(), vault.dir().with_extension(away)).unwrap();
+        fs::rename(vault.dir().with_extension(back), vault.dir()).unwrap();
+    };
+    ok(&node, "put k first");
+    let first = sync(&node);
+    let mut copy = Command::new("cp");
+    assert!(
+        copy.arg("-a")
+            .arg(vault.dir())
+            .arg(vault.dir().with_extension("old"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    ok(&node, "put k second");
+    sync(&node);
+    exchange("new", "old");
+    ok(&node, "put k third");
+    wait_until("the earlier copy is reported", || has_reason(&node, "archive_damaged"));
+    sync(&node);
+    assert_eq!(ok(&vault.restored(""), "get k").trim(), "third");
+
+    // A lost mount returns after another archive was accepted, which has more pages by then.
+    let pages = vault.objects("journal").len();
+    fs::rename(vault.dir(), vault.dir().with_extension("original")).unwrap();
+    ok(&node, "archive accept --timeout 60s");
+    while vault.objects("journal").len() <= pages + 1 {
+        ok(&node, "put k other");
+        sync(&node);
+    }
+    exchange("other", "original");
+    let objects = vault.objects("archive").len();
+    ok(&node, "put k last");
+    wait_until("the other folder is reported", || {
+        json(&node, "status --fail-on never").to_string().contains("is not the one")
+    });
+    assert_eq!(vault.objects("archive").len(), objects);
+    ok(&node, "archive accept --timeout 60s");
+    ok(&node, "archive verify");
+    assert_eq!(ok(&vault.restored(&format!("--at {first}")), "get k").trim(), "first");
 }

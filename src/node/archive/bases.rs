@@ -14,6 +14,7 @@ use super::{
     failing::Failing,
     millis,
     steps::Ask,
+    unavailable,
 };
 use crate::{Node, outcome::Failure, proposer::no_leader, shards::ShardHandle};
 
@@ -58,7 +59,13 @@ pub(super) fn tend(
         let room = Arc::clone(&node.archive.base_room);
         let earlier_failure = ended.and_then(|job| job.failure());
         let begun = (page, ask.time_ms);
-        let work = run(Arc::clone(handle), folder.clone(), begun, room, earlier_failure.clone());
+        let work = run(
+            Arc::clone(handle),
+            (folder.clone(), ask.target.folder_id.clone()),
+            begun,
+            room,
+            earlier_failure.clone(),
+        );
         let slot = Arc::clone(&result);
         let task = tokio::spawn(async move { drop(slot.set(work.await)) });
         *job =
@@ -111,7 +118,7 @@ fn is_due(node: &Node, handle: &ShardHandle, ask: &Ask) -> bool {
 
 async fn run(
     handle: Arc<ShardHandle>,
-    folder: Folder,
+    (folder, folder_id): (Folder, String),
     begun: (u64, i64),
     room: Arc<Semaphore>,
     earlier_failure: Option<Failing>,
@@ -119,7 +126,7 @@ async fn run(
     let (shard, began, term) = (handle.number, Instant::now(), handle.term());
     let mut leading = handle.leading();
     let taken = tokio::select! {
-        taken = take(&handle, &folder, begun, room) => taken,
+        taken = take(&handle, (&folder, &folder_id), begun, room) => taken,
         _ = leading.wait_for(|now| *now != term) => Err(no_leader()),
     };
     match taken {
@@ -142,10 +149,16 @@ async fn run(
 
 async fn take(
     handle: &ShardHandle,
-    folder: &Folder,
+    (folder, folder_id): (&Folder, &str),
     begun: (u64, i64),
     room: Arc<Semaphore>,
 ) -> Result<Base, Failure> {
+    if folder.id().await?.as_deref() != Some(folder_id) {
+        return Err(unavailable(format!(
+            "the folder at {} is missing or was replaced",
+            folder.url()
+        )));
+    }
     let shard = Arc::clone(&handle.shard);
     let saved = if handle.checkpoint_if_room().await? {
         blocking(move || shard.copy()).await??

@@ -16,6 +16,7 @@ mod clock;
 mod compare;
 mod failing;
 mod identity;
+mod journal;
 mod record;
 mod report;
 mod round;

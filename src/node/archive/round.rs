@@ -6,13 +6,14 @@ use futures_util::future::join_all;
 use prkdb_archive::{Page, Row};
 use prkdb_storage::bug::bug;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::{
     clock::stamp,
+    journal::Journal,
     millis,
     steps::{Ask, Asked, End, Leads, Step, Target, Upload, Uploaded, call_leader},
     unavailable,
-    writer::Journal,
 };
 use crate::{
     Leader, Node,
@@ -86,6 +87,24 @@ fn row_of(page: &mut Page, shard: u32) -> &mut Row {
     page.shards.get_mut(shard as usize).and_then(Option::as_mut).expect("an asked shard has a row")
 }
 
+/// Makes a leader take its base backup again if parts are missing, because the store was replaced during the upload.
+async fn reject_incomplete_base(
+    journal: &Journal,
+    row: &mut Row,
+    leads: &mut Leads,
+) -> Result<(), Failure> {
+    let Some(base) = &leads.base else { return Ok(()) };
+    match journal.folder.check_base(base).await {
+        Err(error) if error.is_damage() => {
+            warn!(%error, "a new base backup is incomplete; will retry");
+            row.base_page_min = row.base_page_min.max(base.page + 1);
+            leads.base = None;
+            Ok(())
+        }
+        checked => Ok(checked?),
+    }
+}
+
 impl Round<'_> {
     /// # Errors
     /// The page may or may not be added.
@@ -110,8 +129,9 @@ impl Round<'_> {
         let ask_time = began.elapsed();
         self.note_failing_bases(&page, &answers);
         let mut has_news = false;
-        for (shard, Answered { leads, .. }) in &answers {
+        for (shard, Answered { leads, .. }) in &mut answers {
             let row = row_of(&mut page, *shard);
+            reject_incomplete_base(journal, row, leads).await?;
             if let Some(after) = leads.restart {
                 row.restart(target.page, after);
             }
@@ -151,6 +171,8 @@ impl Round<'_> {
         }
         if is_point || page.shards != unchanged {
             journal.add(page).await?;
+        } else if ends.iter().any(|(_, end)| matches!(end, End::Failed(_))) {
+            journal.check().await?;
         }
         Ok(if is_point {
             Outcome::Point { covered_at: held, is_new: true }

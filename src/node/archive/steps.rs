@@ -23,6 +23,8 @@ use crate::{
     timeouts::PeerTimeout,
 };
 
+const SHARE_HINT: &str = "all nodes must share the directory or the bucket";
+
 /// Time limits of the steps.
 const QUESTION_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 const ASK_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
@@ -140,11 +142,25 @@ impl Target {
             if folder.id().await?.as_ref() != Some(&self.folder_id) {
                 let message =
                     format!("at {url}, node {id} does not see the folder of the other nodes");
-                return Err(conflict(message, "all nodes must share the directory or the bucket"));
+                return Err(conflict(message, SHARE_HINT));
             }
             lock(&node.archive.folder_id).clone_from(&self.folder_id);
         }
         Ok(folder)
+    }
+
+    /// Checks before an upload that this node still sees the writer's folder and its newest page. A mount can change on one node alone.
+    pub(super) async fn check_before_upload(&self, node: &Node) -> Result<(), Failure> {
+        lock(&node.archive.folder_id).clear();
+        match self.folder(node).await?.page(self.page.saturating_sub(1)).await {
+            Err(error) if error.is_damage() => {
+                let (id, url) = (node.node_id(), &self.url);
+                let message =
+                    format!("at {url}, node {id} does not see the newest page of the journal");
+                Err(conflict(message, SHARE_HINT))
+            }
+            page => Ok(page.map(drop)?),
+        }
     }
 }
 

@@ -14,11 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{
-    clock::stamp,
-    compare::confirm,
-    failing::Failing,
-    millis, unavailable,
-    writer::{Journal, note_damage},
+    clock::stamp, compare::confirm, failing::Failing, journal::Journal, millis, unavailable,
+    writer::note_damage,
 };
 use crate::{Node, outcome::Failure};
 

@@ -95,6 +95,9 @@ pub(super) async fn run(node: &Arc<Node>, upload: Upload) -> Result<Uploaded, Fa
     {
         return Err(no_leader());
     }
+    if !stretch.is_empty() {
+        target.check_before_upload(node).await?;
+    }
     let folder = target.folder(node).await?;
     let end = if cut.is_some() { End::Cut } else { End::Applied };
     let mut done =

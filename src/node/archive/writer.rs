@@ -11,10 +11,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::{
-    clock::{now_ms, stamp},
+    clock::now_ms,
     conflict,
     failing::Failing,
-    identity, millis,
+    identity,
+    journal::Journal,
+    millis,
     record::{Behind, FolderId, Record},
     round::{Outcome, Round},
     settings::{self, Settings},
@@ -71,36 +73,6 @@ pub(super) struct View {
     pub(super) served: u64,
     /// The page at which the oldest base of the newest point was begun.
     pub(super) bases_page: u64,
-}
-
-/// A folder, and the newest page of its journal.
-pub(super) struct Journal {
-    pub(super) folder: Folder,
-    pub(super) id: String,
-    pub(super) newest: Page,
-    /// The next page, if adding it has failed. It is sent again, so that its objects are not uploaded again under new names.
-    unconfirmed: Option<Page>,
-}
-
-impl Journal {
-    pub(super) async fn add(&mut self, page: Page) -> Result<(), Failure> {
-        assert_eq!(page.number, self.newest.number + 1, "pages have no holes");
-        assert!(page.time_ms > self.newest.time_ms, "pages can be searched by time");
-        if let Err(error) = self.folder.add_page(&page).await {
-            self.unconfirmed.get_or_insert(page);
-            return Err(error.into());
-        }
-        (self.newest, self.unconfirmed) = (page, None);
-        Ok(())
-    }
-
-    /// Adds a page after which nothing counts that was archived before, except for the points that exist.
-    async fn begin_again(&mut self, node: &Node) -> Result<(), Failure> {
-        let mut page = Page { recovery: node.fencing().number(), ..self.newest.next() };
-        page.shards.iter_mut().flatten().for_each(|row| *row = Row::new(page.number));
-        stamp(node, &mut page);
-        self.add(page).await
-    }
 }
 
 /// The writer of one term.
@@ -291,11 +263,7 @@ impl Writer {
         let bases_from_page = node.archive.requests.bases_from(journal.newest.number + 1);
         let (misses, covered_at) = (self.misses, self.covered_at);
         let round = Round { node, window, bases_from_page, misses, covered_at };
-        let resent = match journal.unconfirmed.take() {
-            Some(page) => journal.add(page).await,
-            None => Ok(()),
-        };
-        let outcome = match resent {
+        let outcome = match journal.resend().await {
             Ok(()) => round.run(journal).await,
             Err(failure) => Err(failure),
         };
