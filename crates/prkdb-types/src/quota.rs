@@ -26,9 +26,26 @@ pub fn space_pattern(pattern: &str) -> Result<String, String> {
     Err(format!("the pattern '{pattern}' must be a collection name, or a prefix followed by '*'"))
 }
 
+/// The partial copy of a restore has its final name, this text, and [`PARTIAL_DIGITS`] random hexadecimal digits.
+pub const PARTIAL: &str = ".restoring-";
+/// See [`PARTIAL`].
+pub const PARTIAL_DIGITS: usize = 8;
+
+/// Returns the name that the patterns of quotas and roles are compared with: for the partial copy of a restore, its final name.
+pub fn final_name(name: &str) -> &str {
+    let stem = || {
+        let at = name.len().checked_sub(PARTIAL.len() + PARTIAL_DIGITS)?;
+        let (stem, suffix) = name.split_at_checked(at)?;
+        let (word, digits) = suffix.split_at_checked(PARTIAL.len())?;
+        (word.eq_ignore_ascii_case(PARTIAL) && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
+            .then_some(stem)
+    };
+    stem().unwrap_or(name)
+}
+
 /// Returns whether a collection belongs to the space quota with this pattern.
 pub fn is_in_space(pattern: &str, collection: &CollectionName) -> bool {
-    let name = collection.as_str();
+    let name = final_name(collection.as_str());
     let (wanted, found) = match pattern.strip_suffix('*') {
         Some(start) => (start, name.get(..start.len()).unwrap_or(name)),
         None => (pattern, name),
@@ -39,6 +56,13 @@ pub fn is_in_space(pattern: &str, collection: &CollectionName) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn partial_copy_belongs_to_the_quota_of_its_final_name() {
+        let partial = CollectionName::parse("copy.restoring-0123abcd").unwrap();
+        let found = ["copy", "co*", "copy.*"].map(|pattern| is_in_space(pattern, &partial));
+        assert_eq!(found, [true, true, false]);
+    }
 
     #[test]
     fn a_pattern_that_no_collection_matches_is_refused() {

@@ -9,7 +9,10 @@ use std::path::Path;
 
 use prkdb_client::{Client, ClientError, ErrorCode, Listing, Ttl, latest::wire as latest};
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_types::limits::MAX_COLLECTION_NAME;
+use prkdb_types::{
+    limits::MAX_COLLECTION_NAME,
+    quota::{PARTIAL, PARTIAL_DIGITS, final_name},
+};
 
 use super::{
     copy::{Place, copy},
@@ -19,10 +22,6 @@ use crate::support::{
     child_node::Node,
     session::{self, Session},
 };
-
-/// A temporary name is the final name, this text, and eight random hexadecimal digits.
-const PARTIAL: &str = ".restoring-";
-const RANDOM_DIGITS: usize = 8;
 
 /// Refuses `--data-dir` beside `--collection`, unless the directory comes from the environment.
 pub(crate) fn refuse_directory(data_dir: Option<&Path>) -> Result {
@@ -144,12 +143,8 @@ async fn create_partial(
     request: latest::CreateCollectionRequest,
 ) -> Result<String> {
     let failed = |error| session::failure(&error);
-    let stem = target.get(..MAX_COLLECTION_NAME - PARTIAL.len() - RANDOM_DIGITS).unwrap_or(target);
-    let prefix = format!("{stem}{PARTIAL}");
-    let is_partial = |name: &String| {
-        let digits = name.strip_prefix(&prefix).unwrap_or_default();
-        digits.len() == RANDOM_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
-    };
+    let is_partial =
+        |name: &String| name.len() > target.len() && final_name(name).eq_ignore_ascii_case(target);
     let all = cluster.list_collections(Listing::Named).await.map_err(failed)?;
     for name in all.into_iter().filter_map(|it| Some(it.collection?.name)).filter(is_partial) {
         session.stderr.notice(&format!("dropping {name}, the partial copy of an earlier restore"));
@@ -162,25 +157,30 @@ async fn create_partial(
         let named = latest::CreateCollectionRequest { name: name.to_owned(), ..request.clone() };
         session.writing(cluster.latest().create(named))
     };
-    let partial = format!("{prefix}{random:0RANDOM_DIGITS$x}");
-    match create(&partial).await {
-        // The user's role may cover only the final name.
-        Err(error) if error.code() == ErrorCode::PermissionDenied => {
-            create(target).await.map_err(failed)?;
-            session.stderr.warning(&format!(
-                "this user may not create {partial}, so {target} is incomplete until the command ends. If the command is \
-                 interrupted, run: prkdb collection drop {target}"
-            ));
-            Ok(target.to_owned())
+    let partial = format!("{target}{PARTIAL}{random:0PARTIAL_DIGITS$x}");
+    let obstacle = if partial.len() > MAX_COLLECTION_NAME {
+        // A shortened name could be subject to other roles and quotas.
+        "a temporary name would be too long".to_owned()
+    } else {
+        match create(&partial).await {
+            // The user's role may cover only the final name.
+            Err(error) if error.code() == ErrorCode::PermissionDenied => {
+                format!("this user may not create {partial}")
+            }
+            created => {
+                created.map_err(failed)?;
+                session
+                    .stderr
+                    .notice(&format!("copying to {partial}, which is renamed when it is complete"));
+                return Ok(partial);
+            }
         }
-        created => {
-            created.map_err(failed)?;
-            session
-                .stderr
-                .notice(&format!("copying to {partial}, which is renamed when it is complete"));
-            Ok(partial)
-        }
-    }
+    };
+    create(target).await.map_err(failed)?;
+    session.stderr.warning(&format!(
+        "{obstacle}, so {target} is incomplete until the command ends. If the command is interrupted, run: prkdb collection drop {target}"
+    ));
+    Ok(target.to_owned())
 }
 
 /// Sets the default time to live of the copy, and its retention by size or as much more as the copy needs.

@@ -1,6 +1,9 @@
 //! Roles: which actions each one allows, and on which names.
 
-use prkdb_types::role::{Level, Role};
+use prkdb_types::{
+    quota::final_name,
+    role::{Level, Role},
+};
 
 use super::{Action, Resource};
 
@@ -51,7 +54,12 @@ fn is_match(pattern: &str, resource: Resource<'_>) -> bool {
         return false;
     };
     let (wanted, name) = match pattern.strip_suffix('*') {
-        Some(prefix) => (prefix, name.get(..prefix.len()).unwrap_or(name)),
+        Some(prefix) => {
+            // `orders.*` does not cover `orders`, so it must not cover the partial copy of its restore.
+            let is_collection = matches!(resource, Resource::Collection(_));
+            let name = if is_collection { final_name(name) } else { name };
+            (prefix, name.get(..prefix.len()).unwrap_or(name))
+        }
         None => (pattern, name),
     };
     name == wanted
@@ -71,6 +79,9 @@ mod tests {
             ("orders.*", "ordersx", false, false),
             ("orders.*", "ordersé", false, false),
             ("orders", "orders.eu", false, false),
+            ("orders.*", "orders.restoring-0123abcd", false, true),
+            ("orders.*", "orders.RESTORING-0123ABCD", false, true),
+            ("orders.*", "orders.eu.restoring-0123abcd", true, true),
             ("*", "x", true, true),
         ] {
             let found = [Resource::Collection(name), Resource::Group(name)]
