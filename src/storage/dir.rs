@@ -7,7 +7,7 @@
 //! | `IDENTITY` | see `identity.rs` |
 //! | `BALLAST` | see `ballast.rs` |
 //! | `CLOCK` | see `clock.rs` |
-//! | `shard-*` | see `replica.rs` |
+//! | `STARTED`, `shard-*` | see `replica.rs` |
 //!
 //! A foreign directory is left unchanged. A directory is ours if it has an `IDENTITY`, or contains
 //! only leftovers of an interrupted creation. Other files in our directory are ignored.

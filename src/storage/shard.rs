@@ -166,10 +166,13 @@ impl JudgedShard {
             lacks_files: AtomicBool::new(false),
             has_reader: AtomicBool::new(false),
         };
-        shard.restore_streams()?;
+        let damage = shard.restore_streams()?;
         shard.fold_committed()?;
         // Recovery has judged what it met: a torn tail is no damage.
         shard.take_met_damage();
+        if let Some(damage) = damage {
+            shard.segments.met.note(damage);
+        }
         Ok((shard, recovery))
     }
 

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Limits with which a few megabytes are cleaned.
-const SMALL: [&str; 4] = ["--segment-bytes", "64KiB", "--checkpoint-bytes", "64KiB"];
+pub(crate) const SMALL: [&str; 4] = ["--segment-bytes", "64KiB", "--checkpoint-bytes", "64KiB"];
 
 /// A directory for an archive, and for the commands that read it.
 pub(crate) struct Vault(pub(crate) Home);

@@ -87,7 +87,9 @@ fn a_node_is_restored_as_it_was_and_as_a_cluster_of_its_own() {
 
     let dry = ok(&home.run("backup restore b.prkdb --data-dir restored --dry-run"));
     assert!(dry.starts_with("would restore ") && !path(&home, "restored").exists(), "{dry}");
-    let said = ok(&home.run("backup restore b.prkdb --data-dir restored"));
+    let said = home.run("backup restore b.prkdb --data-dir restored");
+    assert!(said.stderr.contains("warning: new records will reuse the offsets"), "{}", said.stderr);
+    let said = ok(&said);
     assert!(said.contains(" as cluster ") && !said.contains(&old), "{said}");
     let restored = serve_restored(home);
     assert_eq!(content(&restored), before, "and without what came later");
@@ -139,6 +141,7 @@ fn a_backup_under_load_is_one_revision_of_each_shard() {
 fn a_damaged_backup_is_refused_before_anything_is_written() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
+    ok(&node.run("backup create z.prkdb --compress zstd"));
     let home = node.killed();
     let whole = fs::read(path(&home, "b.prkdb")).unwrap();
     let refused = |what: &str, bytes: &[u8], code: i32| {
@@ -159,6 +162,9 @@ fn a_damaged_backup_is_refused_before_anything_is_written() {
     for len in [0, 100, 600, whole.len() / 2, whole.len() - 2000] {
         refused(&format!("cut to {len}"), &whole[..len], 12);
     }
+    refused("two backups", &whole.repeat(2), 12);
+    refused("two compressed backups", &fs::read(path(&home, "z.prkdb")).unwrap().repeat(2), 12);
+    refused("appended text", &[&whole[..], b"done"].concat(), 12);
     refused("something else", &[b'x'; 5000], 12);
     let left: Vec<_> = fs::read_dir(home.dir.path())
         .unwrap()
@@ -187,6 +193,13 @@ fn what_is_there_is_not_written_over() {
     let home = node.killed();
     fs::write(path(&home, "z.prkdb"), &said.stdout).unwrap();
     ok(&home.run("backup verify z.prkdb"));
+    symlink("nowhere", path(&home, "dangling")).unwrap();
+    for dir in ["no/parent", "dangling", "b.prkdb/below"] {
+        for mode in ["", " --dry-run"] {
+            let said = home.run(&format!("backup restore b.prkdb --data-dir {dir}{mode}"));
+            assert_eq!(said.code, 13, "{dir}{mode}: {}", said.stderr);
+        }
+    }
     fs::create_dir(path(&home, "full")).unwrap();
     fs::write(path(&home, "full/mine"), "x").unwrap();
     let said = home.run("backup restore b.prkdb --data-dir full");

@@ -104,6 +104,55 @@ fn every_damaged_record_is_named_and_none_is_served() {
     assert_eq!((verified.code, offsets(&verified.stderr)), (12, all));
 }
 
+/// A backup does not have the indexes of its segments, and the restored node exited when it rebuilt that of a damaged segment.
+#[test]
+fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records() {
+    let node = Node::start_with(Home::new(), &["--segment-bytes", "64KiB"]);
+    node.write("lines.log", lines(COUNT, |number| format!("{} {:1000}", text(number), "")));
+    node.done("produce events lines.log --format lines --create=1 --batch-size 1");
+    node.done("put intact v");
+    node.done("snapshot create");
+    let home = crate::archive::stopped(node);
+    let path = crate::directory::segments(&home).remove(0);
+    let intact = fs::read(&path).unwrap();
+    let find = |number| intact.windows(10).position(|it| it == text(number).as_bytes());
+    let last = (0..COUNT).take_while(|number| find(*number).is_some()).last().unwrap();
+    let mut bytes = intact.clone();
+    // The first and the last batch of the segment, and a stretch with the headers of two entries.
+    bytes[find(0).unwrap()] ^= 1;
+    bytes[find(last).unwrap()] ^= 1;
+    bytes[find(5).unwrap()..find(7).unwrap()].fill(0);
+    fs::write(&path, bytes).unwrap();
+    let node = Node::start_in(home);
+    node.done("backup create b --skip-damaged");
+    node.done("backup restore b --collection default --as copy");
+    assert_eq!(node.run("backup restore b --collection events --as partial").code, 12);
+    let home = node.killed();
+    fs::remove_dir_all(home.dir.path().join("d")).unwrap();
+    assert_eq!(home.run("backup restore b --data-dir d").code, 0);
+
+    let node = Node::start_in(home);
+    let read = |node: &Node, from: u32| {
+        let said = node.run(&format!("consume events --from {from} --exit-at-end --no-headers"));
+        (u32::try_from(said.text().lines().count()).unwrap(), said.stderr)
+    };
+    for (from, count, next) in [(0, 0, 1), (1, 4, 8), (8, last - 8, last + 1)] {
+        let (found, error) = read(&node, from);
+        assert!(
+            found == count && error.contains(&format!("--from {next} continues")),
+            "{found}: {error}"
+        );
+    }
+    assert_eq!(read(&node, last + 1).0, COUNT - last - 1);
+    wait_until("the status is critical", || node.run("status").code == 10);
+
+    // The records return with the intact bytes. The first page has the ID of the new cluster.
+    let home = crate::archive::stopped(node);
+    let restored = fs::read(&path).unwrap();
+    fs::write(&path, [&restored[..4096], &intact[4096..]].concat()).unwrap();
+    assert_eq!(read(&Node::start_in(home), 0).0, COUNT);
+}
+
 #[test]
 fn a_reader_that_meets_damage_has_the_logs_read() {
     let node = Node::start_with(damaged(), &["--scrub-every", "0", "--log-format", "text"]);

@@ -242,6 +242,34 @@ fn a_missing_shard_is_refused() {
     }
 }
 
+/// A single node started an emptied shard as a new one, and served its collections without their records.
+#[test]
+fn emptied_shard_is_refused_until_a_repair_accepts_the_loss() {
+    for (shards, is_restored) in [(&[0][..], false), (&[1], false), (&[0, 1], false), (&[1], true)]
+    {
+        let node = Node::start();
+        node.done("put a 1");
+        node.done("backup create b");
+        let home = node.killed();
+        if is_restored {
+            fs::remove_dir_all(home.dir.path().join("d")).unwrap();
+            assert_eq!(home.run("backup restore b --data-dir d").code, 0);
+        }
+        for shard in shards {
+            let dir = home.dir.path().join(format!("d/shard-{shard:010}"));
+            fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir)).unwrap();
+        }
+        refused(&home, "d", 12, "expected the log of the shard");
+        assert_eq!(home.run("wal verify --data-dir d").code, 12);
+        let repaired = home.run("wal repair --data-dir d --in-place --yes");
+        if shards == [0] {
+            assert_eq!(repaired.code, 12, "the records of shard 1 would get another collection");
+        } else {
+            assert_eq!(Node::start_in(home).run("get a").code, 3);
+        }
+    }
+}
+
 #[test]
 fn damage_is_found_by_a_check_and_nothing_is_cut() {
     let home = used();

@@ -94,7 +94,7 @@ fn refused(home: &Home, path: &Path, parts: &[&str]) {
     for part in parts {
         assert!(line.contains(part), "no '{part}' in {line}");
     }
-    assert!(said.stderr.contains("hint: restore a copy"), "{}", said.stderr);
+    assert!(said.stderr.contains("Otherwise, restore a copy"), "{}", said.stderr);
     let row = said.text().lines().find(|line| line.starts_with("1\t")).unwrap().to_owned();
     assert!(row.contains("damaged") && row.contains(&name_of(path)), "{row}");
 }
@@ -221,6 +221,9 @@ fn a_torn_tail_is_no_damage_and_is_told() {
         (nothing.code, nothing.text().as_str()),
         (0, "no log is damaged: nothing to repair\n")
     );
+    let no_copy = wal(&home, "repair --to r --yes -o json");
+    assert_eq!(json(&no_copy)["data_dir"], "d");
+    assert!(no_copy.stderr.contains("r was not created"), "{}", no_copy.stderr);
     assert_eq!(Node::start_in(home).run("get a b c").text(), "a\t1\nb\t2\nc\t3\n");
 }
 
@@ -233,6 +236,35 @@ fn a_missing_shard_is_told() {
         let said = wal(&home, "verify");
         assert_eq!(said.code, 12, "{}", said.stderr);
         assert!(said.stderr.contains(&format!("shard {shard}: missing: ")), "{}", said.stderr);
+    }
+}
+
+/// `verify` reported a segment that the cleaner had removed, and suggested a repair that is refused.
+#[test]
+fn cleaned_log_reports_its_missing_or_damaged_checkpoint() {
+    let node = Node::start_with(Home::new(), &crate::archive::SMALL);
+    node.done("collection create c --cleanup compact");
+    let first = segments(&node.home).remove(0);
+    prkdb_testkit::wait_until("the first segment is cleaned", || {
+        crate::archive::load(&node, "c", 0);
+        !first.exists()
+    });
+    let home = crate::archive::stopped(node);
+    let files = fs::read_dir(first.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
+    let checkpoint = files.filter(|path| name_of(path).ends_with(".checkpoint")).max().unwrap();
+    for path in [checkpoint, first.with_file_name("MANIFEST")] {
+        let intact = fs::read(&path).unwrap();
+        let check = |problem: &str| {
+            let said = wal(&home, "verify");
+            let expected = format!("shard 1: {}: {problem}", name_of(&path));
+            assert!(said.code == 12 && said.stderr.contains(&expected), "{}", said.stderr);
+            assert!(!said.stderr.contains("wal repair"), "{}", said.stderr);
+        };
+        edit(&path, |bytes| bytes[intact.len() / 2] ^= 1);
+        check("bad crc");
+        fs::remove_file(&path).unwrap();
+        check("missing");
+        fs::write(&path, intact).unwrap();
     }
 }
 

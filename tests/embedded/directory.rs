@@ -64,6 +64,16 @@ fn a_directory_of_something_else_is_refused() {
 }
 
 #[test]
+fn directory_whose_log_was_deleted_is_refused() {
+    let (dir, db) = fresh();
+    drop(db);
+    let path = dir.path().join("data");
+    fs::remove_dir_all(path.join("shard-0000000000")).unwrap();
+    let error = PrkDb::builder().with_data_dir(path).build().unwrap_err();
+    assert_eq!(error.code(), ErrorCode::Corrupt, "{error}");
+}
+
+#[test]
 fn a_builder_without_a_directory_says_what_it_needs() {
     let error = PrkDb::builder().build().unwrap_err();
     assert!(error.to_string().contains("with_data_dir"), "{error}");

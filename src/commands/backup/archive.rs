@@ -225,6 +225,23 @@ fn read_tar(
     each: &mut dyn FnMut(u32, &str, &mut dyn Read) -> Result<(), Fault>,
 ) -> Result<Archive, Fault> {
     let mut tar = tar::Archive::new(input);
+    let (archive, end) = read_entries(&mut tar, each)?;
+    // Only padding may follow. In a file that was appended to, the first backup is the oldest one.
+    for (position, byte) in (end..).zip(BufReader::new(tar.into_inner()).bytes()) {
+        if byte? != 0 {
+            return Err(damaged(format!(
+                "other data follows the backup, after {position} uncompressed bytes; if several backups were joined, split the file there"
+            )));
+        }
+    }
+    Ok(archive)
+}
+
+/// Reads up to the end of the checksums, and returns that position too.
+fn read_entries(
+    tar: &mut tar::Archive<impl Read>,
+    each: &mut dyn FnMut(u32, &str, &mut dyn Read) -> Result<(), Fault>,
+) -> Result<(Archive, u64), Fault> {
     let (mut about, mut found): (Option<About>, Vec<Sum>) = (None, Vec::new());
     let mut names = BTreeSet::new();
     // Read raw entries: a backup has no extended headers, and the library would read those into memory as a whole.
@@ -256,7 +273,8 @@ fn read_tar(
                 if let Some(wrong) = difference(&sums.files, &found) {
                     return Err(damaged(wrong));
                 }
-                return Ok(Archive { about: about.clone(), sums: found });
+                let end = content.inner.raw_file_position() + bytes;
+                return Ok((Archive { about: about.clone(), sums: found }, end));
             }
             (name, Some(_)) => {
                 let (shard, file) = shard_file(name).ok_or_else(|| {

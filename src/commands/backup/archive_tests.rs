@@ -65,7 +65,7 @@ fn a_backup_reads_back_plain_and_compressed() {
 fn no_flip_and_no_cut_goes_unseen() {
     let whole = written(&about());
     let read = read_all(&whole).unwrap();
-    // Everything after the checksums is ignored.
+    // The two blocks of zeros after the checksums are optional.
     let end = whole.len() - 1024;
     for position in 0..end {
         let mut flipped = whole.clone();

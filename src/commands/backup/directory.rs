@@ -16,9 +16,10 @@ use std::{
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_storage::{
     clock::{Clock as _, OsRng, SystemClock},
-    dir::{ClusterId, DataDir, IDENTITY, Kind, LOCK, Wanted},
+    dir::{ClusterId, DataDir, DirError, IDENTITY, Kind, LOCK, ReplicaDir, Wanted},
     disk::{Disk as _, RealDisk},
 };
+use rustix::fs::Access;
 
 use super::{
     contents::Contents,
@@ -45,19 +46,37 @@ pub(crate) fn nearest(dir: &Path) -> &Path {
     }
 }
 
-/// Refuses a directory that is not empty. The files of a killed restore do not count: they are removed, except by a dry run.
+/// Refuses a directory that is not empty or cannot be written. The files of a killed restore do not count: they are removed, except by a dry run.
 pub(crate) fn check_unused(dir: &Path, is_dry_run: bool) -> Result {
     if !is_dry_run {
         scratch::remove_abandoned(dir);
     }
     let found = DataDir::first_name(&RealDisk, dir)
         .map_err(|error| Failure::of(error.code(), error.to_string()))?;
+    check_writable(dir).map_err(|error| failed("restore into", dir, &error))?;
     let is_scratch = |name: &OsString| name.to_string_lossy().starts_with(scratch::PREFIX);
     let Some(name) = found.filter(|name| !is_dry_run || !is_scratch(name)) else { return Ok(()) };
     let (dir, name) = (dir.display(), name.display());
     let message = format!("refusing to restore into {dir}: it is not empty, it contains {name}");
     let hint = "specify a directory that does not exist";
     Err(Failure::not_confirmed(message).hint(hint).into())
+}
+
+fn check_writable(dir: &Path) -> io::Result<()> {
+    if dir.is_symlink() {
+        // The new directory cannot replace a link whose target is missing.
+        fs::metadata(dir)?;
+    }
+    Ok(rustix::fs::access(nearest(dir), Access::WRITE_OK | Access::EXEC_OK)?)
+}
+
+/// Lets a node detect files that are lost before its first start, unless a shard is meant to start empty.
+fn mark_if_complete(place: &Path) -> std::result::Result<(), DirError> {
+    let has_files = |dir: &ReplicaDir| RealDisk.list(dir.path()).is_ok_and(|it| !it.is_empty());
+    if ReplicaDir::list(&RealDisk, place)?.iter().all(has_files) {
+        ReplicaDir::mark_started(&RealDisk, place)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
@@ -88,6 +107,7 @@ pub(crate) fn create(
     let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     let new = data.identity().cluster_id;
     fill(&place, new)?;
+    mark_if_complete(&place).map_err(|error| Failure::of(error.code(), error.to_string()))?;
     drop(data);
     if is_stopped.load(Ordering::Relaxed) {
         return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
@@ -123,6 +143,10 @@ pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), conten
     session.stderr.notice(&format!(
         "users, roles, passwords and tokens are restored as of the time of the {source}, so anything that was \
          revoked since is valid again. If the cluster has users, check them with: prkdb user list; prkdb token list",
+    ));
+    session.stderr.warning(&format!(
+        "new records will reuse the offsets and versions that were assigned after the time of the {source}. Restart all \
+         consumers, and reset the offsets that applications store outside PrkDB; otherwise they skip records without an error",
     ));
     let age_s =
         SystemClock::default().wall_ms().saturating_sub(time_ms).max(0).cast_unsigned() / 1000;

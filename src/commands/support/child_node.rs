@@ -36,7 +36,7 @@ impl Node {
     /// Starts a node with its data and log in a directory.
     ///
     /// # Errors
-    /// The errors of starting a process; the last line of the log if the node does not become ready.
+    /// The errors of starting a process; the error of the node if it does not become ready.
     pub(crate) fn start(dir: &Path) -> Result<Self> {
         Self::start_with(dir, &[], Stdio::null())
     }
@@ -83,20 +83,17 @@ impl Node {
             BufReader::new(stdout).read_line(&mut line).map_err(failed)?;
         }
         let address = line.split_whitespace().find_map(|word| word.strip_prefix("grpc="));
-        let node = Self {
+        let mut node = Self {
             child,
             address: address.unwrap_or_default().to_owned(),
             is_kept: false,
             credentials: None,
         };
         if node.address.is_empty() {
-            let said = std::fs::read_to_string(&log).unwrap_or_default();
-            let last = said.lines().last().unwrap_or("it printed no message").to_owned();
-            return Err(Failure::of(
-                ErrorCode::Internal,
-                format!("the node did not start: {last}"),
-            )
-            .into());
+            // Standard output closes when the process exits.
+            let exit = line.is_empty().then(|| node.child.wait().ok()?.code()).flatten();
+            let log = std::fs::read_to_string(&log).unwrap_or_default();
+            return Err(start_failure(&log, exit).into());
         }
         Ok(node)
     }
@@ -130,6 +127,18 @@ impl Node {
     }
 }
 
+/// Returns the error in a node's log, without its hint, which refers to a temporary directory.
+fn start_failure(log: &str, exit: Option<i32>) -> Failure {
+    let error = log.lines().rev().find_map(|line| line.strip_prefix("prkdb: "));
+    let error = error.or_else(|| log.lines().last()).unwrap_or("it printed no message");
+    let mut codes = [ErrorCode::Corrupt, ErrorCode::Io, ErrorCode::NewerFormat].into_iter();
+    let code = codes.find(|code| exit == Some(code.exit_code().into()));
+    Failure::of(
+        code.unwrap_or(ErrorCode::Internal),
+        format!("the temporary node did not start: {error}"),
+    )
+}
+
 impl Drop for Node {
     fn drop(&mut self) {
         if !self.is_kept {
@@ -137,5 +146,17 @@ impl Drop for Node {
             let _killed = self.child.kill();
             let _reaped = self.child.wait();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_start_reports_the_error_and_exit_code_of_the_node() {
+        let failure = start_failure("{}\nprkdb: shard 1: corrupt\nhint: see /deleted\n", Some(12));
+        assert_eq!(failure.message(), "the temporary node did not start: shard 1: corrupt");
+        assert_eq!((failure.exit(), start_failure("", None).exit()), (12, 1));
     }
 }

@@ -7,7 +7,7 @@ use prkdb_storage::{
     kv::state::DECOMPRESSED_BYTES_MAX,
     log::{
         entry::{Control, Entry, Frame, Item, Payload},
-        inspect::{LogReport, Visited},
+        inspect::{HiddenRecords, LogReport, Visited},
     },
 };
 use prkdb_types::{DecompressLimit, ErrorCode, RecordView};
@@ -53,6 +53,7 @@ const RECORDS: Listing = Listing {
 const SHOWN: usize = 9;
 /// Number of columns without values and headers.
 const WITHOUT_VALUES: usize = 15;
+const DETAIL: usize = 14;
 const HEADERS: usize = 16;
 
 /// Kind of an entry.
@@ -147,8 +148,10 @@ pub(super) fn run(session: &mut Session, args: &DumpArgs) -> Result {
         return raw::run(session, args, &place, file);
     }
     session.output.stop_when_closed();
+    let hidden =
+        rows.shown().contains(&DETAIL).then(|| place.hidden_records(args.shard)).transpose()?;
     let mut dump =
-        Dump { session, rows, names: Names::read(&place), shard: args.shard, left: None };
+        Dump { session, rows, hidden, names: Names::read(&place), shard: args.shard, left: None };
     dump.left = dump.session.output.options.limit;
     let mut ended = Ok(());
     let walked = place.walk(args.shard, |visited| {
@@ -183,6 +186,8 @@ pub(super) fn end(session: &Session, shard: u32, report: &LogReport) -> Result {
 struct Dump<'a> {
     session: &'a mut Session,
     rows: Rows,
+    /// `None` unless the details are printed.
+    hidden: Option<HiddenRecords>,
     names: Names,
     shard: u32,
     /// Number of rows that may still be printed.
@@ -228,6 +233,9 @@ impl Dump<'_> {
             row.crc = format!("{:08x}", frame.batch.crc());
             row.size =
                 (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)) as u64;
+            row.detail = (self.hidden.as_ref())
+                .and_then(|hidden| hidden.reason(visited, frame.partition, record.offset))
+                .map(str::to_owned);
             row.record = Some(&record);
             self.print(&row)?;
             if self.left == Some(0) {

@@ -25,12 +25,15 @@ pub(super) fn damage(shard: u32, damage: &Damage) -> String {
     let records = damage.following.records;
     let follow = if records == 1 { "follows" } else { "follow" };
     let records = count(records, "record", "records");
-    let mut line = format!(
-        "shard {shard}: segment {}: {} at byte {}{index}, {records} {follow}",
-        file(&damage.path),
-        damage.problem,
-        damage.position,
-    );
+    let Damage { problem, position, .. } = damage;
+    let name = file(&damage.path);
+    let mut line = if damage.path.extension().is_some_and(|it| it == "log" || it == "history") {
+        format!(
+            "shard {shard}: segment {name}: {problem} at byte {position}{index}, {records} {follow}"
+        )
+    } else {
+        format!("shard {shard}: {name}: {problem}")
+    };
     if let StorageError::Corrupt { expected, found, .. } = &damage.error {
         // Writing to a String cannot fail.
         let _ = write!(line, ": expected {expected}, found {found}");

@@ -13,7 +13,9 @@ use prkdb_storage::{
     StorageError,
     dir::{DirError, OfflineDir, Use},
     disk::{Disk, FilePool, ReadOnlyDisk, RealDisk},
-    log::inspect::{self, Depth, LogOwner, LogReport, Visited},
+    log::inspect::{
+        self, Damage, Depth, Following, HiddenRecords, LogOwner, LogReport, Problem, Visited,
+    },
 };
 use prkdb_types::ErrorCode;
 use rustix::process::geteuid;
@@ -131,6 +133,53 @@ impl OpenDirectory {
     ) -> LogRead {
         let (path, owner) = (self.dir.shard_path(shard), self.owner(shard));
         inspect::inspect(&self.disk, &path, owner, Depth::Checksums, &mut visit)
+            .map(|report| self.with_lost_log(shard, report))
+    }
+
+    /// Reports an empty log as damaged if it has had entries.
+    fn with_lost_log(&self, shard: u32, mut report: LogReport) -> LogReport {
+        let replica = self.dir.replica(shard);
+        if report.entries == 0
+            && report.last.is_none()
+            && replica.must_have_entries(self.disk()).unwrap_or(true)
+        {
+            report.damage.get_or_insert_with(|| Damage {
+                problem: Problem::Missing,
+                path: replica.path().to_owned(),
+                position: 0,
+                index: None,
+                error: replica.lost_log(),
+                following: Following::default(),
+            });
+        }
+        report
+    }
+
+    /// Finds the records of a log that consumers do not get.
+    ///
+    /// # Errors
+    /// As [`OpenDirectory::walk`].
+    pub(super) fn hidden_records(&self, shard: u32) -> Result<HiddenRecords> {
+        HiddenRecords::read(&self.disk, &self.dir.shard_path(shard), self.owner(shard))
+            .map_err(|error| of_log(shard, &error).into())
+    }
+
+    /// Truncates a log in place, and returns the files that were set aside.
+    ///
+    /// # Errors
+    /// 13.
+    pub(super) fn truncate(
+        &self,
+        shard: u32,
+        report: &LogReport,
+        plan: &inspect::CutPlan,
+        now_ms: i64,
+    ) -> Result<Vec<PathBuf>> {
+        self.dir
+            .mark_truncated(self.disk(), self.dir.path(), shard)
+            .map_err(|error| of_dir(&error))?;
+        inspect::cut_in_place(self.disk(), &self.dir.shard_path(shard), report, plan, now_ms)
+            .map_err(|error| of_log(shard, &error).into())
     }
 
     /// Reads a log, and checks every entry.
@@ -140,6 +189,7 @@ impl OpenDirectory {
     pub(super) fn verify(&self, shard: u32, depth: Depth) -> LogRead {
         let path = self.dir.shard_path(shard);
         self.settled(|| inspect::verify(&self.disk, &path, self.owner(shard), depth))
+            .map(|report| self.with_lost_log(shard, report))
     }
 
     /// Reads a log again that seemed damaged, since a node may have been writing to it.

@@ -77,8 +77,15 @@ pub(super) fn run(
     end(session, args.shard, &report)
 }
 
-/// Refuses to write to a terminal, or into the data directory.
+/// Refuses options that select rows or columns, and refuses to write to a terminal or into the data directory.
 fn check(session: &Session, place: &OpenDirectory, file: &Path) -> Result {
+    let options = &session.output.options;
+    if options.limit.is_some() || !options.columns.is_empty() {
+        let failure = Failure::usage(
+            "--raw-batches cannot be used with --limit or --columns, because it writes whole batches",
+        );
+        return Err(failure.hint("select entries with --from and --to").into());
+    }
     if file.as_os_str() == "-" && session.output.is_terminal {
         let failure = Failure::usage("--raw-batches -: standard output is a terminal");
         return Err(failure.hint("specify a file, or redirect the output").into());

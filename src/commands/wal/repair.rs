@@ -28,8 +28,8 @@ use crate::support::{
 };
 
 /// Warning for replicas that have lost a part of their log.
-pub(super) const FORGETS: &str = "a replica with a truncated log may have lost its record of a vote: if the shard has other replicas, it must \
-     never vote again; start the node with an empty directory instead";
+pub(super) const FORGETS: &str = "a truncated log loses acknowledged writes. If the shard has other replicas, this replica does not vote \
+     until it has caught up with them; otherwise, its partitions continue after a gap in their offsets";
 
 /// A log, and the plan for cutting it if it is damaged.
 struct Log {
@@ -110,6 +110,11 @@ pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
 }
 
 fn nothing(session: &mut Session, args: &RepairArgs) -> Result {
+    if let Some(to) = &args.to {
+        session
+            .stderr
+            .warning(&format!("{} was not created, because no log is damaged", to.display()));
+    }
     if session.output.options.format.is_json() {
         return session.output.document(&document(args, &[], &[]));
     }
@@ -177,7 +182,7 @@ fn print_plan(stderr: Stderr, logs: &[Log]) {
             stderr.notice(&format!("  {} {what}", messages::file(path)));
         }
     }
-    stderr.notice(FORGETS);
+    stderr.warning(FORGETS);
 }
 
 /// Describes the last remaining entry, and what is lost after it.
@@ -210,6 +215,9 @@ fn copy(place: &OpenDirectory, logs: &[Log], to: &Path, now_ms: i64) -> Result {
         let name = place.dir().shard_path(log.shard);
         let dir = to.join(name.file_name().unwrap_or_default());
         create(&dir)?;
+        if log.plan.is_some() {
+            place.dir().mark_truncated(&RealDisk, to, log.shard).map_err(|error| of_dir(&error))?;
+        }
         inspect::copy_log(&RealDisk, (&name, &dir), &log.report, log.plan.as_ref(), now_ms)
             .map_err(|error| of_log(log.shard, &error))?;
     }
@@ -234,9 +242,7 @@ fn cut(place: &OpenDirectory, logs: &[Log], now_ms: i64) -> Result<Vec<PathBuf>>
     let mut aside = Vec::new();
     for log in logs {
         let Some(plan) = &log.plan else { continue };
-        let dir = place.dir().shard_path(log.shard);
-        let cut = inspect::cut_in_place(place.disk(), &dir, &log.report, plan, now_ms);
-        aside.extend(cut.map_err(|error| of_log(log.shard, &error))?);
+        aside.extend(place.truncate(log.shard, &log.report, plan, now_ms)?);
     }
     Ok(aside)
 }
@@ -268,7 +274,7 @@ fn document(args: &RepairArgs, logs: &[Log], aside: &[PathBuf]) -> Object {
             object
         })
         .collect();
-    let result = args.to.as_deref().unwrap_or(&args.data_dir);
+    let result = args.to.as_deref().filter(|_| !items.is_empty()).unwrap_or(&args.data_dir);
     let aside: Vec<String> = aside.iter().map(|path| path.display().to_string()).collect();
     document
         .add("changed", !items.is_empty())

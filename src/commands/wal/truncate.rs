@@ -96,7 +96,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         let what = kept.map_or("is set aside".to_owned(), |len| format!("is cut to {len} bytes"));
         session.stderr.notice(&format!("{} {what}", messages::file(path)));
     }
-    session.stderr.notice(FORGETS);
+    session.stderr.warning(FORGETS);
     let entries = messages::count(search.later.len() as u64, "entry", "entries");
     let lost = messages::count(records, "record", "records");
     session.confirmation.destructive(&format!(
@@ -104,10 +104,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         args.shard,
         args.data_dir.display()
     ))?;
-    let dir = place.dir().shard_path(args.shard);
-    let now_ms = SystemClock::new().wall_ms();
-    let aside = inspect::cut_in_place(place.disk(), &dir, &report, &plan, now_ms)
-        .map_err(|error| of_log(args.shard, &error))?;
+    let aside = place.truncate(args.shard, &report, &plan, SystemClock::new().wall_ms())?;
     let cut = Cut { entries: search.later.len() as u64, records, committed, aside };
     print_result(session, args, &report, Some(&cut))
 }

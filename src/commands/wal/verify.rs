@@ -1,7 +1,7 @@
 //! `prkdb wal verify`: checks the logs for damage.
 
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_storage::log::inspect::{Depth, LogReport, SegmentState};
+use prkdb_storage::log::inspect::{CutPlan, Depth, LogReport, SegmentState};
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -44,9 +44,12 @@ pub(super) fn run(session: &mut Session, args: &VerifyArgs) -> Result {
     let shards = place.shards(args.shard)?;
     let mut failures = Vec::new();
     let mut rows = Vec::new();
+    let mut can_truncate = true;
     for shard in &shards {
         match place.verify(*shard, depth) {
             Ok(report) => {
+                can_truncate &= report.damage.is_none()
+                    || (report.entries > 0 && !CutPlan::at_end(&report).loses_history(&report));
                 rows.push(row(*shard, &report));
                 messages::torn(session.stderr, *shard, &report);
                 failures.extend(report.damage.as_ref().map(|damage| {
@@ -57,10 +60,12 @@ pub(super) fn run(session: &mut Session, args: &VerifyArgs) -> Result {
         }
     }
     if args.shard.is_none() {
-        failures.extend(missing(&place, &shards));
+        let missing = missing(&place, &shards);
+        can_truncate &= missing.is_empty();
+        failures.extend(missing);
     }
     session.output.list(LOGS, rows, &session.stderr)?;
-    report_failures(session, &place, failures)
+    report_failures(session, failures, &hint(&place, can_truncate))
 }
 
 /// Returns the shards without a directory: shards are numbered without gaps, and the catalogue names the shard of
@@ -80,7 +85,7 @@ pub(super) fn missing(place: &OpenDirectory, shards: &[u32]) -> Vec<Failure> {
 }
 
 /// Prints all failures; returns damage, if there is any, else the first failure.
-fn report_failures(session: &Session, place: &OpenDirectory, mut failures: Vec<Failure>) -> Result {
+fn report_failures(session: &Session, mut failures: Vec<Failure>, hint: &str) -> Result {
     let is_damage = |failure: &Failure| failure.code() == ErrorCode::Corrupt.name();
     let last = failures.iter().position(is_damage).unwrap_or(0);
     if last >= failures.len() {
@@ -93,12 +98,19 @@ fn report_failures(session: &Session, place: &OpenDirectory, mut failures: Vec<F
     if !is_damage(&ending) {
         return Err(ending.into());
     }
+    Err(ending.hint(hint).into())
+}
+
+fn hint(place: &OpenDirectory, can_truncate: bool) -> String {
     let path = prkdb_types::shell::quoted(place.dir().path().as_os_str());
-    Err(ending
-        .hint(format!(
-            "restore a copy of the file, or truncate the log at the damage: prkdb wal repair --data-dir {path} --to DIR"
-        ))
-        .into())
+    let last_resort = if can_truncate {
+        format!("truncate the log at the damage: prkdb wal repair --data-dir {path} --to DIR")
+    } else {
+        "restore a backup: prkdb backup restore FILE --data-dir DIR".to_owned()
+    };
+    format!(
+        "if other nodes have the shard, start this node, which rebuilds it from them. Otherwise, restore a copy of the file, or {last_resort}"
+    )
 }
 
 fn row(shard: u32, report: &LogReport) -> Vec<Cell> {

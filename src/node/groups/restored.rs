@@ -9,12 +9,12 @@ use tracing::warn;
 use super::{Change, Edit, ResetOffset, ResetRow, commits, store};
 use crate::{Node, forward::figures::resolve_all, outcome::Failure, read::Position};
 
-/// Lowers them in every group of a restored node.
+/// Lowers them in every group, after an event such as "a restore".
 ///
 /// # Errors
 /// The errors of reading and writing groups.
-pub(crate) async fn lower_offsets(node: &Arc<Node>) -> Result<(), Failure> {
-    lower(node, store::names(node).await?, "a restore").await.map(drop)
+pub(crate) async fn lower_offsets(node: &Arc<Node>, event: &str) -> Result<(), Failure> {
+    lower(node, store::names(node).await?, event).await.map(drop)
 }
 
 /// Lowers them in the groups of a shard that this node leads, after a recovery. Returns a line for each.

@@ -74,13 +74,16 @@ fn check_log(
     config: &Config,
     disk: &Arc<dyn Disk>,
     cluster_id: [u8; 16],
-    dir: &ReplicaDir,
+    replica: &ReplicaDir,
 ) -> Result<CheckedLog, NodeError> {
-    let (shard, dir) = (dir.shard(), dir.path());
+    let (shard, dir) = (replica.shard(), replica.path());
     let options = files::shard_options(config, cluster_id, shard);
     let (rng, now_ms) = (&mut files::random(dir)?, SystemClock::new().wall_ms());
     // The clones count references.
     match Shard::judge(Arc::clone(disk), dir, &options, rng, now_ms) {
+        Ok(judged) if judged.is_empty() && replica.must_have_entries(disk.as_ref())? => {
+            Err(NodeError::Shard { shard, source: replica.lost_log() })
+        }
         Ok(judged) => {
             let (read, damaged) = judged.read_for_damage();
             Ok(CheckedLog { shard, read, damaged: named(damaged), refused: None })

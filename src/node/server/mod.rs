@@ -19,6 +19,7 @@ mod response;
 mod run;
 mod signals;
 mod sync_time;
+mod truncated;
 
 pub use check::{Checked, CheckedLog, check};
 pub use directory::owner;

@@ -9,7 +9,7 @@ use prkdb_storage::{
 };
 use tracing::warn;
 
-use super::directory;
+use super::{directory, truncated};
 use crate::{
     Node, NodeError,
     cluster::{self, Role},
@@ -89,8 +89,13 @@ pub(crate) async fn open_replicas(
     }
     // A node that has always been alone has nobody to repair it, whatever peers it is given now.
     let was_alone = known.as_ref().is_some_and(|(addresses, _)| addresses.is_empty());
+    let begins_again = known.is_none() && role == Some(Role::Begin);
+    // The logs of a restored directory do not have a membership of this cluster.
+    if was_alone || (known.is_none() && !matches!(role, Some(Role::Join { .. }))) {
+        judged.reject_emptied(node.disk())?;
+    }
     let others = node.cluster().others_with(known.unwrap_or_default().0);
-    let members = if was_alone { &[] } else { others.as_slice() };
+    let members = if was_alone || begins_again { &[] } else { others.as_slice() };
     check_losses(node, members, &mut judged).await?;
 
     let reserve = Arc::clone(directory);
@@ -111,6 +116,9 @@ pub(crate) async fn open_replicas(
     let is_old_copy = retire_old_copies(node, &others, &mut replicas).await?;
     // The copy may be from the time when the node was alone.
     check_losses(node, if is_old_copy { &others } else { members }, &mut replicas).await?;
+    if votes {
+        truncated::check_memberships(node, replicas.sound())?;
+    }
     let opened = files::on_site(node, directory, |site| replicas.begin_repairs(site)).await?;
     if let Err(error) = directory.begin_ballast(node.disk()) {
         warn!(%error, "no space to create the disk reserve");

@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 
-use prkdb_storage::dir::{DataDir, DirError};
+use prkdb_storage::dir::{DataDir, DirError, ReplicaDir};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     signal::unix::SignalKind,
@@ -17,6 +17,7 @@ use super::{
     listeners::{Listeners, Sockets},
     machine, open, readiness,
     signals::{Reload, Signals, dump_on_signal, exit_at_once, listen, reload_on_signal},
+    truncated,
 };
 use crate::{
     Config, Machine, NodeError, catalog,
@@ -246,9 +247,18 @@ pub(crate) async fn boot(
     readiness::serves(node).await;
     readiness::catches_up(node).await;
     if is_restored
-        && let Err(failure) = Box::pin(crate::groups::restored::lower_offsets(node)).await
+        && let Err(failure) =
+            Box::pin(crate::groups::restored::lower_offsets(node, "a restore")).await
     {
         warn!(%failure, "cannot compare the committed offsets with the restored partitions: see prkdb consumer lag");
+    }
+    Box::pin(truncated::protect_offsets(node)).await;
+    // A replica applies only the entries that it has synced.
+    let has_entries = |shard: &prkdb_storage::Shard| shard.applied().0.is_some();
+    if node.shards().local().all(|it| it.dir.id().is_some() || has_entries(&it.shard))
+        && let Err(error) = ReplicaDir::mark_started(node.disk(), directory.path())
+    {
+        warn!(%error, "cannot mark the data directory as started; will retry at the next start");
     }
     Ok(booted)
 }

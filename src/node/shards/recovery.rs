@@ -304,6 +304,20 @@ impl Replicas<JudgedShard> {
         });
     }
 
+    /// Treats a replica whose files were deleted like a missing directory. For a node that would otherwise start it as a new shard.
+    pub(crate) fn reject_emptied(&mut self, disk: &dyn Disk) -> Result<(), NodeError> {
+        for found in std::mem::take(&mut self.sound) {
+            let shard = found.dir.shard();
+            if !found.log.is_empty() || !found.dir.must_have_entries(disk)? {
+                self.sound.push(found);
+            } else if !self.is_placed || shard == 0 || found.dir.id().is_none() {
+                // Otherwise a crash may have interrupted the creation of a replica, and the running node decides.
+                self.losses.insert(shard, Loss::of(shard, found.dir.lost_log())?);
+            }
+        }
+        Ok(())
+    }
+
     /// Makes the sound logs ready for writes.
     pub(crate) fn settle(self, site: &Site<'_>) -> Result<Replicas<Open>, NodeError> {
         let Self { sound: judged, mut losses, mut to_retire, is_placed } = self;

@@ -3,10 +3,19 @@
 //! Reading takes a shared lock and writes nothing, not even the holder's name. Changing takes the exclusive lock, as a
 //! node does.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::{self, IoSlice},
+    path::{Path, PathBuf},
+};
 
-use super::{DirError, Holder, Identity, ReplicaDir, check_ours, lock, lock::Lock, names};
-use crate::disk::Disk;
+use super::{
+    CLOCK, DirError, Holder, Identity, Kind, Note, ReplicaDir, check_ours, io_error, lock,
+    lock::Lock, names, replica::STARTED, sync_name,
+};
+use crate::disk::{Access, Disk};
+
+/// The small files beside the identity that restrict what a node may do. The node writes the last two during a recovery.
+const STATE_FILES: [&str; 4] = [STARTED, CLOCK, "FENCE", "FENCED"];
 
 /// The purpose for which a directory is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,13 +74,41 @@ impl OfflineDir {
         self.holder.as_ref()
     }
 
-    /// Gives another directory, which has none, the same identity.
+    /// Completes a copy of the logs: adds the notes of the replicas, the state files, and last the identity.
     ///
     /// # Errors
     /// `Io`.
     pub fn copy_identity(&self, disk: &dyn Disk, to: &Path) -> Result<(), DirError> {
-        self.identity.write(disk, to)?;
-        if self.is_placed { ReplicaDir::mark_placed(disk, to) } else { Ok(()) }
+        for replica in &self.replicas {
+            let copy = self.replica_in(to, replica.shard());
+            for name in Note::ALL.map(Note::file_name) {
+                copy_if_present(disk, &replica.path().join(name), &copy.path().join(name))?;
+            }
+        }
+        for name in STATE_FILES {
+            copy_if_present(disk, &self.path.join(name), &to.join(name))?;
+        }
+        if self.is_placed {
+            ReplicaDir::mark_placed(disk, to)?;
+        }
+        self.identity.write(disk, to)
+    }
+
+    /// Records that a shard's log loses acknowledged entries, in this data directory or in its copy. Call it before the truncation.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn mark_truncated(
+        &self,
+        disk: &dyn Disk,
+        data_dir: &Path,
+        shard: u32,
+    ) -> Result<(), DirError> {
+        let replica = self.replica_in(data_dir, shard);
+        if self.identity.kind == Kind::Node {
+            replica.write(disk, Note::CutTail, "")?;
+        }
+        replica.write(disk, Note::Truncated, "")
     }
 
     /// Returns whether the directory has only some of its cluster's data shards.
@@ -86,9 +123,38 @@ impl OfflineDir {
 
     /// Returns the directory of a shard's log. During a repair, that is the old one.
     pub fn shard_path(&self, shard: u32) -> PathBuf {
-        let found = self.replicas.iter().find(|replica| replica.shard() == shard);
-        found.unwrap_or(&ReplicaDir::first(&self.path, shard)).path().to_owned()
+        self.replica(shard).path().to_owned()
     }
+
+    /// Returns the replica at [`OfflineDir::shard_path`].
+    pub fn replica(&self, shard: u32) -> ReplicaDir {
+        self.replica_in(&self.path, shard)
+    }
+
+    fn replica_in(&self, data_dir: &Path, shard: u32) -> ReplicaDir {
+        let found = self.replicas.iter().find(|replica| replica.shard() == shard);
+        ReplicaDir::named(data_dir, shard, found.and_then(ReplicaDir::id))
+    }
+}
+
+/// Copies a small file durably, unless it is missing or the target exists.
+fn copy_if_present(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DirError> {
+    let copy = || {
+        if !disk.exists(from)? || disk.exists(to)? {
+            return Ok(false);
+        }
+        let source = disk.open(from, Access::Read)?;
+        let mut bytes = vec![0; usize::try_from(source.len()?).map_err(io::Error::other)?];
+        let target = disk.create(to)?;
+        if source.read_at(0, &mut bytes)? > 0 {
+            target.write_at(0, &[IoSlice::new(&bytes)])?;
+        }
+        target.sync_all().map(|()| true)
+    };
+    if copy().map_err(|source| io_error("copy", from, source))? {
+        sync_name(disk, to)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::{
 
 use super::{DirError, io_error, sync_name};
 use crate::{
+    StorageError,
     clock::Rng,
     disk::{Access, Disk},
 };
@@ -17,6 +18,8 @@ use crate::{
 const PREFIX: &str = "shard-";
 /// The file in a data directory that has only some of the data shards.
 const PLACED: &str = "PLACED";
+/// The file in a data directory whose logs have all had entries. Releases before 0.1.6 neither write nor read it.
+pub(super) const STARTED: &str = "STARTED";
 /// The longest text of a note that is read.
 const NOTE_BYTES_MAX: usize = 4096;
 
@@ -31,15 +34,21 @@ pub enum Note {
     CutTail,
     /// The replica has voted for a recovery. The text is a term: the replica elects no log that ends before it.
     Recovery,
+    /// An operator has truncated the log, and clients may hold the offsets of the removed records.
+    Truncated,
 }
 
 impl Note {
-    fn file_name(self) -> &'static str {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Retired, Self::Filling, Self::CutTail, Self::Recovery, Self::Truncated];
+
+    pub(super) fn file_name(self) -> &'static str {
         match self {
             Self::Retired => "RETIRED",
             Self::Filling => "FILLING",
             Self::CutTail => "CUT_TAIL",
             Self::Recovery => "RECOVERY",
+            Self::Truncated => "TRUNCATED",
         }
     }
 }
@@ -58,7 +67,7 @@ impl ReplicaDir {
         Self::named(data_dir, shard, None)
     }
 
-    fn named(data_dir: &Path, shard: u32, id: Option<u64>) -> Self {
+    pub(super) fn named(data_dir: &Path, shard: u32, id: Option<u64>) -> Self {
         let suffix = id.map(|id| format!("-{id:016x}")).unwrap_or_default();
         Self { shard, id, path: data_dir.join(format!("{PREFIX}{shard:010}{suffix}")) }
     }
@@ -113,6 +122,36 @@ impl ReplicaDir {
     /// `Io`.
     pub fn mark_placed(disk: &dyn Disk, data_dir: &Path) -> Result<(), DirError> {
         write_once(disk, &data_dir.join(PLACED), "")
+    }
+
+    /// Records durably that every log of a data directory has synced entries, so that an empty log is never taken for a new one.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn mark_started(disk: &dyn Disk, data_dir: &Path) -> Result<(), DirError> {
+        let path = data_dir.join(STARTED);
+        if disk.exists(&path).unwrap_or(false) { Ok(()) } else { write_once(disk, &path, "") }
+    }
+
+    /// Returns whether an empty log in this directory means that its files were lost.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn must_have_entries(&self, disk: &dyn Disk) -> Result<bool, DirError> {
+        let path = self.path.with_file_name(STARTED);
+        Ok(disk.exists(&path).map_err(|source| io_error("look for", &path, source))?
+            && !self.has(disk, Note::Filling)?
+            && !self.has(disk, Note::Truncated)?)
+    }
+
+    /// Returns the error for a log that is empty although it [must have entries](Self::must_have_entries).
+    pub fn lost_log(&self) -> StorageError {
+        StorageError::Corrupt {
+            path: self.path.clone(),
+            position: 0,
+            expected: "the log of the shard".to_owned(),
+            found: "no entries".to_owned(),
+        }
     }
 
     /// Creates the directory of a new replica, with the note [`Note::Filling`].

@@ -11,6 +11,7 @@ use super::{
         padding_of,
     },
     header::{EntryHeader, Kind, Seed, array_at},
+    salvage::Salvaged,
 };
 use crate::bug::bug;
 
@@ -103,6 +104,31 @@ pub(super) fn damaged_frames(
         record_count: frame.record_count,
     };
     Ok(frames.iter().filter(is_damaged).map(named).collect())
+}
+
+/// Returns each frame of a normal entry, intact or not, with the position of its batch in the body.
+///
+/// # Errors
+/// The frames cannot be decoded.
+pub(super) fn salvage_frames(
+    header: &EntryHeader,
+    body: &Bytes,
+    seed: &Seed,
+) -> Result<Vec<(usize, Salvaged)>, BodyFault> {
+    let body_len = usize::try_from(header.body_len).map_err(|_| BodyFault::Shape)?;
+    if body.len() < body_len {
+        return Err(BodyFault::Shape);
+    }
+    let (_, frames) = checked_heads(header, body, body_len, seed)?;
+    let decode = |FrameHead { partition, record_count, base_offset, start, end }| {
+        let batch = Batch::parse(body.slice(start..end)).ok();
+        let found = match batch.filter(|batch| batch.verify_crc().is_ok()) {
+            Some(batch) => Salvaged::Intact(Frame { partition, record_count, base_offset, batch }),
+            None => Salvaged::Lost { partition: Some(partition) },
+        };
+        (start, found)
+    };
+    Ok(frames.into_iter().map(decode).collect())
 }
 
 /// The headers of the frames, before their checksum is verified.

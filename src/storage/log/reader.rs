@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc};
 use prkdb_types::batch::Batch;
 
 use super::{
-    entry::{Entry, Item, Payload, batch_positions},
+    entry::{Entry, Item, LogId, Payload, batch_positions},
     index::{LogPosition, Stretch, Whereabouts},
     segments::{Segment, Segments},
     walk::read_walked,
@@ -98,6 +98,11 @@ impl Log {
     /// Returns the entries of a segment whose positions are known. They follow those of [`Log::stretches_in`].
     pub(crate) fn slots_in(&self, segment: u64) -> Vec<(u64, LogPosition)> {
         self.summary.index.slots_in(segment)
+    }
+
+    /// Returns whether a later leader has replaced an entry, as far as the log still knows the terms.
+    pub(crate) fn is_replaced(&self, id: LogId) -> bool {
+        self.summary.index.id_at(id.index).is_some_and(|current| current != id)
     }
 
     /// Returns the entry at `index` and its position; `None` if there is none or it has no place yet.

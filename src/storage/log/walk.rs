@@ -95,7 +95,7 @@ pub(crate) fn walk(segment: &Segment, stretch: Stretch) -> Result<Vec<u32>, Stor
     Err(segment.corrupt(position, &expected, &format!("{} of them", found.len())))
 }
 
-fn header_at(
+pub(super) fn header_at(
     segment: &Segment,
     window: &mut (u64, Bytes),
     position: u64,

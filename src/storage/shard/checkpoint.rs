@@ -16,7 +16,7 @@ use crate::{
     log::{
         Entries, LogPosition, Segment,
         entry::{Item, LogId},
-        is_history, positions, read_placed,
+        is_history, positions, read_placed, salvage,
     },
     stream::StreamIndex,
 };
@@ -285,10 +285,22 @@ impl Shard {
         self.checkpoints().generation
     }
 
-    /// Maps the sidecars of segments that were not read, and rebuilds missing and outdated ones.
-    pub(super) fn restore_streams(&self) -> Result<(), StorageError> {
+    /// Maps the sidecars of segments that were not read, and rebuilds missing and outdated ones. Returns the damage of a
+    /// segment whose sidecar was missing.
+    pub(super) fn restore_streams(&self) -> Result<Option<String>, StorageError> {
         let missing = self.stream().map_sidecars();
-        missing.into_iter().try_for_each(|number| self.restore_segment(number))?;
+        let mut damage = None;
+        for number in missing {
+            match (self.restore_segment(number), self.segments.get(number)) {
+                (Err(error @ StorageError::Corrupt { .. }), Some(segment))
+                    if segment.is_sealed() =>
+                {
+                    self.salvage_segment(&segment)?;
+                    damage = Some(error.to_string());
+                }
+                (restored, _) => restored?,
+            }
+        }
         let outdated = self.stream().outdated();
         for number in outdated {
             match self.restore_segment(number) {
@@ -297,6 +309,21 @@ impl Shard {
                 restored => restored?,
             }
         }
+        Ok(damage)
+    }
+
+    /// Rebuilds the tracks of a damaged segment, so that only reads of the damaged records fail.
+    fn salvage_segment(&self, segment: &Segment) -> Result<(), StorageError> {
+        let number = segment.number;
+        let stretches = self.log().stretches_in(number);
+        let slots: BTreeSet<u64> = self.log().slots_in(number).iter().map(|slot| slot.0).collect();
+        let is_live = |id: LogId| {
+            let is_here = slots.contains(&id.index)
+                || stretches.iter().any(|it| (it.first..=it.last).contains(&id.index));
+            is_history(number) || (is_here && !self.log().is_replaced(id))
+        };
+        let found = salvage(segment, &is_live)?;
+        self.stream().restore_salvaged(number, &found);
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 mod moved;
 mod notes;
+mod salvaged;
 mod saved;
 
 use std::{
@@ -26,7 +27,7 @@ use crate::{
     kv::transactions::Visibility,
     log::{
         LogPosition,
-        entry::{Entry, Payload, batch_positions},
+        entry::{Entry, Frame, Payload, batch_positions},
     },
 };
 
@@ -108,6 +109,17 @@ pub(crate) struct Frames {
     pub(crate) frames: Vec<FrameRef>,
 }
 
+fn frame_ref(frame: &Frame, position: u32) -> FrameRef {
+    FrameRef {
+        base_offset: frame.base_offset,
+        offset_count: frame.record_count,
+        position,
+        // An entry is far below 4 GiB.
+        bytes: u32::try_from(frame.batch.len()).unwrap_or(u32::MAX),
+        is_counted: counts_towards_size(&frame.batch),
+    }
+}
+
 impl StreamIndex {
     /// Returns the index of a log from which nothing is applied.
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, log_id: u64) -> Self {
@@ -181,14 +193,7 @@ impl StreamIndex {
             if frame.is_note() {
                 continue;
             }
-            let found = FrameRef {
-                base_offset: frame.base_offset,
-                offset_count: frame.record_count,
-                position: place.position + position,
-                // An entry is far below 4 GiB.
-                bytes: u32::try_from(frame.batch.len()).unwrap_or(u32::MAX),
-                is_counted: counts_towards_size(&frame.batch),
-            };
+            let found = frame_ref(frame, place.position + position);
             tracks.entry(frame.partition).or_default().push(&found, frame.batch.max_timestamp());
         }
     }

@@ -67,6 +67,29 @@ fn a_dump_holds_every_byte_and_can_be_produced_again() {
     assert_eq!(read("copy"), read("c"));
 }
 
+/// Nothing distinguished the records of a collection from those that it no longer had.
+#[test]
+fn dump_marks_the_records_that_consumers_do_not_get() {
+    let node = Node::start();
+    for line in [
+        "collection create c",
+        "put -c c dropped 1",
+        "collection drop c --confirm c",
+        "collection create c",
+        "put -c c trimmed 1",
+        "collection truncate c --before latest --yes",
+        "put -c c kept 1",
+    ] {
+        node.done(line);
+    }
+    let rows = dumped(&node.killed());
+    for reason in ["dropped", "trimmed"] {
+        assert_eq!(row_of(&rows, reason)["detail"], reason);
+    }
+    assert_eq!(row_of(&rows, "kept")["detail"], Value::Null);
+    assert!(rows.iter().all(|row| (row["stream"] == 0) == (row["detail"] == "internal")));
+}
+
 fn rows_have(said: &Said, holds: impl Fn(&Value) -> bool) -> bool {
     rows(said).iter().any(holds)
 }
@@ -105,6 +128,8 @@ fn a_dump_can_be_narrowed() {
         ("dump --shard 1 --sort key", 2),
         ("dump --shard 1 --columns nope", 2),
         ("dump --shard 1 -o raw", 2),
+        ("dump --shard 1 --raw-batches - --limit 1", 2),
+        ("dump --shard 1 --raw-batches - --columns key", 2),
     ] {
         assert_eq!(wal(&home, line).code, code, "{line}");
     }

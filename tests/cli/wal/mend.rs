@@ -39,7 +39,7 @@ fn a_repair_asks_first_and_changes_nothing_before() {
             &format!("the log ends with index {last}; indexes {} to ", row["index"]),
             "is cut to ",
             "is set aside",
-            "it must never vote again",
+            "does not vote until",
             "refusing to ",
             "hint: pass --yes",
         ] {
@@ -68,6 +68,9 @@ fn a_copy_is_not_written_into_what_it_is_made_of() {
 fn a_repaired_copy_has_all_before_the_damage_and_starts() {
     let (home, _, row) = damaged();
     let dir = home.dir.path().join("d");
+    // A copy without these files would rejoin a cluster that was recovered without it.
+    let restrictions = ["FENCED", "shard-0000000000/RETIRED"];
+    restrictions.iter().for_each(|name| fs::write(dir.join(name), name).unwrap());
     let before = content(&dir);
     let said = wal(&home, "repair --to r --yes -o json");
     assert_eq!(said.code, 0, "{}", said.stderr);
@@ -82,6 +85,10 @@ fn a_repaired_copy_has_all_before_the_damage_and_starts() {
     assert_eq!(home.run("wal repair --data-dir d --to r --yes").code, 13, "it is there already");
     assert_eq!(home.run("wal repair --data-dir d --to d/r --yes").code, 2);
     let r = home.dir.path().join("r");
+    for name in restrictions {
+        assert_eq!(fs::read_to_string(r.join(name)).unwrap(), name);
+        fs::remove_file(r.join(name)).unwrap();
+    }
     fs::rename(&dir, home.dir.path().join("was")).unwrap();
     fs::rename(&r, &dir).unwrap();
     goes_on(home);
@@ -109,10 +116,15 @@ fn a_log_repaired_in_place_keeps_what_was_cut_off_and_starts() {
 
 /// The directory has `a`, and neither `b` nor `c`; a node serves it, and keeps what is written.
 fn goes_on(home: Home) {
+    assert!(home.dir.path().join("d/shard-0000000001/CUT_TAIL").exists(), "the replica may vote");
     let node = Node::start_in(home);
     let said = node.run("get a b c");
     assert_eq!((said.code, said.text().as_str()), (3, "a\t1\n"), "{}", said.stderr);
     assert_eq!(node.run("put b 22").code, 0);
+    // The new value got the offset and the version of the lost one, so readers that were past that offset skipped it.
+    assert_eq!(node.run("put b 23 --if-version 0").code, 7);
+    let read = "consume default --partition 1 --from 2 --exit-at-end --no-headers --columns value";
+    assert_eq!(node.done(read), "22\n");
     let node = node.restart("-TERM", Some(0));
     assert_eq!(node.run("get a b").text(), "a\t1\nb\t22\n");
     let home = node.killed();
@@ -161,7 +173,7 @@ fn a_truncation_cuts_behind_the_entry_it_names() {
     let said = wal(&home, &format!("{line} --in-place"));
     assert_eq!(said.code, 9);
     assert!(said.stderr.contains("with 2 records, "), "{}", said.stderr);
-    assert!(said.stderr.contains("it must never vote again"), "{}", said.stderr);
+    assert!(said.stderr.contains("does not vote until"), "{}", said.stderr);
     for (index, code) in [("999999", 0), ("x", 2)] {
         let said = wal(&home, &format!("truncate --shard 1 --after {index} --in-place --yes"));
         assert_eq!(said.code, code, "{index}\n{}", said.stderr);
@@ -174,6 +186,30 @@ fn a_truncation_cuts_behind_the_entry_it_names() {
     let again = wal(&home, &format!("{line} --in-place --yes -o json"));
     assert_eq!((again.code, &json(&again)["changed"]), (0, &false.into()));
     goes_on(home);
+}
+
+/// The committed offsets survived in another shard, and the group skipped the records that reused the lost offsets.
+#[test]
+fn group_reads_all_new_records_after_each_truncation() {
+    let mut node = Node::start_with(Home::new(), &["--shards", "2"]);
+    node.done("collection create a --partitions 2 --no-index");
+    node.write("lines", "1\n2\n3\n");
+    let append_and_read = |node: &Node| {
+        node.done("produce a lines --format lines --partition 0");
+        node.done("produce a lines --format lines --partition 1");
+        assert_eq!(node.done("consume a --group g --exit-at-end --no-headers").lines().count(), 6);
+    };
+    append_and_read(&node);
+    // The second truncation also removes the gap of the first one.
+    for _ in 0..2 {
+        let home = crate::archive::stopped(node);
+        let has_commits = wal(&home, "dump --shard 1").text().contains("__consumer_offsets");
+        let shard = if has_commits { 2 } else { 1 };
+        let said = wal(&home, &format!("truncate --shard {shard} --after 1 --in-place --yes"));
+        assert_eq!(said.code, 0, "{}", said.stderr);
+        node = Node::start_in(home);
+        append_and_read(&node);
+    }
 }
 
 #[test]

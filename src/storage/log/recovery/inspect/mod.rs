@@ -12,6 +12,7 @@
 //! - `following`: the entries that are still readable after a break.
 //! - `verdict`: whole, torn or damaged.
 //! - `damaged`: every damaged place of a log that a start refuses.
+//! - `hidden`: the stored records that readers do not see.
 //! - `cut`: ends a log after an entry; it sets aside and copies, and removes nothing.
 
 mod chained;
@@ -19,6 +20,7 @@ mod cleaned;
 mod cut;
 mod damaged;
 mod following;
+mod hidden;
 mod report;
 mod tally;
 mod verdict;
@@ -26,6 +28,7 @@ mod walk;
 
 pub use cut::{CutPlan, copy_log, cut_in_place};
 pub use damaged::damaged;
+pub use hidden::HiddenRecords;
 pub use report::{
     Damage, Depth, Following, LogOwner, LogReport, Problem, SegmentReport, SegmentState, Torn,
     Visited,

@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     super::{
-        survey::{PREPARED, Page, survey},
+        survey::{PREPARED, Page, Survey, survey},
         tail_scan,
     },
     chained::Chained,
@@ -23,7 +23,7 @@ use super::{
 use crate::{
     Shard, ShardOptions, StorageError,
     bug::bug,
-    checkpoint::{current, find},
+    checkpoint::{MANIFEST, current, find},
     clock::SeededRng,
     disk::Disk,
     kv::window::PRODUCER_BYTES_MAX,
@@ -48,11 +48,12 @@ pub fn inspect(
     visit: &mut Visit<'_>,
 ) -> Result<LogReport, StorageError> {
     let survey = survey(disk.as_ref(), dir, &options(owner))?;
-    let (was_cleaned, resume) = cleaned(disk, dir, owner)?;
-    let chain = Chained::of(&survey, resume.as_ref(), dir)?;
+    let cleaning = cleaning(disk, dir, owner)?;
+    let resume = if let Cleaning::Resumes(resume) = &cleaning { Some(&**resume) } else { None };
+    let chain = Chained::of(&survey, resume, dir)?;
     let mut walk = Walk::new(&survey, depth, dir);
-    walk.was_cleaned = was_cleaned;
-    if let Some(resume) = &resume {
+    walk.was_cleaned = matches!(cleaning, Cleaning::Resumes(_) | Cleaning::NoCheckpoint(_));
+    if let Some(resume) = resume {
         walk.read_cleaned(resume, visit)?;
         walk.resume = Some((resume.segment, resume.position));
     }
@@ -67,34 +68,74 @@ pub fn inspect(
     let error = walk.missing.take().or(chain.error);
     let error = error.or_else(|| survey.cut_short(newest).filter(|_| has_synced));
     let damage = walk.judge(error)?;
-    let spared = resume.map_or_else(Vec::new, |resume| resume.sealed);
+    let spared = resume.map_or_else(Vec::new, |resume| resume.sealed.clone());
     let live: Vec<u64> =
         spared.iter().map(|(number, _)| *number).chain(chain.numbers.iter().copied()).collect();
     let mut report = walk.finish(&live, damage, past_end);
     report.segments.extend(quarantined(disk.as_ref(), dir)?);
     report.segments.sort_by_key(|segment| segment.number);
+    blame_checkpoint(&mut report, &survey, cleaning);
     Ok(report)
 }
 
-/// Returns whether a log was cleaned, and if so where reading continues; nothing if its checkpoint is unusable.
-fn cleaned(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
-    owner: LogOwner,
-) -> Result<(bool, Option<Resume>), StorageError> {
-    let manifest = match current(disk.as_ref(), dir, owner.shard, owner.cluster_id) {
-        Ok(manifest) => manifest,
-        Err(StorageError::Corrupt { .. }) => None,
+/// What the manifest and the checkpoint of a log show.
+enum Cleaning {
+    Never,
+    /// The log was cleaned, and reading continues here.
+    Resumes(Box<Resume>),
+    /// The log was cleaned, and its checkpoint has this error.
+    NoCheckpoint(StorageError),
+    /// The manifest has this error, or was never written.
+    NoManifest(StorageError),
+}
+
+fn cleaning(disk: &Arc<dyn Disk>, dir: &Path, owner: LogOwner) -> Result<Cleaning, StorageError> {
+    match current(disk.as_ref(), dir, owner.shard, owner.cluster_id) {
+        Ok(Some((manifest, _))) if manifest.is_cleaned => {}
+        Ok(Some(_)) => return Ok(Cleaning::Never),
+        Ok(None) => {
+            return Ok(Cleaning::NoManifest(StorageError::Corrupt {
+                path: dir.join(MANIFEST),
+                position: 0,
+                expected: "the manifest of a log that was cleaned".to_owned(),
+                found: "no such file".to_owned(),
+            }));
+        }
+        Err(error @ StorageError::Corrupt { .. }) => return Ok(Cleaning::NoManifest(error)),
         Err(other) => return Err(other),
-    };
-    if !manifest.is_some_and(|(manifest, _)| manifest.is_cleaned) {
-        return Ok((false, None));
     }
     match find(disk, dir, owner.shard, owner.cluster_id, PRODUCER_BYTES_MAX) {
-        Ok(opened) => Ok((true, opened.loaded.map(|loaded| loaded.resume))),
-        Err(StorageError::Corrupt { .. }) => Ok((true, None)),
+        Ok(opened) => {
+            Ok(opened.loaded.map_or(Cleaning::Never, |it| Cleaning::Resumes(it.resume.into())))
+        }
+        Err(error @ StorageError::Corrupt { .. }) => Ok(Cleaning::NoCheckpoint(error)),
         Err(other) => Err(other),
     }
+}
+
+/// Reports the manifest or the checkpoint of a cleaned log as the damage. Without them, the segments that the cleaner has removed
+/// seem to be missing.
+fn blame_checkpoint(report: &mut LogReport, survey: &Survey, cleaning: Cleaning) {
+    let is_segment_missing =
+        report.damage.as_ref().is_some_and(|it| it.problem == Problem::Missing);
+    // A cleaning that keeps nothing does not leave a history segment, but it needs a purge mark.
+    let mut headers = survey.files.values().filter_map(|found| found.header());
+    let was_cleaned = report.was_cleaned || headers.any(|it| it.hard_state.purged.is_some());
+    let error = match cleaning {
+        Cleaning::NoCheckpoint(error) => error,
+        Cleaning::NoManifest(error) if is_segment_missing && was_cleaned => error,
+        _ => return,
+    };
+    let StorageError::Corrupt { path, position, .. } = &error else { return };
+    let is_missing = problem_of(&error) == Problem::Missing;
+    report.damage = Some(Damage {
+        problem: if is_missing { Problem::Missing } else { Problem::Crc },
+        path: path.clone(),
+        position: *position,
+        index: None,
+        following: report.damage.take().map(|damage| damage.following).unwrap_or_default(),
+        error,
+    });
 }
 
 /// As [`inspect`], and also runs the checks of a start, manifest and checkpoint included.
