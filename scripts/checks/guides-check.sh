@@ -4,4 +4,5 @@
 set -euo pipefail
 source "$(dirname "$0")/install.sh"
 need guides
-exec python3 -B "$project/scripts/checks/guides_check.py" "${1:?usage: guides-check.sh PRKDB-BINARY}"
+python3 -B "$project/scripts/checks/undo_check.py" "${1:?usage: guides-check.sh PRKDB-BINARY}"
+exec python3 -B "$project/scripts/checks/guides_check.py" "$1"
