@@ -1,6 +1,6 @@
 //! `prkdb collection`: creates, changes and lists collections.
 
-pub(crate) mod retention;
+mod retention;
 pub(crate) mod settings;
 mod truncate;
 

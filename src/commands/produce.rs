@@ -5,7 +5,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, time::Duration};
 use prkdb_client::Client;
 use prkdb_documents::{
     failure::{Failure, Result},
-    values,
+    timestamp, values,
 };
 use prkdb_types::Compression;
 
@@ -15,6 +15,7 @@ use crate::support::{
         self, Format, InputArgs, Job, JsonLines, Kind, Parsing, RunArgs, Sending, Tally, column,
         read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
     },
+    output::TimeStyle,
     session::Session,
 };
 
@@ -61,7 +62,8 @@ pub struct Args {
     /// For jsonl: use this field as the timestamp, and the whole line as the value
     #[arg(long, value_name = "F")]
     timestamp_field: Option<String>,
-    /// Timestamp format, as in strftime [default: RFC 3339, or a Unix timestamp of 10, 13 or 16 digits]
+    /// Timestamp format, as in strftime. A time without a zone is UTC [default: RFC 3339, or a Unix timestamp of 10, 13
+    /// or 16 digits]
     #[arg(long, value_name = "STRFTIME", value_parser = TimestampFormat::parse)]
     timestamp_format: Option<TimestampFormat>,
     /// Key of every record
@@ -156,6 +158,11 @@ enum CompressionArg {
 /// As [`load::run()`]; 3 if the collection does not exist and `--create` is not set.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
+    if session.output.options.time == TimeStyle::Local && args.may_have_time_without_zone() {
+        session.stderr.warning(
+            "--time local does not apply to the input: a timestamp without a zone is read as UTC",
+        );
+    }
     load::run(session, &args.job()?)
 }
 
@@ -229,6 +236,19 @@ impl Args {
             FormatArg::Tsv => Format::Tsv,
             FormatArg::Jsonl => Format::Jsonl,
             FormatArg::Frames => Format::Frames,
+        }
+    }
+
+    /// Returns whether an option supplies timestamps that are not known to have a zone.
+    fn may_have_time_without_zone(&self) -> bool {
+        match (self.times(), &self.timestamp) {
+            (TimestampFormat::Strftime(format), _) => {
+                !["%z", "%:z", "%#z", "%Z", "%s", "%+"].iter().any(|zone| format.contains(zone))
+            }
+            (TimestampFormat::Auto, Some(text)) => timestamp::civil(text).is_some(),
+            (TimestampFormat::Auto, None) => {
+                self.timestamp_column.is_some() || self.timestamp_field.is_some()
+            }
         }
     }
 

@@ -88,11 +88,18 @@ fn request(session: &Session, args: &Args) -> Result<Scan> {
     if let Some(prefix) = args.prefix.as_ref().filter(|prefix| !prefix.is_empty()) {
         scan = scan.prefix(input::key(prefix, encoding)?);
     }
-    if let Some(from) = &args.from {
-        scan = scan.from(input::key(from, encoding)?);
+    let from = args.from.as_ref().map(|key| input::key(key, encoding)).transpose()?;
+    let to = args.to.as_ref().map(|key| input::key(key, encoding)).transpose()?;
+    if to.is_some() && from > to {
+        session.stderr.warning(
+            "the range is empty, because --from is after --to; --from is the lower bound, also with --reverse",
+        );
     }
-    if let Some(to) = &args.to {
-        scan = scan.to(input::key(to, encoding)?);
+    if let Some(from) = from {
+        scan = scan.from(from);
+    }
+    if let Some(to) = to {
+        scan = scan.to(to);
     }
     if let Some(limit) = session.output.options.limit {
         scan = scan.limit(limit);

@@ -141,8 +141,33 @@ pub fn retention(text: &str) -> Result<RetentionArg, String> {
     }
 }
 
+/// Returns advice for a text that could mean either an age or a size.
+pub fn ambiguity(text: &str) -> Option<String> {
+    let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
+    match text.trim() {
+        // Kafka counts a retention in milliseconds: as bytes, such a number would remove records.
+        text if is_number(text) => Some(format!("add a unit, such as {text}ms or {text}B")),
+        text if text.strip_suffix('M').is_some_and(is_number) => {
+            Some(format!("{text} may be a size or an age: write {text}B, or days such as 30d"))
+        }
+        _ => None,
+    }
+}
+
+/// Returns a warning that states how an ambiguous retention is read.
+pub fn retention_warning(text: &str) -> Option<String> {
+    let advice = ambiguity(text)?;
+    let unit =
+        if matches!(retention(text), Ok(RetentionArg::Size(_))) { "bytes" } else { "months" };
+    Some(format!("retention is read as a number of {unit}; {advice}"))
+}
+
 /// Parses a time to live; 0 is refused.
 pub fn ttl(text: &str) -> Result<Ttl, String> {
+    if matches!(text, "never" | "none") {
+        return Err("write a duration such as 1h, or omit the setting if values should not expire"
+            .to_owned());
+    }
     match Ttl::of(values::duration(text)?) {
         Ttl::Ms(0) => Err("a collection's time to live must be greater than 0".to_owned()),
         ttl => Ok(ttl),

@@ -30,6 +30,8 @@ pub struct Record {
     pub is_printed: bool,
     /// A command printed the value as one that does not expire.
     pub is_lasting: bool,
+    /// A command printed the record, but its timestamp was not read as milliseconds, because a script may have replaced it.
+    pub has_guessed_time_unit: bool,
 }
 
 impl Record {
@@ -113,14 +115,21 @@ pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
         (None, Some(headers)) => decoded(headers)?,
         (None, None) => Vec::new(),
     };
-    let timestamp_ms = line.timestamp.map(|value| timestamp(value, format)).transpose()?;
+    let is_printed = is_own_schema(line.schema);
+    // With `--time epoch-ms`, a command prints milliseconds with any number of digits.
+    let printed_ms = (line.timestamp.filter(|_| is_printed && *format == TimestampFormat::Auto))
+        .and_then(|value| value.get().trim_matches('"').parse::<i64>().ok());
+    let timestamp_ms = (line.timestamp)
+        .map(|value| timestamp(value, format).or_else(|why| printed_ms.ok_or(why)))
+        .transpose()?;
     Ok(Record {
         key,
         value,
         headers,
         timestamp_ms,
         partition: line.partition.map(|number| number.0),
-        is_printed: is_own_schema(line.schema),
+        is_printed,
+        has_guessed_time_unit: printed_ms.is_some() && printed_ms != timestamp_ms,
         is_lasting: false,
     })
 }

@@ -19,7 +19,20 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("add a unit, such as {text}s or {text}ms"));
     }
-    humantime::parse_duration(text).map_err(|error| error.to_string())
+    humantime::parse_duration(text).map_err(|error| match error {
+        humantime::DurationError::NumberExpected(_)
+        | humantime::DurationError::InvalidCharacter(_) => {
+            "not a duration; write a number with a unit, such as 30s, 5m, 12h or 7d".to_owned()
+        }
+        error => error.to_string(),
+    })
+}
+
+/// Returns a warning if a valid duration has the unit `M`, which looks like minutes and means months.
+pub fn duration_warning(text: &str) -> Option<String> {
+    text.contains('M').then(|| {
+        format!("the M in '{text}' means months; write {} for minutes", text.replace('M', "m"))
+    })
 }
 
 /// Parses the time to live of a value: a duration, or `never`.

@@ -7,6 +7,7 @@ use prkdb_client::{Listing, Ttl, latest::wire};
 use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
+    values,
 };
 use serde::Deserialize;
 
@@ -45,6 +46,10 @@ pub(super) async fn create(call: Call) -> Result {
     }
     let partitions = partitions.map_or(0, NonZeroU32::get);
     let mut settings = wire::CollectionSettings { partitions, ..Default::default() };
+    let warnings = [
+        ttl.as_deref().and_then(values::duration_warning),
+        retention.as_deref().and_then(collections::retention_warning),
+    ];
     let ttl = ttl.as_deref().map(collections::ttl).transpose();
     if let Some(Ttl::Ms(ms)) = ttl.map_err(|why| invalid(format!("ttl: {why}")))? {
         settings.ttl_ms = ms;
@@ -67,8 +72,11 @@ pub(super) async fn create(call: Call) -> Result {
         ..Default::default()
     };
     let reply = call.client().latest().create(request).await?;
-    let mut response =
-        call.done(&collections::created(&reply.collection.unwrap_or_default(), reply.changed));
+    let mut document = collections::created(&reply.collection.unwrap_or_default(), reply.changed);
+    if let Some(warning) = warnings.into_iter().flatten().reduce(|a, b| format!("{a}; {b}")) {
+        document.add("warning", warning);
+    }
+    let mut response = call.done(&document);
     if reply.changed {
         *response.status_mut() = StatusCode::CREATED;
     }

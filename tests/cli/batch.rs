@@ -157,8 +157,12 @@ fn a_checkpoint_that_does_not_fit_is_refused() {
         assert!(said.stderr.contains(part), "{line}\n{}", said.stderr);
     };
     refused(line, "exists already");
-    refused(&format!("{line} --resume --separator=e"), "parsing was");
-    refused(&format!("{line} --resume").replace("50", "51"), "batch_size was 50, but is now 51");
+    refused(&format!("{line} --resume --separator=e"), "--separator or --format differs");
+    for option in ["--ttl 1h", "--comment #", "--skip-lines 1", "--format csv"] {
+        let (name, _) = option.split_once(' ').unwrap();
+        refused(&format!("{line} --resume {option}"), &format!(": {name} differs"));
+    }
+    refused(&format!("{line} --resume").replace("50", "51"), "--batch-size was 50, but is now 51");
     let mut changed = many(3000);
     changed[0] = b'K';
     node.write("d.txt", changed);

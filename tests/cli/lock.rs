@@ -88,6 +88,17 @@ fn lock_is_renewed_and_its_loss_stops_the_command() {
 }
 
 #[test]
+fn failed_renewal_is_reported_with_its_reason() {
+    let node = Node::start();
+    node.done("collection create locks");
+    let binary = env!("CARGO_BIN_EXE_prkdb");
+    let script = format!("{binary} collection drop locks --confirm locks; sleep 1000");
+    let held = node.run_script("lock l -c locks --ttl 8s -- sh -c", &script);
+    let warning = held.stderr.lines().find(|line| line.contains("cannot renew lock 'l'"));
+    assert!(held.code == 5 && warning.is_some_and(|it| it.contains("'locks'")), "{}", held.stderr);
+}
+
+#[test]
 fn command_is_killed_if_the_holder_is_killed_or_stopped_or_cannot_renew() {
     let node = Node::start();
     let start = |name: &str| {

@@ -53,6 +53,7 @@ mod schemas;
 mod serve;
 mod sessions;
 mod signals;
+mod slow_readers;
 mod snapshots;
 mod startup;
 mod supervised;

@@ -310,8 +310,8 @@ fn a_checkpoint_of_another_run_is_refused() {
     for (line, part) in [
         (line.to_owned(), "exists already"),
         (format!("{line} --resume --compression zstd"), "compression was \"none\""),
-        (format!("{line} --resume --key k"), "records was"),
-        (format!("{line} --resume --key-column 2"), "parsing was"),
+        (format!("{line} --resume --key k"), "--key or --key-field differs"),
+        (format!("{line} --resume --key-column 2"), "--key-column differs"),
         ("batch-put d.csv --checkpoint c.json --resume".to_owned(), "was"),
     ] {
         let said = node.run(&line);

@@ -56,7 +56,8 @@ fn an_interrupted_load_says_how_to_go_on_and_goes_on() {
 fn an_interrupted_run_of_events_goes_on_without_a_repeat() {
     let node = Fake::new();
     node.write("d.log", lines(3000, |n| format!("event {n}")));
-    let load = ["produce", "default", "d.log", "--checkpoint", "c.json", "--batch-size", "10"];
+    // The rate makes the batches small, and the resumed run must keep their size.
+    let load = ["produce", "default", "d.log", "--checkpoint", "c.json"];
     let child = program(&node, &[&load[..], &["--rate", "200/s"]].concat()).spawn().unwrap();
     wait_until("five batches are applied", || node.state().applied >= 5);
     prkdb_testkit::signal(&child, "-INT");

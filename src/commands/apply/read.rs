@@ -4,7 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
 use prkdb_client::Ttl;
-use prkdb_documents::{collections::RetentionArg, failure::Failure, nearest::nearest, values};
+use prkdb_documents::{
+    collections::{RetentionArg, ambiguity},
+    failure::Failure,
+    nearest::nearest,
+    values,
+};
 use prkdb_types::{
     CollectionName, Retention, SettingsError,
     limits::MAX_PARTITIONS,
@@ -24,7 +29,6 @@ use super::{
 };
 use crate::{
     access::quota,
-    collection::retention::ambiguity,
     collection::settings::{
         DurabilityArg, MappingArg, check_retention, retention_or_none, ttl_or_none,
     },

@@ -39,7 +39,7 @@ pub(crate) fn retention_or_none(text: &str) -> Result<RetentionArg, String> {
 
 /// Parses a time to live, or `none`.
 pub(crate) fn ttl_or_none(text: &str) -> Result<Ttl, String> {
-    if text == "none" { Ok(Ttl::Never) } else { ttl(text) }
+    if matches!(text, "none" | "never") { Ok(Ttl::Never) } else { ttl(text) }
 }
 
 /// Partitioner: how a key is mapped to a partition.

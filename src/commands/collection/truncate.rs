@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use prkdb_client::{
-    Client, Scan,
+    Client, ErrorKind, Scan,
+    latest::wire::list_offsets_request::Item,
     wire::{TruncateCollectionRequest, truncate_collection_request::Before},
 };
 use prkdb_documents::failure::{Failure, Result};
@@ -121,10 +122,21 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
 
 /// Warns of an offset that deletes all records, and refuses one that is probably a time.
 async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u64) -> Result {
-    // The truncation itself reports a collection that is missing or unavailable.
-    let ends = client.latest().list_offsets(&args.name, Vec::new()).await.unwrap_or_default();
-    let selected = ends.iter().filter(|end| args.partition.is_none_or(|it| it == end.partition));
-    if selected
+    let is_like_time = UNIX_TIMES.contains(&offset) || UNIX_TIMES.contains(&(offset / 1000));
+    let wanted = args.partition.map(|partition| Item { partition, position: None });
+    let ends = match client.latest().list_offsets(&args.name, wanted.into_iter().collect()).await {
+        Ok(ends) => ends,
+        Err(error) if is_like_time => return Err(session::failure(&error).into()),
+        // The truncation reports a missing collection or partition.
+        Err(error) if error.code().kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) => {
+            let message = format!("cannot check whether --before {offset} deletes all records");
+            session.stderr.warning(&format!("{message}: {error}"));
+            return Ok(());
+        }
+    };
+    if ends
+        .iter()
         .map(|end| end.log_end.saturating_add(end.held))
         .max()
         .is_none_or(|end| offset <= end)
@@ -132,7 +144,7 @@ async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u
         return Ok(());
     }
     let message = format!("--before {offset}: this offset is after the last record");
-    if UNIX_TIMES.contains(&offset) || UNIX_TIMES.contains(&(offset / 1000)) {
+    if is_like_time {
         let hint = format!("write @{offset} for a time, or latest to delete all records");
         return Err(Failure::usage(message).hint(hint).into());
     }

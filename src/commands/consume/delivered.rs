@@ -10,56 +10,85 @@ use std::{
 
 use prkdb_client::{CollectionPartition, FetchedBatch, GroupConsumer};
 
-use super::stopping;
-use crate::support::output::{Format, Output};
+use super::pipe::{self, Queue};
+use crate::support::output::Output;
+
+/// The position of a mark whose record is not flushed yet.
+const UNKNOWN: u64 = u64::MAX;
 
 /// The records of a partition before `next` end at `position` of the output.
 struct Mark {
     position: u64,
     partition: u32,
     next: u64,
+    /// The mark belongs to one row of a table.
+    is_row: bool,
 }
 
 /// The printed records of a group member that are not taken yet.
 pub(super) struct Undelivered {
     collection: Option<Arc<str>>,
     marks: VecDeque<Mark>,
-    /// The offset of the latest mark of each partition.
+    /// The offset of the latest mark of each partition, except for the partition of the last mark.
     printed: BTreeMap<u32, u64>,
     is_pipe: bool,
+    /// A table keeps its rows until it is flushed, so their positions are not known before.
+    is_table: bool,
 }
 
 impl Undelivered {
-    pub(super) fn new(is_pipe: bool) -> Self {
-        Self { collection: None, marks: VecDeque::new(), printed: BTreeMap::new(), is_pipe }
-    }
-
-    /// Returns whether the reader can take a part of the flushed output, so that each record needs its own mark.
-    pub(super) fn is_pipe(&self) -> bool {
-        self.is_pipe
+    pub(super) fn new(is_pipe: bool, is_table: bool) -> Self {
+        Self {
+            collection: None,
+            marks: VecDeque::new(),
+            printed: BTreeMap::new(),
+            is_pipe,
+            is_table,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.marks.is_empty()
     }
 
-    /// Notes that the records of a batch before `next` are printed.
-    pub(super) fn add(&mut self, batch: &FetchedBatch, next: u64, output: &Output) {
-        self.collection.get_or_insert_with(|| Arc::clone(batch.collection()));
-        if self.printed.insert(batch.partition, next).is_some_and(|before| next < before) {
-            // The partition has started again, after a reset for example. An older mark would skip the repeated records.
-            self.marks.retain(|mark| mark.partition != batch.partition);
-        }
-        // A table keeps its rows until it is flushed, so their position is not known yet.
-        let is_known = self.is_pipe && output.options.format != Format::Table;
-        let position = if is_known { output.position() } else { u64::MAX };
-        self.marks.push_back(Mark { position, partition: batch.partition, next });
+    /// Notes that one record is printed.
+    pub(super) fn add_record(&mut self, batch: &FetchedBatch, offset: u64, output: &Output) {
+        self.push(batch, offset + 1, self.is_table, output);
     }
 
-    /// Notes that everything was flushed.
-    pub(super) fn flushed(&mut self, output: &Output) {
-        for mark in self.marks.iter_mut().rev().take_while(|mark| mark.position == u64::MAX) {
-            mark.position = output.position();
+    /// Notes that the records of a batch before `next` are printed.
+    pub(super) fn add(&mut self, batch: &FetchedBatch, next: u64, output: &Output) {
+        self.push(batch, next, false, output);
+    }
+
+    fn push(&mut self, batch: &FetchedBatch, next: u64, is_row: bool, output: &Output) {
+        self.collection.get_or_insert_with(|| Arc::clone(batch.collection()));
+        let partition = batch.partition;
+        let before = self.marks.back().and_then(|last| {
+            if last.partition == partition {
+                return Some(last.next);
+            }
+            self.printed.insert(last.partition, last.next);
+            self.printed.get(&partition).copied()
+        });
+        if before.is_some_and(|before| next < before) {
+            // The partition has started again, after a reset for example. An older mark would skip the repeated records.
+            self.marks.retain(|mark| mark.partition != partition);
+        }
+        let position = if self.is_pipe && !self.is_table { output.position() } else { UNKNOWN };
+        self.marks.push_back(Mark { position, partition, next, is_row });
+    }
+
+    /// Notes that everything was flushed. The last lines of `queue` are the new rows of a table.
+    pub(super) fn flushed(&mut self, output: &Output, queue: Option<&Queue>) {
+        let mut lines =
+            queue.filter(|_| self.is_table).map(Queue::line_lengths).unwrap_or_default();
+        let mut position = output.position();
+        for mark in self.marks.iter_mut().rev().take_while(|mark| mark.position == UNKNOWN) {
+            mark.position = position;
+            if mark.is_row {
+                position -= lines.pop().unwrap_or_default();
+            }
         }
     }
 
@@ -68,7 +97,7 @@ impl Undelivered {
         let Some(collection) = self.collection.as_ref().filter(|_| !self.marks.is_empty()) else {
             return;
         };
-        let taken = if self.is_pipe { stopping::taken_bytes() } else { u64::MAX - 1 };
+        let taken = if self.is_pipe { pipe::taken_bytes() } else { UNKNOWN - 1 };
         while let Some(mark) = self.marks.pop_front_if(|mark| mark.position <= taken) {
             let is_superseded = (self.marks.front())
                 .is_some_and(|later| later.position <= taken && later.partition == mark.partition);
@@ -77,5 +106,18 @@ impl Undelivered {
                 member.mark_done_before(&CollectionPartition { collection, partition }, mark.next);
             }
         }
+    }
+
+    /// Forgets the records of a partition that the member has lost, and returns that partition. Only the first and the
+    /// last record are checked, because the others become the first when the reader gets there.
+    pub(super) fn take_lost(&mut self, member: &GroupConsumer) -> Option<u32> {
+        let collection = self.collection.as_ref()?;
+        let ends = [self.marks.front()?.partition, self.marks.back()?.partition];
+        let lost = ends.into_iter().find(|&partition| {
+            let collection = Arc::clone(collection);
+            !member.has_unprocessed(&CollectionPartition { collection, partition })
+        })?;
+        self.marks.retain(|mark| mark.partition != lost);
+        Some(lost)
     }
 }

@@ -52,6 +52,11 @@ impl Template {
         Ok(Self(parts))
     }
 
+    /// Returns whether the format prints nothing.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.iter().all(|part| matches!(part, Part::Text(text) if text.is_empty()))
+    }
+
     /// Appends a formatted record to `to`, with its bytes unchanged.
     pub(crate) fn add(
         &self,

@@ -6,6 +6,7 @@ pub mod complete;
 pub mod config;
 pub mod confirm;
 pub(crate) mod diagnosis;
+pub(crate) mod durations;
 pub mod global;
 pub mod input;
 pub mod load;

@@ -6,6 +6,7 @@ use crate::{serve::Node, support::said};
 type Case = (&'static str, &'static str, &'static str, i32, &'static str, &'static str);
 
 const NAMED: &str = "--key-column id --value-column city";
+const COMPOUND: &str = "--key-column a,b --value-column v";
 const ESCAPED: &str = "1\tC:\\\\tmp\n2\ta\\tb\n3\t\\N\n";
 
 const CASES: &[Case] = &[
@@ -33,6 +34,10 @@ const CASES: &[Case] = &[
         "1=Oslo 3=Rome",
         "2 records rejected",
     ),
+    ("f.csv", "id,1,2\na,x,y\n", "--key-column id --value-column 2", 0, "a=x", "write 3 for"),
+    ("f.csv", "id,2024\na,x\n", "--key-column id --value-column 2024", 2, "", "write 2 for"),
+    ("f.csv", "a,b,v\nx|y,z,1\nx,y|z,2\n", COMPOUND, 0, "x|y|z=2", "line 2 has the key separator"),
+    ("f.csv", "a,b,v\nx,y,1|2\n", COMPOUND, 0, "x|y=1|2", ""),
     ("f.txt", "a,1\r\nb,2\r", "", 0, "a=1 b=2", ""),
     ("f.csv", "1\t\"Lee, Ann\"\n2\t\"Bo, Li\"\n", "", 0, "1=Lee, Ann 2=Bo, Li", "split at"),
     ("f.tsv", "a\t1\nb\t2\tnote\n", "--value-column 2", 8, "a=1", "3 columns, expected 2"),
@@ -66,4 +71,27 @@ fn seconds_with_a_fraction_are_a_timestamp() {
     node.write("f.csv", "at,v\n1575413122.764317,a\n1575413123.5,b\n");
     node.done("produce c f.csv --create=1 --timestamp-column at");
     assert_eq!(node.done("consume c --exit-at-end -f %T,"), "1575413122764,1575413123500,");
+}
+
+#[test]
+fn empty_string_that_deletes_its_key_is_reported() {
+    let node = Node::start();
+    node.write("f.csv", "k,v\n\"null\",\nempty,\"\"\n");
+    let loaded = node.run("produce default f.csv --key-column k --value-column v --tombstone=");
+    assert!(loaded.stderr.contains("line 3 has the empty string"), "{}", loaded.stderr);
+}
+
+#[test]
+fn printed_milliseconds_are_copied_or_reported() {
+    let node = Node::start();
+    node.write("line", "v\n");
+    for (day, is_exact) in [("1970-01-01", true), ("1999-01-01", true), ("1970-01-20", false)] {
+        node.done(&format!("produce a{day} line --create=1 --timestamp {day}"));
+        let printed = node.done(&format!("consume a{day} --exit-at-end -o ndjson --time epoch-ms"));
+        node.write("f.jsonl", printed);
+        let copied = node.run(&format!("produce b{day} f.jsonl --create=1"));
+        let time = node.done(&format!("consume b{day} --exit-at-end --columns timestamp"));
+        assert_eq!(time.starts_with(day), is_exact, "{time}");
+        assert_eq!(copied.stderr.contains("--time epoch-ms"), !is_exact, "{}", copied.stderr);
+    }
 }

@@ -5,6 +5,7 @@ use std::{io::Write as _, process::Stdio};
 use prkdb_testkit::{Process, free_addresses, wait_until};
 
 use crate::{
+    fake::Fake,
     serve::Node,
     support::{Home, NOBODY, lines, said},
     terminal::start_with,
@@ -43,6 +44,17 @@ fn options_of_lists_are_applied_refused_or_reported() {
 }
 
 #[test]
+fn truncation_reports_an_offset_that_it_cannot_check() {
+    let node = Fake::new();
+    node.state().stream.offsets_error = Some(tonic::Code::Internal);
+    let time = node.run("collection truncate default --before 1700000000 --yes");
+    let error = time.stderr.lines().find(|line| line.starts_with("prkdb:")).unwrap();
+    assert!(error.contains("offsets are not available"), "{error}");
+    let offset = node.run("collection truncate default --before 5 --yes");
+    assert!(offset.stderr.contains("warning: cannot check"), "{}", offset.stderr);
+}
+
+#[test]
 fn ambiguous_values_are_reported_or_refused() {
     let node = Node::start();
     for (line, code, message) in [
@@ -50,12 +62,30 @@ fn ambiguous_values_are_reported_or_refused() {
         ("collection alter a --retention 500M", 0, "read as a number of months"),
         ("collection truncate a --before 1700000000 --yes", 2, "write @1700000000"),
         ("collection truncate a --before 20240601 --yes", 0, "all records are deleted"),
+        ("collection truncate a --before 1700000000 --partition 1 --yes", 2, "write @1700000000"),
         ("token create --user=", 2, "--user"),
+        ("put k v --ttl 0", 0, "expire immediately"),
+        ("batch-put --allow-empty --ttl 0s", 0, "expire immediately"),
+        ("put k v --ttl 5M", 0, "means months"),
+        ("expire k --in 5M", 0, "means months"),
+        ("collection alter a --ttl 1h30M", 0, "write 1h30m"),
+        ("collection alter a --ttl never", 0, ""),
+        ("collection create c --ttl never", 2, "omit the setting"),
+        ("collection create c --ttl forever", 2, "such as 30s"),
+        ("scan --from z --to a --reverse", 0, "the range is empty"),
+        ("consume a --group g --format= --exit-at-end", 0, "without being printed"),
+        ("produce a --allow-empty --timestamp 2024-06-01 --time local", 0, "read as UTC"),
     ] {
         let run = node.run(line);
         assert!(run.code == code && run.stderr.contains(message), "{line}: {}", run.stderr);
     }
-    assert_eq!(node.run("collection create b --retention 7d --retention 1GiB").stderr, "");
+    for line in [
+        "collection create b --retention 7d --retention 1GiB",
+        "put k 5M --ttl 5m",
+        "produce a --allow-empty --timestamp 2024-06-01T10:00:00Z --time local",
+    ] {
+        assert_eq!(node.run(line).stderr, "", "{line}");
+    }
 }
 
 #[test]

@@ -64,6 +64,10 @@ impl Progress {
         self.partitions.get(partition)
     }
 
+    pub(super) fn has_unprocessed(&self, partition: &CollectionPartition) -> bool {
+        self.get(partition).is_some_and(|it| it.done < it.next)
+    }
+
     /// Pauses or continues a partition; returns whether that changes anything.
     pub(super) fn pause(&mut self, partition: &CollectionPartition, is_paused: bool) -> bool {
         let progress = self.partitions.get_mut(partition);

@@ -61,6 +61,8 @@ pub struct Logs {
     pub log: BTreeMap<u32, Vec<Batch>>,
     /// The first offset of every partition.
     pub log_start: u64,
+    /// The status with which requests for offsets fail.
+    pub offsets_error: Option<tonic::Code>,
     /// The partitioner of collections that were not created.
     pub partitioner: v1::Partitioner,
     /// The key index of collections that were not created.
@@ -86,6 +88,7 @@ impl Default for Logs {
             partitions: 0,
             log: BTreeMap::new(),
             log_start: 0,
+            offsets_error: None,
             partitioner: v1::Partitioner::Ring,
             key_index: v1::KeyIndex::Off,
             leaders: BTreeMap::new(),
@@ -306,6 +309,9 @@ impl stream_server::Stream for Fake {
     ) -> Result<Response<v1::ListOffsetsReply>, Status> {
         let state = self.state();
         let stream = &state.stream;
+        if let Some(code) = stream.offsets_error {
+            return Err(Status::new(code, "offsets are not available"));
+        }
         let mut asked = request.into_inner().items;
         if asked.is_empty() {
             let every = |partition| v1::list_offsets_request::Item { partition, position: None };

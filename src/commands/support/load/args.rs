@@ -58,7 +58,7 @@ pub struct RunArgs {
     /// Maximum size of a batch in bytes
     #[arg(long, value_name = "SIZE", default_value = "1MiB", value_parser = values::size)]
     pub batch_bytes: u64,
-    /// Maximum records per second
+    /// Maximum records per second. A low rate also reduces the batch size, which --resume keeps
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
     /// What to do when a record is rejected

@@ -14,7 +14,7 @@ use prkdb_documents::failure::{Failure, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{fingerprint::Input, read::InputPosition, sticky::Sticky};
+use super::{difference, fingerprint::Input, read::InputPosition, sticky::Sticky};
 
 const SCHEMA: &str = "prkdb.batch-checkpoint/1";
 /// Largest checkpoint; thousands of lanes need less.
@@ -200,14 +200,10 @@ impl State {
         if self.input != path {
             return differs("the input", &self.input, &path);
         }
-        if self.args != *args {
-            for (name, then) in self.args.as_object().into_iter().flatten() {
-                let now = args.get(name).cloned().unwrap_or_default();
-                if *then != now {
-                    return differs(name, then, &now);
-                }
-            }
-            return differs("the command line", &self.args, args);
+        if let Some(difference) = difference::describe(&self.args, args) {
+            return Err(Failure::checkpoint_mismatch(format!("checkpoint: {difference}"))
+                .hint("resume with the options of the first run")
+                .into());
         }
         if self.target != *target {
             let (then, now) = (&self.target, target);
@@ -223,11 +219,13 @@ impl State {
             if then.partitions != now.partitions {
                 return differs("the number of partitions", &then.partitions, &now.partitions);
             }
-            return differs(
-                "the partitioner or a limit",
-                &format!("{then:?}"),
-                &format!("{now:?}"),
-            );
+            if then.partitioner != now.partitioner {
+                let message = "checkpoint: the partitioner of the collection has changed";
+                return Err(Failure::checkpoint_mismatch(message.to_owned()).into());
+            }
+            let limit =
+                |it: &Target| format!("{} records and {} bytes", it.batch_records, it.batch_bytes);
+            return differs("the limit of a batch", &limit(then), &limit(now));
         }
         if !input.has_fingerprint(&self.fingerprint, self.byte_offset)? {
             let what = format!("the part of {path} that was read has changed");
@@ -322,7 +320,7 @@ mod tests {
         assert!(refusal(state.check(&input, &other, &args)).contains("cluster"));
         let message =
             refusal(state.check(&input, &target(), &serde_json::json!({"batch_size": 1})));
-        assert_eq!(message, "checkpoint: batch_size was 1000, but is now 1");
+        assert_eq!(message, "checkpoint: --batch-size was 1000, but is now 1");
 
         fs::write(&data, b"a,9\nb,2\n").unwrap();
         assert!(refusal(state.check(&input, &target(), &args)).contains("has changed"));

@@ -13,6 +13,9 @@ use super::{
 };
 use crate::support::output::readable_size;
 
+/// After a pause of the input or the server, `--rate` makes up for at most this much time.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
 /// The lanes in which a record has completed a batch.
 type Completed = [Option<usize>; 2];
 
@@ -132,6 +135,7 @@ impl Pipeline<'_> {
         let due = u128::from(self.admitted) * 1_000_000_000 / u128::from(rate.get());
         let due = self.started + Duration::from_nanos(u64::try_from(due).unwrap_or(u64::MAX));
         self.admitted += 1;
+        self.started += due.elapsed().saturating_sub(CATCH_UP_MAX);
         while Instant::now() < due {
             tokio::select! {
                 () = tokio::time::sleep_until(due) => {}

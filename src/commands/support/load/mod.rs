@@ -39,6 +39,7 @@ mod splits;
 mod sticky;
 
 mod checkpoint;
+mod difference;
 mod fingerprint;
 #[doc(hidden)]
 pub mod fuzz;

@@ -121,6 +121,7 @@ pub(crate) struct Pipeline<'a> {
     pub(super) rejects: Option<Rejects>,
     pub(super) save: Option<Save<'a>>,
     progress: Progress,
+    /// The time from which `--rate` counts.
     pub(super) started: Instant,
     /// Number of records that `--rate` has allowed so far.
     pub(super) admitted: u64,

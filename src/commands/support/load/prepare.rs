@@ -28,6 +28,8 @@ use crate::support::{
 const OPEN_BYTES_MAX: u64 = 64 << 20;
 /// Size of the headers of a batch and its message, which count against the server's limit.
 const MESSAGE_OVERHEAD: u64 = 1024;
+/// With `--rate`, the least number of batches per second.
+const PACED_BATCHES: u32 = 10;
 
 /// The target, options and state of a run.
 pub(crate) struct Prepared {
@@ -78,7 +80,8 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     }
     let bytes = batch_bytes(job, &limits, count)?;
     options.cut.bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-    options.cut.records = batch_records(job, &limits, partitions.collection());
+    options.cut.records =
+        batch_records(job, &limits, partitions.collection()).min(paced_records(job, count)?);
     let target =
         Target { partitions: count, ..target(&metadata, partitions.collection(), &options.cut) };
     let mut state = state(session, job, target)?;
@@ -280,6 +283,17 @@ fn batch_records(job: &Job<'_>, limits: &wire::Limits, collection: &wire::Collec
         (_, most) => most,
     };
     usize::try_from(job.sending.batch_records.min(most)).unwrap_or(usize::MAX)
+}
+
+/// Returns the batch size at which `--rate` causes no bursts: the batch of each partition fills within about a second. A
+/// resumed run must repeat the batches of the first run, whatever its own rate is.
+fn paced_records(job: &Job<'_>, partitions: u32) -> Result<usize> {
+    let records = match (&job.run.checkpoint, job.run.rate) {
+        (Some(path), _) if job.run.resume => checkpoint::read(path)?.target.batch_records.into(),
+        (_, Some(rate)) => rate.get() / u64::from(partitions.max(PACED_BATCHES)),
+        (_, None) => u64::MAX,
+    };
+    Ok(usize::try_from(records.max(1)).unwrap_or(usize::MAX))
 }
 
 fn target(metadata: &wire::MetadataReply, collection: &wire::Collection, cut: &Cut) -> Target {

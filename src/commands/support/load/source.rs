@@ -172,7 +172,8 @@ fn reader(
         has_ragged_rows: job.input.ragged_rows,
     };
     let table = Table::with_dialect(scan(first)?, options.clone(), dialect)?
-        .with_further_columns(job.picks_columns);
+        .with_further_columns(job.picks_columns)
+        .with_empty_tombstone(job.shape.tombstone.as_ref().is_some_and(Vec::is_empty));
     let header_row = table.header_row().map(<[u8]>::to_vec);
     let table = match later {
         Some(later) => table.at(scan(later)?)?,

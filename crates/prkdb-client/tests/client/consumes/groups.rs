@@ -26,7 +26,7 @@ async fn a_regained_partition_starts_after_the_pending_commit() {
         // The assignment and a lookup need fewer round trips than these.
         for _ in 0..20 {
             client.fetch_offsets("g", "events").await.unwrap();
-            member.keep_alive().await.unwrap();
+            member.keep_alive(true).await.unwrap();
         }
     }
     fake.release_acks();

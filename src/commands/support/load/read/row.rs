@@ -86,6 +86,8 @@ pub(super) struct Fields {
     ends: Vec<usize>,
     /// Indexes of the fields that are null. Their text is empty.
     nulls: Vec<usize>,
+    /// Indexes of the fields that were in quotes.
+    quoted: Vec<usize>,
 }
 
 /// Returns whether a line is a row of CSV with a field in quotes.
@@ -99,6 +101,7 @@ impl Fields {
     pub(super) fn split(&mut self, row: &[u8], syntax: Syntax) -> Result<(), String> {
         self.bytes.clear();
         self.ends.clear();
+        self.quoted.clear();
         if syntax.has_quotes && memchr::memchr(b'"', row).is_some() {
             self.unquote(row, syntax.separator)?;
         } else {
@@ -136,6 +139,11 @@ impl Fields {
         Ok(())
     }
 
+    /// Returns whether a field was written as `""`.
+    pub(super) fn is_empty_string(&self, index: usize) -> bool {
+        self.get(index).is_empty() && self.quoted.contains(&index)
+    }
+
     pub(super) fn has_nulls(&self) -> bool {
         !self.nulls.is_empty()
     }
@@ -149,7 +157,12 @@ impl Fields {
         let mut state = State::FieldStart;
         for byte in row {
             state = match (state, *byte) {
-                (State::FieldStart, b'"') => State::Quoted,
+                (State::FieldStart, b'"') => {
+                    if self.ends.len() <= COLUMNS_MAX {
+                        self.quoted.push(self.ends.len());
+                    }
+                    State::Quoted
+                }
                 (State::Quoted, b'"') => State::AfterQuote,
                 (State::AfterQuote, b'"') | (State::Quoted, _) => {
                     self.bytes.push(*byte);

@@ -92,6 +92,12 @@ pub struct Table {
     skipped: u64,
     /// The line of the last row, if it is labelled as a total.
     total_line: Option<u64>,
+    /// The first line in which a part of a compound key contains the key separator.
+    ambiguous_key_line: Option<u64>,
+    /// An empty value deletes its key.
+    has_empty_tombstone: bool,
+    /// The first line in which `""` deletes a key.
+    empty_string_line: Option<u64>,
 }
 
 impl Table {
@@ -129,6 +135,9 @@ impl Table {
             fields: Fields::default(),
             skipped: 0,
             total_line: None,
+            ambiguous_key_line: None,
+            has_empty_tombstone: false,
+            empty_string_line: None,
             options,
         };
         if table.options.has_header && table.next_row()? {
@@ -152,6 +161,12 @@ impl Table {
         }
     }
 
+    /// Sets whether an empty value deletes its key, so that the reader can warn of empty strings.
+    #[must_use]
+    pub fn with_empty_tombstone(self, has_empty_tombstone: bool) -> Self {
+        Self { has_empty_tombstone, ..self }
+    }
+
     /// Continues at a later position of the same input.
     ///
     /// # Errors
@@ -164,6 +179,19 @@ impl Table {
     /// Returns the bytes of the header row; call it before reading another row.
     pub fn header_row(&self) -> Option<&[u8]> {
         self.header.as_ref().map(|_| self.scanner.raw.as_slice())
+    }
+
+    /// Describes a selected column number that is also the name of another column.
+    fn ambiguous_number(&self) -> Option<String> {
+        let names = &self.header.as_ref()?.names;
+        self.options.columns().find_map(|column| {
+            let ColumnName::Number(number) = column else { return None };
+            let name = number.to_string();
+            let position = names.iter().position(|known| *known == name)? + 1;
+            (position != *number).then(|| {
+                format!("a number selects a column by its position: write {position} for the column named '{name}'")
+            })
+        })
     }
 
     fn resolve(&mut self) -> Result<(), String> {
@@ -196,8 +224,9 @@ impl Table {
         let needed = used.max().map_or(0, |last| last + 1);
         self.columns = names.map_or(needed, <[String]>::len);
         if needed > self.columns {
+            let advice = self.ambiguous_number().map(|it| format!("; {it}")).unwrap_or_default();
             return Err(format!(
-                "column {needed} is selected, but the first row has {}",
+                "column {needed} is selected, but the first row has {}{advice}",
                 self.columns
             ));
         }
@@ -299,9 +328,18 @@ impl Table {
             [only] => fields.non_null(*only).map(<[u8]>::to_vec),
             several => {
                 let parts: Vec<&[u8]> = several.iter().map(|index| fields.get(*index)).collect();
-                Some(parts.join(&*self.options.key_separator))
+                let separator = self.options.key_separator.as_slice();
+                let key = parts.join(separator);
+                if self.ambiguous_key_line.is_none() && occurrences(&key, separator) >= parts.len()
+                {
+                    self.ambiguous_key_line = Some(self.row_start.line + 1);
+                }
+                Some(key)
             }
         };
+        if self.has_empty_tombstone && self.value.is_some_and(|at| fields.is_empty_string(at)) {
+            self.empty_string_line.get_or_insert(self.row_start.line + 1);
+        }
         let value = match (&self.value, &self.header) {
             (Some(index), _) => fields.non_null(*index).map(<[u8]>::to_vec),
             (None, Some(header)) => Some(header.object(fields)?),
@@ -346,16 +384,33 @@ impl Reader for Table {
                 "looks like the header of a joined file with other columns: load each file separately",
             ),
             (self.total_line, "looks like a row of totals, but is loaded as a record"),
+            (
+                self.ambiguous_key_line,
+                "has the key separator in a key column, so different rows can get the same key: set another --key-separator",
+            ),
+            (
+                self.empty_string_line,
+                "has the empty string \"\" as its value, which --tombstone '' treats like an empty cell",
+            ),
         ];
         doubts
             .into_iter()
             .filter_map(|(line, text)| Some(format!("line {} {text}", line?)))
+            .chain(self.ambiguous_number())
             .collect()
     }
 
     fn may_wait(&self) -> bool {
         // This ignores line breaks inside quotes: they are rare, and only cost a wait.
         self.scanner.may_wait(b'\n')
+    }
+}
+
+fn occurrences(key: &[u8], separator: &[u8]) -> usize {
+    match separator {
+        [] => 0,
+        [byte] => memchr::memchr_iter(*byte, key).count(),
+        _ => key.windows(separator.len()).filter(|bytes| *bytes == separator).count(),
     }
 }
 
