@@ -1,7 +1,7 @@
 //! `prkdb collection`: creates, changes and lists collections.
 
 mod consumers;
-pub(crate) mod retention;
+mod retention;
 pub(crate) mod settings;
 mod truncate;
 
