@@ -5,6 +5,7 @@ import threading
 
 from nodes import PRKDB, until
 from test_failover import WORKERS
+from test_groups import share
 
 NAMES = ["librdkafka", "java"]
 
@@ -60,3 +61,10 @@ def test_running_consumers_get_every_record_that_is_written_after_a_recovery(sta
     for name in NAMES:
         stored = [int(row["value"]) for row in cluster.rows(f"consume {name} --exit-at-end")]
         assert stored == [*range(50), *range(100, 200)]
+
+    # This consumer does not refresh its metadata by itself, like one that still knows a partition that was lost.
+    cluster.prkdb("collection create grown --no-index --partitions 1")
+    member = cluster.member("grown", {"topic.metadata.refresh.interval.ms": 3_600_000})
+    share([member], 1)
+    cluster.prkdb("collection alter grown --partitions 2")
+    share([member], 2)

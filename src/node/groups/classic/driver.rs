@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{Answer, Caller, Refusal, Request, machine::Machine};
+use super::{Answer, Caller, Phase, Refusal, Request, machine::Machine};
 use crate::{
     Node,
     groups::{Edit, Roster, RowEdit, commits, shard_of, store},
@@ -111,7 +111,7 @@ async fn serve(
     let has_other_kind = stored.classic.is_none() && !stored.members.is_empty();
     let started = Instant::now();
     let mut machine = Machine::new(*stored.classic.clone().unwrap_or_default(), Duration::ZERO);
-    let mut batch = Vec::new();
+    let (mut batch, mut checked_catalog) = (Vec::new(), Weak::new());
     while machine.next_deadline().is_some() || !commands.is_empty() {
         let deadline = machine.next_deadline();
         tokio::select! {
@@ -119,6 +119,16 @@ async fn serve(
             _ = terms.wait_for(|now| *now != term) => return Err(interrupted()),
             _ = commands.recv_many(&mut batch, QUEUE_MAX) => {}
             () = sleep_until(started + deadline.unwrap_or_default()), if deadline.is_some() => {}
+        }
+        // A consumer that knew a partition before a recovery lost it sees no change when the partition is added again.
+        if node.fencing().number() > 0 && machine.group.phase() == Phase::Stable {
+            let (group, catalog) = (&machine.group, Arc::downgrade(&node.catalog()));
+            if !catalog.ptr_eq(&checked_catalog)
+                && group.members.values().any(|it| group.misses_partitions(node, &stored, it))
+            {
+                machine.rebalance();
+            }
+            checked_catalog = catalog;
         }
         for command in batch.drain(..) {
             match command {

@@ -161,16 +161,30 @@ impl ClassicGroup {
         member: &ClassicMember,
     ) -> bool {
         let former = self.member_of(&member.instance).and_then(|id| self.members.get(id));
+        former.is_some_and(|former| {
+            self.topics_of(former) != self.topics_of(member)
+                || self.misses_partitions(node, roster, member)
+        })
+    }
+
+    /// Returns whether a member subscribes to partitions that the current assignment has left out.
+    pub(super) fn misses_partitions(
+        &self,
+        node: &Node,
+        roster: &Roster,
+        member: &ClassicMember,
+    ) -> bool {
+        let topics = self.topics_of(member).unwrap_or_default();
+        topics.into_iter().filter_map(|topic| node.route(topic).ok()).any(|route| {
+            let key = |partition| CommitKey { collection: route.collection.id, partition };
+            (0..route.table.partitions()).any(|it| !roster.owners.contains_key(&key(it)))
+        })
+    }
+
+    /// Returns the subscription of a member, if this is a stable group of consumers.
+    fn topics_of<'a>(&self, member: &'a ClassicMember) -> Option<BTreeSet<&'a str>> {
         let is_assigned = self.protocol_type == "consumer" && self.phase() == Phase::Stable;
-        let Some(former) = former.filter(|_| is_assigned) else { return false };
-        let [before, now] =
-            [former, member].map(|it| read_subscription(it.metadata(&self.protocol)?));
-        let mut routes = now.iter().flatten().filter_map(|topic| node.route(topic).ok());
-        before != now
-            || routes.any(|route| {
-                let key = |partition| CommitKey { collection: route.collection.id, partition };
-                (0..route.table.partitions()).any(|it| !roster.owners.contains_key(&key(it)))
-            })
+        read_subscription(member.metadata(&self.protocol).filter(|_| is_assigned)?)
     }
 
     fn stored(&self) -> Self {
