@@ -101,6 +101,7 @@ pub(super) async fn append(call: Call) -> Result {
         partitions = after_splits.ok_or_else(|| failure(worst, &lines))?;
     }
     writers.keep(collection, writer);
+    let warning = copy_warning(&partitions, &lines);
     let rows = lines.into_iter().map(|Line { record, partition, offset, .. }| {
         offset_row(
             partition,
@@ -109,14 +110,32 @@ pub(super) async fn append(call: Call) -> Result {
             record.key,
         )
     });
-    Ok(call.done(&OFFSETS.document(rows)))
+    let mut document = OFFSETS.document(rows);
+    if let Some(warning) = warning {
+        document.add("warning", warning);
+    }
+    Ok(call.done(&document))
+}
+
+/// Returns a warning if a copied record is not in the partition that later writes of its key will use.
+fn copy_warning(partitions: &Partitions, lines: &[Line]) -> Option<String> {
+    let mut copied =
+        lines.iter().filter(|line| line.record.is_printed && !partitions.has_client_partitioner());
+    let Line { number, partition, .. } = copied.find(|line| {
+        line.record.key.as_ref().is_some_and(|key| partitions.of(key) != line.partition)
+    })?;
+    Some(format!(
+        "line {number} was stored in partition {partition}, but later writes of its key go to another partition; remove the field \"partition\" to place records by key"
+    ))
 }
 
 fn read(call: &Call) -> Result<Vec<Line>> {
     let (key, partition) = (call.query.bytes("key"), call.query.get("partition")?);
     let line = |number, mut record: Record| {
         record.key = record.key.or_else(|| key.clone());
-        record.partition = record.partition.or(partition);
+        if partition.is_some() && (record.is_printed || record.partition.is_none()) {
+            (record.partition, record.is_printed) = (partition, false);
+        }
         Line { number, record, partition: 0, offset: None }
     };
     if !call.has_json_lines() {
@@ -177,10 +196,9 @@ fn place(
 ) -> std::result::Result<u32, ClientError> {
     let config = call.api.node.config();
     // A printed record has its partition in the source collection, which may be partitioned differently.
-    let follows_key = record.is_printed
-        && record.key.is_some()
-        && (partitions.has_ranges()
-            || is_keyed(partitions) && !partitions.has_client_partitioner());
+    let is_bound = is_keyed(partitions) && !partitions.has_client_partitioner();
+    let follows_key =
+        record.is_printed && record.key.is_some() && (partitions.has_ranges() || is_bound);
     let partition = record
         .partition
         .filter(|_| !follows_key)
@@ -193,7 +211,7 @@ fn place(
     batch::check_value(record.value.as_ref().map_or(0, Vec::len), config.max_value)?;
     if let Some(key) = &record.key {
         batch::check_key(key, config.max_key)?;
-        if is_keyed(partitions) {
+        if is_bound {
             batch::check_partition(partition, partitions.of(key))?;
         }
     }

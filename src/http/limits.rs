@@ -32,8 +32,8 @@ pub(super) const ANSWER_BYTES_MAX: usize = 8 << 20;
 const STREAMS_MAX: usize = 64;
 /// The remaining connections are for probes, and for refusals.
 pub(super) const CALLS_MAX: usize = HTTP_CONNECTIONS_MAX - STREAMS_MAX - 32;
-/// Calls that wait for a rate. The others remain for users who are within their rates.
-const THROTTLED_CALLS_MAX: usize = CALLS_MAX - 64;
+/// Calls that wait for a rate or for a record. The others remain for requests that can be served at once.
+const WAITING_CALLS_MAX: usize = CALLS_MAX - 64;
 /// Pages that are being read, bodies of requests, and answers that clients have not read yet.
 const BYTES_MAX: usize = 256 << 20;
 /// Pages have half of the limit to themselves, so that a queue of reads does not keep out writes. Each takes up to
@@ -48,7 +48,7 @@ const LARGE_ANSWER_BYTES: usize = 64 << 10;
 pub(super) struct Limits {
     node: Arc<Node>,
     calls: Arc<Semaphore>,
-    throttled_calls: Arc<Semaphore>,
+    waiting_calls: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     pages: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
@@ -68,19 +68,23 @@ impl AsRef<[u8]> for Held {
 
 impl Limits {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        let [calls, throttled_calls, streams, pages, bytes] =
-            [CALLS_MAX, THROTTLED_CALLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX / 2]
+        let [calls, waiting_calls, streams, pages, bytes] =
+            [CALLS_MAX, WAITING_CALLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX / 2]
                 .map(|count| Arc::new(Semaphore::new(count)));
-        Self { node, calls, throttled_calls, streams, pages, bytes }
+        Self { node, calls, waiting_calls, streams, pages, bytes }
     }
 
     pub(super) fn call(&self) -> Result<OwnedSemaphorePermit> {
         self.take(&self.calls, 1, (CALLS_MAX, "requests", names::HTTP_CONNECTIONS))
     }
 
-    pub(super) fn throttled_call(&self) -> Result<OwnedSemaphorePermit> {
-        let limit = (THROTTLED_CALLS_MAX, "requests that wait for a rate", names::HTTP_CONNECTIONS);
-        self.take(&self.throttled_calls, 1, limit)
+    pub(super) fn waiting_call(&self) -> Result<OwnedSemaphorePermit> {
+        let limit = (
+            WAITING_CALLS_MAX,
+            "requests that wait for a rate or a record",
+            names::HTTP_CONNECTIONS,
+        );
+        self.take(&self.waiting_calls, 1, limit)
     }
 
     pub(super) fn stream(&self) -> Result<OwnedSemaphorePermit> {

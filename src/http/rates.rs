@@ -60,7 +60,7 @@ impl Metered {
         if let Some(result) = turn.as_mut().now_or_never() {
             return Ok(result?);
         }
-        let _permit = limits.throttled_call()?;
+        let _permit = limits.waiting_call()?;
         Ok(turn.await?)
     }
 

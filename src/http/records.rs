@@ -14,6 +14,7 @@ use prkdb_documents::{
     records::{AsObject, RECORDS},
     values,
 };
+use prkdb_node::router::Route;
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -91,6 +92,13 @@ impl Position {
             ConsumerOptions { partitions: partitions.collect(), until, ..Default::default() };
         Ok(Consumer::open(call.client(), &call.name, options).await?)
     }
+
+    /// Opens a consumer without an end, which also reads new partitions unless the request selects one.
+    async fn follow(&self, call: &Call) -> Result<Consumer> {
+        let consumer = self.open(call, BTreeMap::new()).await?;
+        let reads_all = call.query.bytes("partition").is_none();
+        Ok(if reads_all { consumer.with_added_partitions() } else { consumer })
+    }
 }
 
 impl fmt::Display for Position {
@@ -117,11 +125,21 @@ pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, Strin
     }
 }
 
+/// Returns the offset at which a partition began; `None` if this node does not know that yet.
+fn first_offset(route: &Route, partition: u32) -> Option<u64> {
+    route.place(partition).ok()?;
+    match route.collection.layout.ranges.get(partition as usize) {
+        Some(range) => (!range.is_inheriting).then_some(range.first_offset),
+        None => Some(0),
+    }
+}
+
 /// Returns where a read begins, and where it ends.
-async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
+async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
     let from = call.query.read("from", |text| place(call, text))?;
-    let known = match (call.after()?, call.query.get::<String>("group")?) {
+    let is_resumed = only.is_none() && after.is_some();
+    let known = match (after, call.query.get::<String>("group")?) {
         (Some(after), _) => {
             let (position, id) = Position::parse(&after)?;
             if let Some(id) = id {
@@ -161,8 +179,12 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
         call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
     let until = until.map(|(until, _)| until.0).unwrap_or_default();
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());
+    // If records of a new partition were removed before its reader saw it, that is reported as for any other partition.
+    let route = call.api.node.route(&call.name).ok().filter(|_| is_resumed);
     for Item { partition, log_start, log_end, offset, held, .. } in items {
-        let next = known.get(&partition).copied().unwrap_or(if from.is_some() {
+        let added = route.as_ref().filter(|_| known.range(partition..).next().is_none());
+        let first = added.and_then(|route| first_offset(route, partition));
+        let next = known.get(&partition).copied().or(first).unwrap_or(if from.is_some() {
             offset
         } else {
             log_start
@@ -195,29 +217,38 @@ pub(super) async fn read(call: Call) -> Result {
     if call.prefers_events() {
         call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;
         let id = CollectionId::current(call.client(), &call.name).await?;
-        let (position, _) = bounds(&call).await?;
-        let mut consumer = position.open(&call, BTreeMap::new()).await?;
-        if call.query.bytes("partition").is_none() {
-            consumer = consumer.with_added_partitions();
-        }
+        let (position, _) = bounds(&call, call.after()?).await?;
+        let consumer = position.follow(&call).await?;
         id.expect(CollectionId::current(call.client(), &call.name).await?, &call.name)?;
         return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
-    let (mut position, ends) = bounds(&call).await?;
+    let (mut position, ends) = bounds(&call, call.after()?).await?;
     if call.query.bytes("until").is_none()
         && (call.after()?.is_some() || call.query.bytes("group").is_some())
+        && let Ok(route) = call.api.node.route(&call.name)
+        // This node may not know the latest split yet.
+        && route.collection.partitions.len() == ends.len()
     {
-        let has_ranges = call.client().partitions(&call.name).await?.has_ranges();
-        let preferred = rotation::preferred_ends(&position.0, &ends, has_ranges);
+        let preferred = rotation::preferred_ends(&position.0, &ends, |partition| {
+            let split = first_offset(&route, partition).unwrap_or(u64::MAX);
+            route.collection.layout.ancestors(partition).map(|parent| (parent, split)).collect()
+        });
         fill(&call, &mut position, preferred, &selection, &mut page).await?;
     }
     fill(&call, &mut position, ends, &selection, &mut page).await?;
     if let Some(wait) = wait.filter(|_| page.is_empty()) {
         page.release();
-        let mut consumer = position.open(&call, BTreeMap::new()).await?;
+        let _permit = call.api.limits.waiting_call()?;
+        let mut consumer = position.follow(&call).await?;
         let first = timeout(wait.min(WAIT_MAX), consumer.next_batch()).await;
         if let Some(batch) = first.ok().transpose()?.flatten() {
-            if page.try_reserve() {
+            if !position.0.contains_key(&batch.partition) {
+                // Several partitions may have been added, and the next position must have them all.
+                drop((batch, consumer));
+                let (all, ends) = bounds(&call, Some(position.to_string())).await?;
+                position = all;
+                fill(&call, &mut position, ends, &selection, &mut page).await?;
+            } else if page.try_reserve() {
                 add_batch(&batch, &mut position, &selection, &mut page)?;
             } else {
                 // One batch wakes all readers. Those that must queue do so without it, and read it again.

@@ -9,8 +9,13 @@ use std::{
 type Offsets = BTreeMap<u32, u64>;
 
 /// Returns the offsets up to which a page is filled first. They leave out the partitions before a chosen one. The choice
-/// is a hash of the position, because the node keeps no state between two pages.
-pub(super) fn preferred_ends(position: &Offsets, ends: &Offsets, has_ranges: bool) -> Offsets {
+/// is a hash of the position, because the node keeps no state between two pages. `splits` returns the ancestors of a
+/// partition, each with an offset at or after the split.
+pub(super) fn preferred_ends(
+    position: &Offsets,
+    ends: &Offsets,
+    splits: impl Fn(u32) -> Vec<(u32, u64)>,
+) -> Offsets {
     let unread = || position.iter().filter(|(partition, next)| ends.get(partition) > Some(next));
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     let seed = hasher.hash_one(position);
@@ -18,12 +23,13 @@ pub(super) fn preferred_ends(position: &Offsets, ends: &Offsets, has_ranges: boo
     else {
         return ends.clone();
     };
-    // A parent must be read up to its split. It has a lower number than its child, whose offsets begin at the split.
-    let children = unread().filter(|(partition, _)| has_ranges && *partition >= first);
-    let split_max = children.map(|(_, next)| *next).max().unwrap_or(0);
     let mut preferred = ends.clone();
-    for (partition, next) in position.range(..first) {
-        preferred.entry(*partition).and_modify(|end| *end = split_max.min(*end).max(*next));
+    preferred.extend(position.range(..first));
+    // The ancestors of a split's child have the older records of its keys, and must be read up to the split.
+    for (parent, split) in unread().filter(|(it, _)| *it >= first).flat_map(|(it, _)| splits(*it)) {
+        if let Some((end, last)) = preferred.get_mut(&parent).zip(ends.get(&parent)) {
+            *end = split.min(*last).max(*end);
+        }
     }
     preferred
 }
@@ -35,11 +41,12 @@ mod tests {
     use super::*;
 
     /// Returns the distinct ends while only partition 0 advances. Its end is given as 0 if it is left out.
-    fn choices(has_ranges: bool) -> BTreeSet<Vec<u64>> {
+    fn choices(is_split: bool) -> BTreeSet<Vec<u64>> {
         let ends = Offsets::from([(0, 9000), (1, 510), (2, 710)]);
+        let splits = |partition| Vec::from_iter((is_split && partition == 2).then_some((0, 600)));
         let choice = |next| {
             let position = Offsets::from([(0, next), (1, 500), (2, 700)]);
-            let preferred = preferred_ends(&position, &ends, has_ranges).into_values();
+            let preferred = preferred_ends(&position, &ends, splits).into_values();
             preferred.map(|end| if end == next { 0 } else { end }).collect()
         };
         (0..100).map(choice).collect()
@@ -53,6 +60,9 @@ mod tests {
 
     #[test]
     fn a_parent_is_read_up_to_its_split_whenever_its_child_is() {
-        assert_eq!(choices(true), [vec![9000, 510, 710], vec![700, 510, 710]].into());
+        assert_eq!(
+            choices(true),
+            [vec![9000, 510, 710], vec![600, 510, 710], vec![600, 500, 710]].into()
+        );
     }
 }

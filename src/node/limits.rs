@@ -41,7 +41,7 @@ const PEER_ADDRESSES_MAX: usize = 64;
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of HTTP connections at once. One more closes the oldest idle one, so that silent
 /// clients cannot hide the node from monitoring.
-pub const HTTP_CONNECTIONS_MAX: usize = 256;
+pub const HTTP_CONNECTIONS_MAX: usize = 320;
 
 /// A resource that may be used up to a limit.
 #[derive(Debug)]

@@ -105,7 +105,21 @@ test("printed records are appended to a collection with another partition count"
   const lines = (await node.prkdb("consume c --exit-at-end -o ndjson")).trim().split("\n");
   assert.equal((await node.append("copy/records?create=2", lines.map((line) => JSON.parse(line)))).status, 200);
   assert.equal((await node.json("collections/copy/keys")).items.length, 20);
+  await node.prkdb("collection create events --partitions 7 --no-index");
+  assert.match((await (await node.append("events/records", lines.map((line) => JSON.parse(line)))).json()).warning, /another partition/);
   assert.equal((await node.api("collections/c?confirm=c", { method: "DELETE", headers: { "If-Match": "*" } })).status, 200);
+});
+
+test("a reader finds new partitions, and is told if their records were removed", async (t) => {
+  const node = await start(t);
+  await node.prkdb("collection create c --partitions 1 --no-index");
+  const waiting = node.json("collections/c/records?after=0:0&wait=50s");
+  await node.prkdb("collection alter c --partitions 3 --yes");
+  await node.append("c/records?partition=2", [{ value: "first" }]);
+  assert.equal((await waiting).next, "0:0,1:0,2:1");
+  await node.prkdb("collection truncate c --before latest --yes");
+  assert.equal((await node.api("collections/c/records?after=0:0")).status, 416);
+  assert.equal((await node.api("collections/c/records?after=0:0&partition=0")).status, 200);
 });
 
 test("a bad line appends nothing, and a collection that was made again takes records", async (t) => {
@@ -260,7 +274,7 @@ test("limits are named, and silent connections end no stream", async (t) => {
   const refused = await open();
   assert.equal(refused.status, 429);
   assert.match((await refused.json()).error.message, /\(http-streams\)/);
-  for (let count = 0; count < 300; count++) {
+  for (let count = 0; count < 400; count++) {
     await once(connect(new URL(node.url).port, "127.0.0.1").on("error", () => {}).unref(), "connect");
   }
   await node.prkdb("put k v");

@@ -162,11 +162,11 @@ def test_a_small_write_passes_the_debt_of_a_bulk_load(secured):
 
 def test_throttled_http_requests_leave_room_for_other_users(secured):
     node, key = secured(1), "collections/t/keys/k"
-    node.tokens["bob"] = node.run("user create bob --role owner:t").strip()
-    users = ["ads", "bob"]
+    users = ["bob", "eve", "joe"]
     for user in users:
+        node.tokens[user] = node.run(f"user create {user} --role owner:t").strip()
         node.run(f"quota set --user {user} --write-rate 10")
-    with ThreadPoolExecutor(120) as pool:
+    with ThreadPoolExecutor(180) as pool:
         calls = [pool.submit(node.http, key, b"v", user=user) for user in users * 60]
         assert any(b"requests that wait for a rate" in call.result()[1] for call in as_completed(calls))
         assert node.http(key, b"v", user="ann")[0] == 200

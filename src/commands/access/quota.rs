@@ -134,6 +134,14 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
     } else {
         let wire::RateQuota { user, write_rate_bytes: write, read_rate_bytes: read, .. } =
             rates.unwrap_or_default();
+        if user != "*" && [args.write_rate, args.read_rate].contains(&Some(0)) {
+            let listed = client.latest().list_quotas(false).await.unwrap_or_default();
+            if listed.rates.iter().any(|rates| rates.user == "*") {
+                session.stderr.warning(&format!(
+                    "the default rates apply where {user} has none: prkdb quota list"
+                ));
+            }
+        }
         document.add("user", user.as_str());
         document.add("write_rate_bytes", write).add("read_rate_bytes", read);
         format!("user {user}: write rate {}, read rate {}", text(write, "/s"), text(read, "/s"))

@@ -41,7 +41,7 @@ enum Command {
     #[command(after_help = "Examples:\n  prkdb token list --user shop")]
     List {
         /// List only this user's tokens [default: all tokens for an admin, otherwise your own]
-        #[arg(long, value_name = "NAME")]
+        #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
         user: Option<String>,
     },
     /// Revoke a token, and close the streams that use it

@@ -1,6 +1,6 @@
 //! Compares the quotas of a file with those of the cluster.
 
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, ErrorCode, latest::wire};
 use prkdb_documents::failure::Result;
 
 use super::{
@@ -43,6 +43,13 @@ pub(super) async fn steps(
     for quota in wanted {
         let (request, changes) = compare(quota, &existing);
         if changes.is_empty() {
+            if let Some(request) = removal_if_unlisted(quota, &existing)
+                && let Err(error) = client().latest().set_quota(request).await
+                && error.code() == ErrorCode::PermissionDenied
+            {
+                let (place, name) = (file.place(quota.at), &quota.name);
+                session.stderr.warning(&format!("{place}: '{name}' may have a quota that you cannot see; only an admin can remove it"));
+            }
             continue;
         }
         let dry_run = wire::SetQuotaRequest { dry_run: true, ..request.clone() };
@@ -59,6 +66,20 @@ pub(super) async fn steps(
         steps.push(Step { name, changes, risks: risks.into_iter().collect(), request });
     }
     Ok(steps)
+}
+
+/// Returns the dry run of removing a space quota that is not listed, and so is either absent or hidden from the caller.
+fn removal_if_unlisted(
+    quota: &Quota,
+    existing: &wire::ListQuotasReply,
+) -> Option<wire::SetQuotaRequest> {
+    let is_listed = existing.spaces.iter().any(|it| it.collections == quota.name);
+    (!is_listed && matches!(quota.limits[..], [(Limit::Space, 0)])).then(|| wire::SetQuotaRequest {
+        collections: quota.name.clone(),
+        space_bytes: Some(0),
+        dry_run: true,
+        ..Default::default()
+    })
 }
 
 fn compare(

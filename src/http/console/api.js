@@ -26,6 +26,10 @@ export class ApiError extends Error {
 
 export const noAnswer = () => new ApiError({ code: "unreachable", message: "The node does not respond.", hint: "prkdb status", retryable: true });
 
+/** @param {Options} options of a request whose response did not arrive */
+const lostResponse = ({ method }) =>
+  method ? new ApiError({ code: "unknown_outcome", message: "The node does not respond. The change may have been made, so check before you repeat it." }) : noAnswer();
+
 /** @param {Query} query */
 export function search(query) {
   const given = Object.entries(query).filter(([, value]) => (value ?? "") !== "");
@@ -41,7 +45,7 @@ export async function request(path, query = {}, options = {}) {
   const authorization = token ? `Bearer ${token}` : inMemory.authorization;
   const headers = { ...(authorization && { Authorization: authorization }), ...options.headers };
   const response = await fetch(`v1/${path}${search({ ...query, ints: "string" })}`, { ...options, headers }).catch(() => {
-    throw noAnswer();
+    throw lostResponse(options);
   });
   if (response.ok) return response;
   const other = { code: "http", message: `The response has status ${response.status}.`, retryable: response.status >= 500 };
@@ -52,7 +56,7 @@ export async function request(path, query = {}, options = {}) {
 export async function call(path, query, options = {}) {
   const limit = AbortSignal.timeout(options.method ? CHANGE_MS_MAX : READ_MS_MAX);
   const response = await request(path, query, { ...options, signal: options.signal ? AbortSignal.any([limit, options.signal]) : limit });
-  return response.json().catch(() => Promise.reject(noAnswer()));
+  return response.json().catch(() => Promise.reject(lostResponse(options)));
 }
 
 /**

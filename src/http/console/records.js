@@ -19,8 +19,10 @@ function open(path, record) {
   inspect("Record", [["Partition", String(partition)], ["Offset", count(offset)], ["Time", timestamp]], record, async () => {
     /** @type {Entries} */
     const { items } = await call(path, { partition, after: place(record), limit: 1 });
-    if (items[0]?.offset === offset) return items[0];
-    throw new ApiError({ code: "offset_out_of_range", message: "Compaction has removed the record." });
+    // Another collection may have this name by now.
+    const [found] = items;
+    if (found?.offset === offset && found.timestamp === timestamp && found.key === record.key) return found;
+    throw new ApiError({ code: "offset_out_of_range", message: "The record no longer exists. It was compacted, or its collection was replaced." });
   });
 }
 

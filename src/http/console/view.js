@@ -67,13 +67,18 @@ export function poll(signal, load) {
 export function form(title, submit, ...fields) {
   const result = h("div", { "aria-live": "polite" });
   const element = h("form", {}, ...fields, h("button", { class: "primary" }, title));
-  let isBusy = false;
-  element.addEventListener("input", () => replace(result));
+  let [isBusy, edits] = [false, 0];
+  element.addEventListener("input", () => {
+    edits += 1;
+    replace(result);
+  });
   element.addEventListener("submit", async (event) => {
     event.preventDefault();
     if (isBusy) return;
     isBusy = true;
-    replace(result, (await submit().catch(failure)) ?? null);
+    const editsBefore = edits;
+    const outcome = (await submit().catch(failure)) ?? null;
+    replace(result, edits > editsBefore && problem("degraded", "This result is for the values before your last edit."), outcome);
     isBusy = false;
   });
   return h("div", {}, element, result);

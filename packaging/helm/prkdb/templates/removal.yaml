@@ -1,6 +1,7 @@
 {{- /* No node answers in a release that is scaled to 0. `helm template` cannot look that up, and renders the Job. */}}
+{{- /* A rollback runs the hooks that were rendered for its target revision, so that hook cannot depend on the lookup. */}}
 {{- $running := dig "spec" "replicas" 1 (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
-{{- if and .Values.removal.enabled (int .Values.replicas) (int $running) }}
+{{- if and .Values.removal.enabled (int .Values.replicas) }}
 # Stopping two of five pods can take a shard's majority, so their nodes leave the cluster first.
 apiVersion: batch/v1
 kind: Job
@@ -9,7 +10,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "prkdb.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook: {{ if int $running }}pre-upgrade,{{ end }}pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 2
