@@ -10,9 +10,6 @@ use crate::support::{
     session::{self, Session},
 };
 
-/// The only version that recovers a cluster without leaving a gap in the offsets.
-const VERSION_WITHOUT_GAP: &str = "0.1.5";
-
 const PLAN: Listing = Listing {
     schema: "prkdb.recover/1",
     columns: &[
@@ -65,15 +62,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let id = hex::encode(&plan.cluster_id);
     if !plan.shards.is_empty() {
-        let version = client.version().await.map(|reply| reply.version);
-        let offsets = if version.is_ok_and(|it| it == VERSION_WITHOUT_GAP) {
-            "this server's version reuses their offsets, so consumers can skip records: upgrade the remaining nodes first"
-        } else {
-            "the offsets of these partitions continue after a gap"
-        };
-        session.stderr.warning(&format!(
-            "writes that were stored only on the lost nodes are lost, and {offsets}"
-        ));
+        session.stderr.warning("writes that were stored only on the lost nodes are lost, and the offsets of these partitions continue after a gap (nodes of version 0.1.5 reuse the offsets instead: upgrade them first)");
     }
     plan.changes.iter().for_each(|change| session.stderr.warning(change));
     if plan.shards.iter().any(|shard| shard.shard == 0) {

@@ -115,6 +115,7 @@ fn join_of(call: &Call, request: &JoinGroupRequest, caller: &Caller) -> Result<J
     // Some clients recognise their former self by the instance id at the start of a member id.
     let prefix = if caller.instance.is_empty() { &client } else { &caller.instance };
     Ok(Join {
+        needs_assignment: false,
         new_id: format!("{prefix}-{}", uuid::Uuid::from_u64_pair(random()?, random()?)),
         member: ClassicMember {
             instance: caller.instance.clone(),

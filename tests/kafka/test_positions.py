@@ -51,7 +51,27 @@ def test_a_commit_without_a_member_id_does_not_undo_a_forced_reset(node, outside
     assert read(member, 1)[0].offset() == 1
     member.close()
     node.prkdb("consumer wait g --state empty")
-    commit(outsider, "t", 3)
+    with pytest.raises(KafkaException, match="UNKNOWN_MEMBER_ID"):
+        commit(outsider, "t", 3)
+
+
+def test_removed_records_of_an_added_partition_are_reported(node, outsider):
+    node.create("t")
+    commit(outsider, "t", 0)
+    result(node.admin.create_partitions([NewPartitions("t", 2)]))
+    node.prkdb("produce t --partition 1", input="removed\nkept\n")
+    node.prkdb("collection truncate t --partition 1 --before 1 --yes")
+    assert "would begin at offset 0" in node.prkdb("consume t --group g --exit-at-end", code=1)
+    assert outsider.committed([TopicPartition("t", 1)], PATIENCE)[0].offset == 1
+
+
+def test_a_member_without_commits_is_described_and_keeps_its_own_start(node):
+    node.create("t")
+    member = node.member("t")
+    until("it is assigned", lambda: not member.poll(0.02) and member.assignment())
+    assert len(node.rows("consumer describe g")) == 1
+    result(node.admin.create_partitions([NewPartitions("t", 2)]))
+    assert member.committed([TopicPartition("t", 1)], PATIENCE)[0].offset < 0
 
 
 def test_a_static_member_returns_to_new_topics_and_partitions(node):

@@ -3,9 +3,12 @@
 import subprocess
 import threading
 
-from nodes import PRKDB, until
+import pytest
+from confluent_kafka import KafkaException
+from nodes import PATIENCE, PRKDB, until
 from test_failover import WORKERS
 from test_groups import share
+from test_positions import transaction
 
 NAMES = ["librdkafka", "java"]
 
@@ -44,9 +47,16 @@ def test_running_consumers_get_every_record_that_is_written_after_a_recovery(sta
         readers.append(Reader(cluster, name))
         request.addfinalizer(readers[-1].process.kill)
     produce(range(50))
+    cluster.prkdb("collection create ledger --no-index --partitions 1")
+    producer = transaction(cluster)
+    producer.produce("ledger", "kept")
+    producer.commit_transaction(PATIENCE)
     cluster.prkdb(f"-s {cluster.grpc[3]} scan --count --consistency follower")
     cluster.kill(3)
     produce(range(50, 100))
+    producer.begin_transaction()
+    producer.produce("ledger", "lost")
+    producer.flush(PATIENCE)
     cluster.kill(1, 2)
     cluster.launch(3)
 
@@ -61,6 +71,10 @@ def test_running_consumers_get_every_record_that_is_written_after_a_recovery(sta
     for name in NAMES:
         stored = [int(row["value"]) for row in cluster.rows(f"consume {name} --exit-at-end")]
         assert stored == [*range(50), *range(100, 200)]
+
+    # The survivor has missed the beginning of this transaction.
+    with pytest.raises(KafkaException, match="FENCED|INVALID_PRODUCER_ID_MAPPING"):
+        producer.commit_transaction(PATIENCE)
 
     # This consumer does not refresh its metadata by itself, like one that still knows a partition that was lost.
     cluster.prkdb("collection create grown --no-index --partitions 1")

@@ -139,7 +139,8 @@ pub async fn starts_of_added(
     let (row, mut starts, mut unknown) = (&route.collection, BTreeMap::new(), Vec::new());
     let key = |partition| CommitKey { collection: row.id, partition };
     let is_committed = |number| group.commits.contains_key(&key(number));
-    if group.roster.members.is_empty() && of_collection(group, row.id).next().is_none() {
+    // A consumer that never commits would read these partitions again at every start.
+    if of_collection(group, row.id).next().is_none() {
         return Ok(starts);
     }
     for place in &row.partitions {
@@ -312,9 +313,8 @@ pub async fn delete_offsets(
     let committed = of_collection(&group, route.collection.id).map(|(key, _)| key);
     let keys: Vec<CommitKey> = committed.filter(is_asked).copied().collect();
     if !keys.is_empty() {
-        let commits = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
-        let is_all = keys.len() == of_collection(&group, route.collection.id).count();
-        let forgotten = is_all.then_some(route.collection.id).into_iter().collect();
+        let commits: Vec<_> = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
+        let forgotten = group.emptied_by(&commits);
         let edit = Edit { commits, forgotten, ..Edit::default() };
         write(node, &name, (&group, &[]), edit).await?;
     }
@@ -361,9 +361,17 @@ fn of_collection(group: &Group, collection: u32) -> impl Iterator<Item = (&Commi
 
 /// Returns the routes of the collections that a group has committed to and that still exist, by name.
 pub(super) fn committed_to(node: &Node, group: &Group) -> Result<Vec<Arc<Route>>, Failure> {
+    routes_of(node, group.commits.keys().map(|key| key.collection))
+}
+
+/// Returns the routes of those collections that still exist, by name.
+pub(super) fn routes_of(
+    node: &Node,
+    ids: impl Iterator<Item = u32>,
+) -> Result<Vec<Arc<Route>>, Failure> {
     let catalog = node.catalog();
     let mut routes = BTreeMap::new();
-    for id in group.commits.keys().map(|key| key.collection) {
+    for id in ids {
         if let Some(row) = catalog.collections.get(&id).filter(|row| !row.is_dropped) {
             routes.insert(row.name.as_str(), node.route(row.name.as_str())?);
         }

@@ -11,7 +11,7 @@ use super::{
     CommitKey, Group, Member, Roster, check_coordinates,
     classic::Phase,
     collections_of,
-    commits::{catch_up, committed_to, not_found, read},
+    commits::{catch_up, committed_to, not_found, read, routes_of},
     join::sets,
     lag::{lag, vacant},
     store, visible_part,
@@ -159,7 +159,14 @@ async fn describe(
     let members: Vec<v1::GroupMember> = group.roster.members.iter().map(member).collect();
     let mut partitions = Vec::new();
     let mut collections = Vec::new();
-    for route in committed_to(node, group)? {
+    // A Kafka consumer can read for a long time before its first commit.
+    let is_kafka = |id: &String| {
+        group.roster.classic.is_some()
+            || group.roster.members.get(id).is_some_and(|it| it.polled.is_some())
+    };
+    let owned = group.roster.owners.iter().filter(|(_, id)| is_kafka(id)).map(|(key, _)| key);
+    let routes = routes_of(node, group.commits.keys().chain(owned).map(|key| key.collection))?;
+    for route in routes {
         partitions.extend(Box::pin(partitions_of(context, group, &route, bytes_left)).await?);
         collections.push(route.collection.name.as_str().to_owned());
     }

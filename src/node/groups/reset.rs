@@ -339,7 +339,9 @@ pub async fn reset(
             }
             check_there(node, route, planned)?;
             keys.push(key);
-            if planned.new != current {
+            // A Kafka client's commit of "the beginning" is returned to clients in place of its offset.
+            let is_symbolic = group.commits.get(&key).is_some_and(|commit| commit.note.is_earliest);
+            if planned.new != current || is_symbolic {
                 changes.push(Change { key, offset: planned.new });
             }
             before.push(v1::PlannedOffset { current, ..(*planned).clone() });
@@ -352,7 +354,8 @@ pub async fn reset(
         }
         let row = if is_active { RowEdit::Dismiss } else { RowEdit::Keep };
         let reset = reset_row(node, &request.reason, &group, &changes);
-        let edit = Edit { commits: changes, row, reset, ..Edit::default() };
+        let forgotten = group.emptied_by(&changes);
+        let edit = Edit { commits: changes, row, reset, forgotten, ..Edit::default() };
         // After a conflict, the next attempt finds its reason, or finds that the offsets are the same.
         if attempts.is_applied(write(node, &request.group, (&group, &keys), edit).await)? {
             if is_active {

@@ -155,12 +155,10 @@ pub(super) async fn change(
                 }
                 other => other.as_ref().map(|(row, _)| row.clone()),
             };
-            // A backup may lack records of a transaction that was open, so that one must not commit. Its producer
-            // is fenced for good: a successor may have got the next epoch after the backup.
-            let is_restored =
-                |row: &Row| row.phase() == Phase::Open && row.cluster != cluster(node);
             let (next, is_own) = match known {
-                Some(row) if is_restored(&row) => (Ok(row.fenced(new_producer()?)), false),
+                Some(row) if row.is_from_other_history(cluster(node)) => {
+                    (Ok(row.restored(new_producer()?, cluster(node))), false)
+                }
                 known => (step(known, term), true),
             };
             let next = match next {

@@ -61,7 +61,8 @@ pub async fn init(
             node.transactions.room.check(node)?;
         }
         let row = owners::take(context, id, row.unwrap_or_else(|| Row::new(spare)))?;
-        let next = row.clone().init(known, timeout_ms, spare)?;
+        let mut next = row.clone().init(known, timeout_ms, spare)?;
+        next.cluster = cluster(node);
         if next.current != row.current {
             node.transactions.requests.note((0, term), id, connection);
         }

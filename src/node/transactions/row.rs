@@ -105,7 +105,7 @@ pub struct Row {
     /// In order; none once it has ended everywhere.
     #[prost(message, repeated, tag = "9")]
     pub partitions: Vec<Partition>,
-    /// A checksum of the id of the cluster in which it began. A restore and a recovery change it.
+    /// A checksum of the id of the cluster in which its producer started. A restore and a recovery change it.
     #[prost(fixed32, tag = "10")]
     pub(super) cluster: u32,
 }
@@ -160,6 +160,17 @@ impl Row {
             Epoch { producer: spare, epoch: 0 }
         };
         Self { current, previous: None, ..self }
+    }
+
+    /// Returns whether the row was written before a restore or a recovery. Before 0.1.6, only a transaction stored its cluster.
+    pub(super) fn is_from_other_history(&self, cluster: u32) -> bool {
+        self.cluster != cluster && (self.cluster != 0 || self.number > 0)
+    }
+
+    /// Fences all earlier producers after a restore or a recovery. Even an idle row may have lost the beginning of a transaction,
+    /// which must not commit, or a successor, which has the next epoch.
+    pub(super) fn restored(self, spare: i64, cluster: u32) -> Self {
+        Self { current: Epoch { producer: spare, epoch: 0 }, cluster, ..self.fenced(spare) }
     }
 
     /// Aborts a transaction that has timed out. Its producer has no successor, so it may ask for the next epoch.

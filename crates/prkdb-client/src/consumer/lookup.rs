@@ -95,7 +95,7 @@ impl Asker {
                 Some(offset) => StartAt::Offset(*offset),
                 // All its records were appended after the group began to read.
                 None if is_added(&known, *partition) => {
-                    let first = holds.get(partition).and_then(|hold| hold.first_offset);
+                    let first = holds.get(partition).map_or(Some(0), |hold| hold.first_offset);
                     first.map_or(StartAt::Earliest, StartAt::Offset)
                 }
                 None => from,

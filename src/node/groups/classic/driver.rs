@@ -137,12 +137,10 @@ async fn serve(
                 Command::Member(ticket, _, Request::Join(_)) if has_other_kind => {
                     machine.answers.push((ticket, Err(Refusal::InconsistentProtocol)));
                 }
-                Command::Member(ticket, caller, request) => {
-                    if let Request::Join(join) = &request
-                        && caller.member.is_empty()
-                        && machine.group.is_outdated_for(node, &stored, &join.member)
-                    {
-                        machine.rebalance();
+                Command::Member(ticket, caller, mut request) => {
+                    if let Request::Join(join) = &mut request {
+                        join.needs_assignment =
+                            machine.group.is_outdated_for(node, &stored, &join.member);
                     }
                     machine.handle(ticket, &caller, request, started.elapsed());
                 }

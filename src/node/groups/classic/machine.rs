@@ -121,7 +121,14 @@ impl<Ticket> Machine<Ticket> {
         }
         let replaced = self.group.member_of(&caller.instance).filter(|_| is_new).cloned();
         self.check_protocols(replaced.as_ref().unwrap_or(&caller.member), &join)?;
-        let Join { mut member, protocol_type, new_id, confirms_id, can_skip_assignment } = join;
+        let Join {
+            mut member,
+            protocol_type,
+            new_id,
+            confirms_id,
+            can_skip_assignment,
+            needs_assignment,
+        } = join;
         if is_new && replaced.is_none() && self.sessions.len() + self.waiting.len() >= MEMBERS_MAX {
             return Err(Refusal::Full);
         }
@@ -146,7 +153,9 @@ impl<Ticket> Machine<Ticket> {
         let is_same = before.as_ref().is_some_and(|before| before.protocols == member.protocols);
         let keeps_generation = protocol_type == self.group.protocol_type
             && match (self.group.phase(), &replaced) {
-                (Phase::Stable, Some(_)) => member.metadata(&self.group.protocol).is_some(),
+                (Phase::Stable, Some(_)) => {
+                    !needs_assignment && member.metadata(&self.group.protocol).is_some()
+                }
                 // The leader joins again to ask for a rebalance.
                 (Phase::Stable, None) => is_same && id != self.group.leader,
                 // The member has missed the answer to its join.

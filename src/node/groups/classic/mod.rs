@@ -61,6 +61,8 @@ pub struct Join {
     pub confirms_id: bool,
     /// Whether a static leader that returns can be instructed to keep the assignment.
     pub can_skip_assignment: bool,
+    /// Set by the coordinator if a static member that returns cannot keep its assignment.
+    pub needs_assignment: bool,
 }
 
 /// The answer to a request; each kind of request fills its own fields.

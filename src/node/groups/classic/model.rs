@@ -85,6 +85,7 @@ impl World {
                     new_id: self.tickets.to_string(),
                     confirms_id: number < 2,
                     can_skip_assignment: number < 2,
+                    needs_assignment: false,
                 }))
             }
         };

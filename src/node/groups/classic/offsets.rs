@@ -44,7 +44,12 @@ pub async fn commit(
 ) -> Result<(), Refusal> {
     admit_member(context, name).await?;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
-    write_if(context, name, edit_of(offsets), |group| {
+    let mut edit = edit_of(offsets);
+    if edit.commits.iter().any(|change| change.offset.is_none()) {
+        edit.forgotten =
+            Box::pin(store::read(&context.node, name)).await?.emptied_by(&edit.commits);
+    }
+    write_if(context, name, edit, |group| {
         check_not_dismissed(context, group)?;
         check_member(group, caller, &keys)
     })
@@ -65,7 +70,7 @@ pub(crate) async fn pending_rows(
     let (begun, mut attempts) =
         (BTreeSet::from_iter(keys.iter().map(|key| key.collection)), Attempts::default());
     // Written outside the transaction, because members cannot join while the group's own row is pending.
-    while group.version.is_some() && begun.iter().any(|id| group.begins_with_commit(*id)) {
+    while begun.iter().any(|id| group.begins_with_commit(*id)) {
         let edit = Edit { begun: begun.clone(), ..Edit::default() };
         let written = Box::pin(commits::write(&context.node, name, (&group, &[]), edit)).await;
         group = store::read_commits(&context.node, name, &[]).await?;
@@ -94,10 +99,11 @@ fn edit_of(offsets: BTreeMap<CommitKey, Offset>) -> Edit {
     }
 }
 
-/// Refuses commits between a forced reset and the next join. Some consumers commit their old position once more when they
+/// Refuses commits to an empty group after a forced reset. Some consumers commit their old position once more when they
 /// learn of their removal, and do so without their member ID.
 fn check_not_dismissed(context: &Context, group: &Group) -> Result<(), Refusal> {
-    let is_dismissed = context.node.clock().wall_ms() < group.dismissed_until_ms;
+    let is_dismissed = group.roster.members.is_empty()
+        && context.node.clock().wall_ms() < group.dismissed_until_ms;
     if is_dismissed { Err(Refusal::UnknownMember) } else { Ok(()) }
 }
 
@@ -127,11 +133,8 @@ pub async fn delete_offsets(
     admit(context, Action::Delete, name)?;
     let group = store::read(&context.node, name).await?;
     commits::check_none_pending(name, &group)?;
-    let mut forgotten: BTreeSet<u32> = keys.iter().map(|key| key.collection).collect();
-    for kept in group.commits.keys().filter(|key| !keys.contains(key)) {
-        forgotten.remove(&kept.collection);
-    }
-    let commits = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
+    let commits: Vec<_> = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
+    let forgotten = group.emptied_by(&commits);
     write_if(context, name, Edit { commits, forgotten, ..Edit::default() }, |group| {
         let mut read = group.roster.members.values().flat_map(|member| &member.collections);
         let is_read = read.any(|id| keys.iter().any(|key| key.collection == *id));

@@ -94,9 +94,20 @@ impl Group {
         self.partitions_at_start.get(&key.collection).is_some_and(|count| key.partition >= *count)
     }
 
-    /// Returns whether a commit must store the partition count of a collection. Members do that when they join.
+    /// Returns whether a commit must store the partition count of a collection. Usually a join has done that.
     pub(in crate::groups) fn begins_with_commit(&self, collection: u32) -> bool {
-        self.roster.members.is_empty() && !self.partitions_at_start.contains_key(&collection)
+        !self.partitions_at_start.contains_key(&collection)
+    }
+
+    /// Returns the collections whose last offsets some changes remove. All offsets must have been read.
+    pub(in crate::groups) fn emptied_by(&self, changes: &[Change]) -> BTreeSet<u32> {
+        let mut is_set: BTreeMap<_, _> = self.commits.keys().map(|key| (*key, true)).collect();
+        is_set.extend(changes.iter().map(|change| (change.key, change.offset.is_some())));
+        let kept: BTreeSet<u32> = is_set
+            .into_iter()
+            .filter_map(|(key, is_set)| is_set.then_some(key.collection))
+            .collect();
+        changes.iter().map(|change| change.key.collection).filter(|id| !kept.contains(id)).collect()
     }
 
     /// Returns the sequence number of a member's last commit in a partition, whose offset must have been read.

@@ -142,9 +142,15 @@ pub(in crate::groups) fn changes(
         }
         RowEdit::Roster(roster) => Some(roster),
         RowEdit::Dismiss => {
-            let members = group.roster.classic.iter().flat_map(|classic| classic.members.values());
-            let session_ms = members.map(|member| i64::from(member.session_ms)).max();
-            dismissed_until_ms = session_ms.map_or(0, |session_ms| timestamp_ms + session_ms);
+            let members = group
+                .roster
+                .members
+                .values()
+                .filter(|member| group.roster.classic.is_some() || member.polled.is_some());
+            let session_ms =
+                members.filter_map(|member| i64::try_from(member.session.as_millis()).ok()).max();
+            dismissed_until_ms =
+                session_ms.map_or(dismissed_until_ms, |session_ms| timestamp_ms + session_ms);
             Some(Arc::new(group.roster.emptied()))
         }
         RowEdit::Remove => {
@@ -160,7 +166,6 @@ pub(in crate::groups) fn changes(
         let partitions_at_start =
             partitions_at_start(group, (&begun, &edit.forgotten), &roster, &catalog);
         let (row, of_members) = rows_of(node, (name, group), &roster);
-        let dismissed_until_ms = if roster.members.is_empty() { dismissed_until_ms } else { 0 };
         let row = GroupRow { created_ms, resets, dismissed_until_ms, partitions_at_start, ..row };
         // First, so that the write returns its version.
         values.insert(0, (rows::group_key(name), Some(row.encode_to_vec().into())));
