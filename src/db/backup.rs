@@ -35,6 +35,7 @@ impl PrkDb {
     /// is read. `Io`, and the errors of [`PrkDb::checkpoint`].
     pub fn backup(&self, path: impl AsRef<Path>) -> Reply<u64> {
         let path: PathBuf = path.as_ref().components().collect();
+        let path = std::path::absolute(&path).unwrap_or(path);
         self.beside(move |db| {
             let mut partial = path.clone().into_os_string();
             partial.push(".partial");

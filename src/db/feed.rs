@@ -94,7 +94,7 @@ impl PrkDb {
         }
         let mut by_partition = BTreeMap::new();
         for (index, collection) in collections.iter().enumerate() {
-            collection.check_keyed()?;
+            collection.used_in(self).check_keyed()?;
             for number in 0..collection.partitions() {
                 by_partition.insert(collection.place(number)?, index);
             }

@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use prkdb_types::{
+    ErrorCode,
     batch::{InputError, check_key, check_value},
     headers::Ttl,
     limits,
@@ -30,6 +31,8 @@ pub(super) const VALUE_BYTES_MAX: usize = limits::MAX_VALUE_CEILING;
 
 /// Maximum number of attempts to rewrite a key that changes concurrently.
 const RENEWALS_MAX: usize = 16;
+/// A version that no record has.
+const NO_VERSION: u64 = u64::MAX;
 
 /// The keys of one collection. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -196,11 +199,17 @@ impl Kv {
 
     fn renew(&self, key: Bytes, ttl: Ttl) -> Reply<bool> {
         let kv = self.clone();
+        let mut has_waited = false;
         Reply::trying(RENEWALS_MAX - 1, move || {
             kv.renewal(&key, ttl).map_or_else(
                 |error| Reply::ready(Err(error)),
                 |request| match request {
                     Some(request) => kv.db.write(request, |_| true),
+                    // A pending put may still create the key. This deletion is refused after the earlier writes of
+                    // the key are applied, which causes another attempt.
+                    None if !std::mem::replace(&mut has_waited, true) => {
+                        kv.delete_if_version(key.clone(), NO_VERSION).map(|_| false)
+                    }
                     None => Reply::ready(Ok(false)),
                 },
             )
@@ -315,7 +324,7 @@ impl Kv {
 
     /// Returns how many keys have a value; one that has expired may count for about a second.
     pub fn count(&self) -> u64 {
-        self.db.shard().keys(self.collection.id())
+        if self.collection.is_foreign { 0 } else { self.db.shard().keys(self.collection.id()) }
     }
 
     /// Returns a key's partition: its number in the collection, and its number in frames.
@@ -323,7 +332,12 @@ impl Kv {
         self.collection.check_keyed()?;
         self.db.typed().check_untyped(&self.collection)?;
         let number = self.collection.partition_of(key);
-        Ok((number, self.collection.place(number)?))
+        let place = self.collection.place(number)?;
+        if !self.db.shard().hosts(place) {
+            let message = format!("collection '{}' was dropped", self.collection.name());
+            return Err(refused(ErrorCode::PartitionNotFound, message));
+        }
+        Ok((number, place))
     }
 }
 

@@ -15,6 +15,9 @@ pub enum WatchFrom {
     /// With the current keys as puts, followed by every later change.
     Initial,
     /// After a [`KeyWatch::revision`], which stays valid when the database is opened again.
+    ///
+    /// A revision does not identify its history. Store it with [`PrkDb::id`] and the ID of the collection, and start
+    /// with `Initial` if either has changed: after a restore or a drop, the watch would otherwise miss changes.
     Revision(u64),
 }
 

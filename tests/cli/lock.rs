@@ -95,7 +95,11 @@ fn failed_renewal_is_reported_with_its_reason() {
     let script = format!("{binary} collection drop locks --confirm locks; sleep 1000");
     let held = node.run_script("lock l -c locks --ttl 8s -- sh -c", &script);
     let warning = held.stderr.lines().find(|line| line.contains("cannot renew lock 'l'"));
-    assert!(held.code == 5 && warning.is_some_and(|it| it.contains("'locks'")), "{}", held.stderr);
+    assert!(
+        held.code == 5 && warning.is_some_and(|it| it.contains("not found")),
+        "{}",
+        held.stderr
+    );
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Several handles, and callers side by side: each call is answered, and with what is true.
 
 use std::{
+    env,
     path::Path,
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -228,4 +230,67 @@ fn partitions_of_a_dropped_collection_are_refused() {
     ] {
         assert_eq!(refused.unwrap_err().code(), ErrorCode::PartitionNotFound);
     }
+}
+
+#[test]
+fn handle_of_another_database_or_of_a_dropped_collection_is_refused() {
+    let create = |db: &PrkDb, name| {
+        db.create_collection(name, CollectionSettings::default()).wait().unwrap()
+    };
+    let (_other_dir, other) = fresh();
+    let (_dir, db) = fresh();
+    let users = create(&other, "users");
+    let orders = create(&db, "orders");
+    let mut tx = db.begin();
+    tx.put_in(&orders, "1", "order").unwrap();
+    for result in [
+        tx.put_in(&users, "1", "user"),
+        db.kv_in(&users).put("1", "user").wait().map(drop),
+        db.kv_in(&users).get("1").wait().map(drop),
+        db.stream_in(&users).read(0, 0, 1).map(drop),
+        db.feed(&[users], 0).map(drop),
+    ] {
+        assert!(result.unwrap_err().to_string().contains("belongs to another database"));
+    }
+    db.drop_collection("orders").wait().unwrap();
+    let error = db.kv_in(&orders).put("1", "order").wait().unwrap_err();
+    assert!(error.to_string().contains("'orders' was dropped"), "{error}");
+}
+
+#[test]
+fn expire_and_persist_apply_to_a_pending_put() {
+    let (_dir, db) = fresh();
+    let kv = db.kv();
+    let hour = Duration::from_hours(1);
+    for key in (0..20).map(|number| number.to_string()) {
+        assert!(!answer(kv.expire(key.clone(), hour)).unwrap());
+        let _pending = kv.put(key.clone(), "value");
+        assert!(answer(kv.expire(key.clone(), hour)).unwrap());
+        answer(kv.put(key.clone(), "value")).unwrap();
+        let _pending = kv.put_with_ttl(key.clone(), "value", hour);
+        assert!(answer(kv.persist(key)).unwrap());
+    }
+}
+
+// The database kept its relative path, and wrote into the database below the new working directory.
+#[test]
+fn database_keeps_its_directory_if_the_working_directory_changes() {
+    const CHILD: &str = "PRKDB_TEST_MAY_CHANGE_DIRECTORY";
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    if env::var_os(CHILD).is_none() {
+        let mut child = Command::new(env::current_exe().unwrap());
+        let output = child.arg("database_keeps_its_directory").env(CHILD, "1").output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+        return;
+    }
+    let databases = dirs.each_ref().map(|dir| {
+        env::set_current_dir(dir).unwrap();
+        PrkDb::open("data").unwrap()
+    });
+    let [first, second] = databases;
+    second.close().unwrap();
+    first.kv().put("key", "value").wait().unwrap();
+    first.checkpoint().wait().unwrap();
+    first.close().unwrap();
+    assert_eq!(dirs.each_ref().map(|dir| open(dir).kv().count()), [1, 0]);
 }

@@ -11,6 +11,7 @@ mod clients;
 mod direct;
 mod files;
 mod groups;
+mod handles;
 mod ledger;
 mod lost;
 mod members;

@@ -9,7 +9,7 @@ use prkdb_testkit::{wait_until_async, within_limit};
 use crate::{clients::client, proxy::Proxy, server::Server};
 
 /// Returns a node with two batches in `in`, and the colocated collection `out`.
-async fn scene(server: Server) -> (Server, Client) {
+pub(crate) async fn scene(server: Server) -> (Server, Client) {
     let client = client(server.address, Transport::Stream).await;
     let placement = wire::Placement::Colocated.into();
     let settings = wire::CollectionSettings { partitions: 1, placement, ..Default::default() };
@@ -22,20 +22,20 @@ async fn scene(server: Server) -> (Server, Client) {
     (server, client)
 }
 
-async fn member(client: &Client) -> GroupConsumer {
+pub(crate) async fn member(client: &Client) -> GroupConsumer {
     Consumer::builder().group("g").topics(["in"]).manual_commit().join(client).await.unwrap()
 }
 
-async fn next(member: &mut GroupConsumer) -> FetchedBatch {
+pub(crate) async fn next(member: &mut GroupConsumer) -> FetchedBatch {
     within_limit("a batch arrives", member.next_batch()).await.unwrap().unwrap()
 }
 
-async fn offset(client: &Client) -> u64 {
+pub(crate) async fn offset(client: &Client) -> u64 {
     client.fetch_offsets("g", "in").await.unwrap().offsets.first().map_or(0, |one| one.offset)
 }
 
 /// Returns the values of `out`.
-async fn outputs(client: &Client) -> Vec<String> {
+pub(crate) async fn outputs(client: &Client) -> Vec<String> {
     let mut tx = client.begin();
     tx.append("out", Record::new(b"end")).unwrap();
     tx.commit().await.unwrap();

@@ -206,3 +206,16 @@ fn a_transaction_can_be_the_first_to_use_a_type() {
     assert_eq!(db.count::<Session>().wait().unwrap(), 1);
     assert_eq!(db.get::<Counter>(&1).wait().unwrap().map(|counter| counter.count), Some(1));
 }
+
+#[test]
+fn transaction_conflicts_with_a_record_of_a_recreated_collection() {
+    let (_dir, db) = fresh();
+    db.put(&session(1, "old")).wait().unwrap();
+    let mut tx = db.transaction();
+    let read = tx.get::<Session>(&1).unwrap().unwrap();
+    db.drop_collection("Session").wait().unwrap();
+    db.put(&session(1, "new")).wait().unwrap();
+    tx.put(&read).unwrap();
+    tx.commit().wait().unwrap_err();
+    assert_eq!(db.get::<Session>(&1).wait().unwrap(), Some(session(1, "new")));
+}

@@ -129,7 +129,9 @@ pub enum ClientError {
         reason: String,
     },
     /// The partition of a batch writer stopped after a failure and waits for `resume`.
-    #[error("writes to partition {partition} are halted because an earlier batch failed")]
+    #[error(
+        "writes to partition {partition} are halted because an earlier batch failed; the result of that batch, or a flush, has the cause"
+    )]
     Halted {
         /// The number of the partition in its collection.
         partition: u32,

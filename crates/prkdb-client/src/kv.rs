@@ -96,7 +96,9 @@ impl Put {
         self
     }
 
-    /// Asks for the value that is replaced.
+    /// Asks for the value that is replaced. If the response is lost and the write is retried, that value is
+    /// unknown: the result then has `duplicate` set, and no `previous`. To be sure of the value, read it first, and
+    /// write with `if_version`.
     #[must_use]
     pub fn return_previous(mut self) -> Self {
         self.request.want_previous = true;
@@ -216,7 +218,9 @@ impl Delete {
         self
     }
 
-    /// Asks for the value that is deleted.
+    /// Asks for the value that is deleted. If the response is lost and the write is retried, that value is
+    /// unknown: the result then has `duplicate` set, and no `previous`. To be sure of the value, read it first, and
+    /// write with `if_version`.
     #[must_use]
     pub fn return_previous(mut self) -> Self {
         self.request.want_previous = true;
@@ -247,7 +251,7 @@ pub struct Written {
     pub append_time_ms: i64,
     /// Whether the key had a value before. It is always true for a `duplicate`, and can be true for a value that has just expired.
     pub existed: bool,
-    /// The value before, if it was asked for and there was one.
+    /// The value before, if it was asked for and there was one. It is `None` for a `duplicate`.
     pub previous: Option<Bytes>,
     /// Whether an earlier attempt had been applied, whose answer this is.
     pub duplicate: bool,

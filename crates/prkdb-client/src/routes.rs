@@ -8,16 +8,20 @@ use std::{
     collections::BTreeMap,
     ops::Bound,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use prkdb_proto::v1;
 use prkdb_types::{PartitionTable, Partitioner, limits};
+use tokio::time::Instant;
 
 use crate::{lanes::PartitionKey, latest::pinned, wire};
 
 /// How many collections are remembered.
 const COLLECTIONS_MAX: usize = 4096;
+/// How long a description is used if a node would not refuse the writes that follow from an outdated one.
+const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The partitions of one collection, as a server described them.
 #[derive(Clone, Debug)]
@@ -32,6 +36,7 @@ pub struct Partitions {
     ranges: Vec<v1::PartitionRange>,
     /// The partition that gets the keys from each of these on.
     range_starts: BTreeMap<Bytes, u32>,
+    described: Instant,
 }
 
 impl Partitions {
@@ -66,10 +71,18 @@ impl Partitions {
             collection: pinned(collection),
             has_client_partitioner: collection.client_partitioner,
             accepts_put_runs: false,
+            described: Instant::now(),
             table,
             range_starts: ranges.iter().map(|range| range.from.clone()).zip(0..).collect(),
             ranges,
         })
+    }
+
+    /// Returns whether partitions may have been added unnoticed. Without a key index, any partition accepts any key.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.collection.settings.is_some_and(|it| it.key_index() == wire::KeyIndex::Off)
+            && !self.has_ranges()
+            && self.described.elapsed() > UNCHECKED_AGE_MAX
     }
 
     /// Returns the collection as the server described it.

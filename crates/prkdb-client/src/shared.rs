@@ -197,7 +197,10 @@ impl Shared {
         effect: Effect,
     ) -> Result<Arc<Partitions>, Fault> {
         if let Some(known) = self.routes.known(collection) {
-            return Ok(known);
+            if !known.has_expired() {
+                return Ok(known);
+            }
+            self.routes.forget(&known);
         }
         // Boxed, because it would make the future of every write larger.
         Box::pin(self.ask_for_partitions(collection, effect)).await

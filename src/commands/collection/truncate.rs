@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use prkdb_client::{
     Client, ErrorKind, Scan,
-    latest::wire::list_offsets_request::Item,
+    latest::wire::{Position, list_offsets_request::Item, position::Place},
     wire::{TruncateCollectionRequest, truncate_collection_request::Before},
 };
 use prkdb_documents::failure::{Failure, Result};
@@ -123,7 +123,8 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
 /// Warns of an offset that deletes all records, and refuses one that is probably a time.
 async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u64) -> Result {
     let is_like_time = UNIX_TIMES.contains(&offset) || UNIX_TIMES.contains(&(offset / 1000));
-    let wanted = args.partition.map(|partition| Item { partition, position: None });
+    let position = Some(Position { place: Some(Place::Latest(true)) });
+    let wanted = args.partition.map(|partition| Item { partition, position });
     let ends = match client.latest().list_offsets(&args.name, wanted.into_iter().collect()).await {
         Ok(ends) => ends,
         Err(error) if is_like_time => return Err(session::failure(&error).into()),

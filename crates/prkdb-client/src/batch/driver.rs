@@ -81,6 +81,7 @@ impl Driver {
         let mut driver = Self::at(client, core, address);
         let mut attempts = driver.attempts();
         let limits = driver.begin_somewhere(&mut attempts).await?;
+        driver.client = client.after_opening();
         Ok((driver, limits))
     }
 

@@ -167,7 +167,7 @@ impl BatchWriter {
         let (driver, limits) = Driver::open(client, core, leader.clone()).await?;
         let (sender, receiver) = mpsc::channel(ANSWERS_MAX);
         let stop = CancellationToken::new();
-        let streams = Streams::run(client.clone(), (leader, driver), sender, stop.clone());
+        let streams = Streams::run(client.after_opening(), (leader, driver), sender, stop.clone());
         let answers = BatchAnswers::new(receiver, stop.drop_guard());
         Ok((
             Self { handle: Arc::new(Handle { streams, room, producer_id, limits, ranges }) },

@@ -114,7 +114,7 @@ impl ConsumerBuilder {
 
     /// Interval of commits. Default: 1 s.
     pub fn commit_interval(mut self, interval: Duration) -> Self {
-        self.commit_interval = interval.max(Duration::from_millis(1));
+        self.commit_interval = interval.clamp(Duration::from_millis(1), crate::client::WAIT_MAX);
         self
     }
 

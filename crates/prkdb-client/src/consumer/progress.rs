@@ -120,6 +120,8 @@ impl Progress {
     pub(super) fn seek(&mut self, partition: &CollectionPartition, offset: u64) {
         if let Some(progress) = self.partitions.get_mut(partition) {
             (progress.next, progress.done) = (offset, offset);
+            // A transaction may have changed the committed offset without the member's knowledge.
+            progress.committed = u64::MAX;
             self.undone.remove(partition);
             // The clone counts a reference.
             self.uncommitted.insert(partition.clone());

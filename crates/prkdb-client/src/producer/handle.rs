@@ -15,7 +15,7 @@ use crate::{
     error::ClientError,
     producer::{
         Delivery, ProducerOptions, Record,
-        outbox::{Added, Outbox, Turn},
+        outbox::{Added, Outbox, Turn, as_final},
         queue::Filling,
         settings::Settings,
     },
@@ -34,6 +34,8 @@ use crate::{
 ///
 /// After a batch failed, its partition is halted: its later records are not applied, records without a key go to other
 /// partitions, and a record that belongs to it is refused until [`Self::resume`].
+///
+/// If an outage lasts longer than the timeout of the client, the producer stops permanently. Open a new one then.
 ///
 /// Call [`Self::close`] at the end: dropping the last clone abandons the unacknowledged records, and their deliveries
 /// report that.
@@ -122,7 +124,7 @@ impl Producer {
             room: Notify::new(),
         });
         let sender = tokio::spawn(send_batches(Arc::clone(&core)));
-        let settler = tokio::spawn(take_answers(Arc::clone(&core), answers));
+        let settler = tokio::spawn(take_answers(Ending(Arc::clone(&core)), answers));
         let tasks = [sender, settler].map(AbortOnDropHandle::new);
         Ok(Self { handle: Arc::new(Handle { core, _tasks: tasks }) })
     }
@@ -181,11 +183,12 @@ impl Producer {
     /// Cancel safety: dropping the future changes nothing for the records.
     ///
     /// # Errors
-    /// The first failure of a batch that was waited for; the others are waited for too.
+    /// The failure of an earlier record, even if it failed before this call. A failure is returned until its partition
+    /// is [resumed](Self::resume). The other records are waited for too.
     pub async fn flush(&self) -> Result<(), ClientError> {
-        let waiting = self.handle.core.with(Outbox::flush);
+        let (waiting, loss) = self.handle.core.with(|outbox| (outbox.flush(), outbox.loss()));
         self.handle.core.work.notify_one();
-        let mut first = Ok(());
+        let mut first = loss.map_or(Ok(()), Err);
         for delivery in waiting {
             if let Err(error) = delivery.of_whole_batch().await
                 && first.is_ok()
@@ -237,7 +240,7 @@ impl Producer {
             }
             room.await;
         }
-        core.writer.resume(partition)?;
+        core.writer.resume(partition).map_err(as_final)?;
         core.with(|outbox| outbox.resume(partition));
         Ok(())
     }
@@ -342,8 +345,18 @@ fn send(core: &Core, slot: Slot, batch: Filling, token: u64) {
     core.room.notify_waiters();
 }
 
+/// Ends the producer if its task is dropped with its runtime, so that callers do not wait for ever.
+struct Ending(Arc<Core>);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.0.end(&ClientError::Closed);
+    }
+}
+
 /// Takes answers until there are no more.
-async fn take_answers(core: Arc<Core>, mut answers: BatchAnswers) {
+async fn take_answers(ending: Ending, mut answers: BatchAnswers) {
+    let core = &ending.0;
     while let Some(answer) = answers.next_ack().await {
         core.with(|outbox| outbox.answer(answer));
         core.work.notify_one();

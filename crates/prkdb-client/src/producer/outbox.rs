@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, Retry};
 use tokio::time::Instant;
 
 use crate::{
@@ -44,6 +44,8 @@ pub(super) struct Outbox {
     buffered_bytes: usize,
     is_closed: bool,
     ended: Option<ClientError>,
+    /// Why records of a partition have failed since it was last resumed.
+    lost: BTreeMap<u32, ClientError>,
     counts: ProducerCounts,
 }
 
@@ -84,6 +86,7 @@ impl Outbox {
             buffered_bytes: 0,
             is_closed: false,
             ended: None,
+            lost: BTreeMap::new(),
             counts: ProducerCounts::default(),
         }
     }
@@ -252,6 +255,7 @@ impl Outbox {
     pub(super) fn refuse(&mut self, token: u64, error: ClientError) {
         if let Some(batch) = self.release(token) {
             self.counts.failed_batches += 1;
+            self.lost.entry(batch.partition).or_insert_with(|| error.clone());
             batch.fate.settle(Err(error));
         }
     }
@@ -285,6 +289,7 @@ impl Outbox {
         {
             self.buffered_bytes = self.buffered_bytes.saturating_sub(bytes);
             self.counts.failed_batches += 1;
+            self.lost.entry(partition).or_insert_with(|| error.clone());
             fate.settle(Err(error.clone()));
         }
     }
@@ -292,6 +297,13 @@ impl Outbox {
     /// Returns why a partition is halted.
     pub(super) fn failure(&self, partition: u32) -> Option<&ClientError> {
         self.queues.get(&partition)?.failed.as_ref()
+    }
+
+    /// Returns the error of records that have failed, unless their partition was resumed since.
+    pub(super) fn loss(&self) -> Option<ClientError> {
+        let (partition, error) = self.lost.first_key_value()?;
+        let error = self.failure(*partition).unwrap_or(error).clone();
+        Some(if self.ended.is_some() { as_final(error) } else { error })
     }
 
     /// Returns whether everything sent to a partition is answered.
@@ -304,6 +316,7 @@ impl Outbox {
         if let Some(queue) = self.queues.get_mut(&partition) {
             queue.failed = None;
         }
+        self.lost.remove(&partition);
     }
 
     /// Ends all batches: those in flight may be applied, unsent ones are not.
@@ -354,7 +367,7 @@ impl Outbox {
 
     fn check_open(&self) -> Result<(), ClientError> {
         match &self.ended {
-            Some(error) => Err(error.clone()),
+            Some(error) => Err(as_final(error.clone())),
             None if self.is_closed => Err(ClientError::Closed),
             None => Ok(()),
         }
@@ -390,5 +403,17 @@ impl Outbox {
         {
             self.ready.push_back(partition);
         }
+    }
+}
+
+/// Converts the error that has ended a producer into one that is not retryable, because no later call can succeed.
+pub(super) fn as_final(error: ClientError) -> ClientError {
+    if !error.is_retryable() || error.outcome() == Some(crate::Outcome::Unknown) {
+        return error;
+    }
+    let code = Some(error.code()).filter(|code| code.retry() != Retry::Automatic);
+    ClientError::Request {
+        code: code.unwrap_or(ErrorCode::Unreachable),
+        message: format!("the producer has stopped, so open a new one: {error}"),
     }
 }

@@ -61,7 +61,7 @@ impl Settings {
             partitions,
             batch_bytes: options.batch_bytes.min(record_bytes_max),
             batch_records: options.batch_records.clamp(1, records_max),
-            linger: options.linger,
+            linger: options.linger.min(crate::client::WAIT_MAX),
             in_flight: options.in_flight.clamp(1, limits::PRODUCER_WINDOW_BATCHES),
             compression: options.compression,
             buffer_bytes: options.buffer_bytes,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use prkdb_proto::v1::{self, commit_events_request::Events, commit_txn_request};
-use prkdb_types::{ErrorCode, Isolation, transaction::Buffer};
+use prkdb_types::{ErrorCode, Isolation, Retry, transaction::Buffer};
 use prost::Message as _;
 
 use super::{Committed, Kept, events::Attached, wire_range};
@@ -129,6 +129,8 @@ impl Shared {
         // If an earlier attempt may be applied, repeat it unchanged.
         if !attempts.is_in_doubt() || course.counts.is_empty() {
             self.place_commit(course, attempts).await?;
+        } else {
+            Box::pin(self.check_collections(&course.routes, attempts)).await?;
         }
         let link = attempts.within(false, self.pool.for_operations(&course.address)).await?;
         let (bytes, limit) = (
@@ -156,6 +158,29 @@ impl Shared {
             reply.map(tonic::Response::into_inner).map_err(|status| link.fault(status))
         };
         attempts.within(true, answer).await
+    }
+
+    /// Checks that each name still means the same collection. A new collection would not recognise a retry.
+    async fn check_collections(
+        &self,
+        routes: &[Arc<Partitions>],
+        attempts: &Attempts,
+    ) -> Result<(), Fault> {
+        for before in routes.iter().map(|partitions| partitions.collection()) {
+            if let Some(known) = self.routes.known(&before.name) {
+                self.routes.forget(&known);
+            }
+            let reason = match attempts.within(false, self.partitions(&before.name)).await {
+                Ok(now) if now.collection().id == before.id => continue,
+                Ok(_) => format!("collection '{}' was replaced by another", before.name),
+                Err(Fault::Refused(refusal)) if refusal.code.retry() != Retry::Automatic => {
+                    refusal.message
+                }
+                Err(fault) => return Err(fault),
+            };
+            return Err(Fault::Final(attempts.unknown(reason)));
+        }
+        Ok(())
     }
 
     /// Finds the partitions of the writes, and gives each its sequence.

@@ -86,7 +86,7 @@ fn invalid(message: &str) -> ClientError {
 
 impl Transaction {
     /// Appends an event to a collection whose partitions cannot move. It is kept here until the commit, and the
-    /// transaction's reads do not see it.
+    /// transaction's reads do not see it. Events are written after the transaction's puts and deletes.
     ///
     /// An event without a key or a partition goes to the partition with the number of the first consumed one, modulo
     /// the number of partitions, so it keeps the order of its input.
@@ -114,11 +114,8 @@ impl Transaction {
             timestamp_ms: record.timestamp_ms,
         };
         self.attached.bytes += record.bytes_max();
-        self.attached.events.push(Appended {
-            collection: collection.to_owned(),
-            partition: record.partition,
-            event,
-        });
+        let collection = self.name(collection).as_ref().to_owned();
+        self.attached.events.push(Appended { collection, partition: record.partition, event });
         Ok(())
     }
 
@@ -126,6 +123,7 @@ impl Transaction {
     /// fails with `NotOwner` if another member has the partition, or has processed the batch.
     ///
     /// If the transaction does not commit, the consumer continues that partition at the group's committed offset.
+    /// Later batches that were read before that fail with `NotOwner`, unless this batch is committed first.
     ///
     /// # Errors
     /// `InvalidArgument` unless the batch is from a group member with

@@ -8,7 +8,7 @@ mod commit;
 mod events;
 mod run;
 
-use std::{ops::Bound, sync::Arc};
+use std::{ops::Bound, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use prkdb_proto::v1;
@@ -16,10 +16,12 @@ use prkdb_types::{
     ErrorCode, Isolation, TransactionError,
     transaction::{Buffer, Order, RangeRead, Source},
 };
+use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
     attempts::{Attempts, Effect},
     client::Client,
+    consumer::receipt::check_order,
     error::ClientError,
     link::Link,
 };
@@ -30,6 +32,8 @@ pub use run::TransactionHandle;
 const PAGE_ROWS: usize = 1000;
 /// The default limit on the bytes of a transaction's writes.
 const WRITE_BYTES_MAX: usize = 64 << 20;
+/// How long a dropped transaction tries to release its snapshot.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a transaction is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,10 +69,11 @@ struct Kept {
     revision: u64,
     /// The server that keeps the snapshot.
     address: String,
+    /// Releases the snapshot if the transaction is dropped, which may happen outside of a runtime.
+    runtime: Handle,
 }
 
-/// An open transaction. Dropping it discards its writes. The server releases its snapshot after it has been unused for
-/// a while, or at once on [`Transaction::rollback`].
+/// An open transaction. Dropping it discards its writes, and releases its snapshot in the background.
 #[derive(Debug)]
 pub struct Transaction {
     client: Client,
@@ -76,6 +81,27 @@ pub struct Transaction {
     kept: Option<Kept>,
     attached: events::Attached,
     bytes_max: usize,
+    /// The first spelling of each collection's name.
+    names: Vec<Arc<str>>,
+}
+
+impl Drop for Transaction {
+    fn drop(&mut self) {
+        if let Some(kept) = self.kept.take() {
+            let client = self.client.with_deadline(Some(Instant::now() + RELEASE_TIMEOUT));
+            // If this fails, the snapshot expires.
+            kept.runtime.clone().spawn(async move { release(&client, kept).await });
+        }
+    }
+}
+
+async fn release(client: &Client, kept: Kept) -> Result<(), ClientError> {
+    let message = v1::RollbackTxnRequest { snapshot: kept.id };
+    let call = |link: Arc<Link>, request| async move { link.txn().rollback(request).await };
+    let attempts = client.attempts("rollback", Effect::None);
+    let _reply: v1::RollbackTxnReply =
+        client.shared.call_at(attempts, kept.address, message, call).await?;
+    Ok(())
 }
 
 impl Transaction {
@@ -87,6 +113,7 @@ impl Transaction {
             kept: None,
             attached: events::Attached::default(),
             bytes_max: options.bytes_max,
+            names: Vec::new(),
         }
     }
 
@@ -110,7 +137,7 @@ impl Transaction {
         collection: &str,
         key: impl Into<Bytes>,
     ) -> Result<Option<Bytes>, ClientError> {
-        let (name, key) = (Arc::<str>::from(collection), key.into());
+        let (name, key) = (self.name(collection), key.into());
         if let Some(written) = self.buffer.get(&name, &key) {
             // The clone counts a reference.
             return Ok(written.cloned());
@@ -144,7 +171,7 @@ impl Transaction {
     ) -> Result<Vec<(Bytes, Bytes)>, ClientError> {
         // Any key of the collection leads to its shard.
         let kept = self.kept(collection, &Bytes::from_static(b"\0")).await?;
-        let name = Arc::<str>::from(collection);
+        let name = self.name(collection);
         let owned = |bound: Bound<&[u8]>| bound.map(Bytes::copy_from_slice);
         let (mut rest_from, mut rest_to) = (owned(from), owned(to));
         let written =
@@ -203,7 +230,8 @@ impl Transaction {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<(), ClientError> {
-        self.buffer.put(collection.into(), key.into(), value.into()).map_err(refused)
+        let name = self.name(collection);
+        self.buffer.put(name, key.into(), value.into()).map_err(refused)
     }
 
     /// Deletes a key. The deletion is kept here until the commit.
@@ -211,7 +239,8 @@ impl Transaction {
     /// # Errors
     /// As [`Transaction::put`].
     pub fn delete(&mut self, collection: &str, key: impl Into<Bytes>) -> Result<(), ClientError> {
-        self.buffer.delete(collection.into(), key.into()).map_err(refused)
+        let name = self.name(collection);
+        self.buffer.delete(name, key.into()).map_err(refused)
     }
 
     /// Sets a savepoint that the transaction can roll back to.
@@ -248,14 +277,9 @@ impl Transaction {
     ///
     /// # Errors
     /// The request to the server failed, which changes nothing.
-    pub async fn rollback(self) -> Result<(), ClientError> {
-        let Some(kept) = &self.kept else { return Ok(()) };
-        let message = v1::RollbackTxnRequest { snapshot: kept.id };
-        let call = |link: Arc<Link>, request| async move { link.txn().rollback(request).await };
-        let attempts = self.attempts("rollback");
-        let _reply: v1::RollbackTxnReply =
-            self.client.shared.call_at(attempts, kept.address.clone(), message, call).await?;
-        Ok(())
+    pub async fn rollback(mut self) -> Result<(), ClientError> {
+        let Some(kept) = self.kept.take() else { return Ok(()) };
+        release(&self.client, kept).await
     }
 
     /// Commits the transaction: all its writes are applied in one entry, or none.
@@ -271,12 +295,18 @@ impl Transaction {
             self.rollback().await?;
             return Ok(Committed { revision, append_time_ms: 0, duplicate: false });
         }
+        check_order(&self.attached.receipts).map_err(|reason| ClientError::Request {
+            code: ErrorCode::NotOwner,
+            message: format!("{reason}; nothing was committed, so continue with the next batch"),
+        })?;
         let attempts = self.client.attempts("commit", Effect::Sequenced);
         let committed = self
             .client
             .shared
             .commit((&self.buffer, &self.attached), self.kept.as_ref(), attempts)
             .await?;
+        // The server has released the snapshot.
+        self.kept = None;
         for receipt in &mut self.attached.receipts {
             receipt.is_committed = true;
         }
@@ -294,9 +324,24 @@ impl Transaction {
         let attempts = self.attempts("begin");
         let (begun, address) =
             self.client.shared.call_leader(attempts, (&partitions, key), message, call).await?;
-        let kept = Kept { id: begun.snapshot, revision: begun.revision, address };
+        let kept = Kept {
+            id: begun.snapshot,
+            revision: begun.revision,
+            address,
+            runtime: Handle::current(),
+        };
         self.kept = Some(kept.clone());
         Ok(kept)
+    }
+
+    /// Returns the same name for all spellings of a collection, because a server ignores case.
+    fn name(&mut self, collection: &str) -> Arc<str> {
+        if let Some(name) = self.names.iter().find(|name| name.eq_ignore_ascii_case(collection)) {
+            return Arc::clone(name);
+        }
+        let name = Arc::from(collection);
+        self.names.push(Arc::clone(&name));
+        name
     }
 
     fn attempts(&self, operation: &'static str) -> Attempts {

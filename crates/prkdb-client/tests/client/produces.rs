@@ -270,6 +270,7 @@ async fn a_failure_halts_its_partition_until_the_caller_resumes_it() {
     assert_eq!(producer.failure(0).unwrap().code(), ErrorCode::BatchInvalid);
     let refused = producer.send(Record::new(b"1234").partition(0)).await.unwrap_err();
     assert!(matches!(refused, ClientError::Halted { partition: 0 }), "{refused}");
+    assert_eq!(producer.flush().await.unwrap_err().code(), ErrorCode::BatchInvalid);
     // Records without a key go elsewhere meanwhile.
     for _ in 0..6 {
         assert_ne!(producer.send(Record::new(b"else")).await.unwrap().await.unwrap().partition, 0);
@@ -296,10 +297,12 @@ async fn retries_run_out_with_an_unknown_outcome_for_what_was_sent_and_none_for_
     let waiting = producer.send(Record::new(b"1234").partition(0)).await.unwrap();
     assert_eq!(sent.await.unwrap_err().outcome(), Some(Outcome::Unknown));
     assert_eq!(waiting.await.unwrap_err().outcome(), Some(Outcome::NotApplied));
-    let ended = producer.close().await.and(producer.resume(0).await).unwrap_err();
+    assert_eq!(producer.close().await.unwrap_err().outcome(), Some(Outcome::Unknown));
+    let ended = producer.resume(0).await.unwrap_err();
     assert_eq!(ended.exit_code(), 4, "why the producer ended: {ended}");
     let refused = producer.send(Record::new(b"1234").partition(1)).await.unwrap_err();
     assert_eq!(refused.exit_code(), 4);
+    assert!(!refused.is_retryable() && !ended.is_retryable(), "{refused}");
 }
 
 #[tokio::test]
@@ -388,4 +391,16 @@ async fn batches_are_compressed_as_asked() {
     }
     assert!(sizes[&Compression::Lz4] < sizes[&Compression::None], "{sizes:?}");
     assert!(sizes[&Compression::Zstd] < sizes[&Compression::Lz4], "{sizes:?}");
+}
+
+#[test]
+fn producer_fails_after_its_runtime_has_ended() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let producer = runtime().block_on(async {
+        let options = ProducerOptions { linger: Duration::MAX, ..ProducerOptions::default() };
+        let producer = open(&Fake::start().await, options).await;
+        producer.send(Record::new(b"1234")).await.unwrap();
+        producer
+    });
+    runtime().block_on(producer.close()).unwrap_err();
 }

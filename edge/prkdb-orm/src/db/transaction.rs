@@ -52,6 +52,7 @@ pub(super) struct Open {
     failure: Option<SqlError>,
     /// The name of each savepoint, and how many changes were published before it.
     savepoints: Vec<(String, usize)>,
+    is_committed: bool,
 }
 
 impl Open {
@@ -121,7 +122,7 @@ impl Session {
     pub(super) async fn begin_at(&self, level: Level) -> Result<SqlTransaction> {
         let mut lease = Lease::take(&self.server).await?;
         lease.run(self.sql(level.begin(self.dialect())), Mode::Write).await?;
-        let open = Open { lease, failure: None, savepoints: Vec::new() };
+        let open = Open { lease, failure: None, savepoints: Vec::new(), is_committed: false };
         let session =
             Self { server: Arc::clone(&self.server), transaction: Some(Arc::new(open.into())) };
         Ok(SqlTransaction { session, published: Arc::default() })
@@ -216,7 +217,9 @@ impl SqlTransaction {
         let prepared = self.write_outbox_row(&published).await;
         let mut open = self.open().await;
         prepared.and_then(|()| open.check()).inspect_err(|_| open.lease.abandon())?;
-        self.end(&mut open, "COMMIT").await.map_err(SqlError::in_commit)
+        self.end(&mut open, "COMMIT").await.map_err(SqlError::in_commit)?;
+        open.is_committed = true;
+        Ok(())
     }
 
     /// Undoes everything that was written and published.
@@ -232,8 +235,11 @@ impl SqlTransaction {
         Ok(())
     }
 
-    /// Commits after a success, and rolls back after an error.
+    /// Commits after a success, and rolls back after an error, unless a closure has already committed its handle.
     pub(crate) async fn finish<R>(self, outcome: Result<R>) -> Result<R> {
+        if self.open().await.is_committed {
+            return outcome;
+        }
         if outcome.is_ok() { self.commit().await } else { self.rollback().await }.and(outcome)
     }
 }

@@ -15,7 +15,7 @@ use prkdb_types::{
     limits::MAX_KEYED_BATCH_RECORDS,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, value::RawValue};
 
 use super::target::{Courier, OutboxState, Target, next_group};
 use crate::{
@@ -59,17 +59,23 @@ struct Record {
 
 impl Record {
     fn of(Published { collection, key, put, delete }: Published) -> Result<Self> {
-        let parse = |json: &str| serde_json::from_str::<Json>(json).map_err(SqlError::invalid);
         let value = put.map(Box::<str>::from);
-        let key = match (delete.or(key), &value) {
-            (Some(key), _) => Some(parse(key.get())?),
-            (None, Some(value)) => parse(value)?.get("id").cloned(),
-            (None, None) => None,
+        let id = || {
+            let fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(value.as_deref()?);
+            fields.ok()?.remove("id").map(ToOwned::to_owned)
         };
-        let key = match key
-            .ok_or_else(|| SqlError::invalid("a record without a field \"id\" needs a \"key\""))?
-        {
+        let json = delete
+            .or(key)
+            .or_else(id)
+            .ok_or_else(|| SqlError::invalid("a record without a field \"id\" needs a \"key\""))?;
+        let key = match serde_json::from_str(json.get()).map_err(SqlError::invalid)? {
             Json::String(text) => text,
+            // An integer with more than 64 bits was rounded by the parser.
+            Json::Number(_) if !json.get().contains(['.', 'e', 'E']) => json.get().to_owned(),
+            Json::Null => {
+                tracing::warn!(collection, "the ID of a record is null, so it gets the key 'null'");
+                "null".to_owned()
+            }
             other => other.to_string(),
         };
         Ok(Self { collection, key, value })
@@ -158,7 +164,7 @@ impl Node {
                     record.check(&limits)?;
                     let table = match tables.remove(&record.collection) {
                         Some(table) => table,
-                        None => self.0.partitions(&record.collection).await?,
+                        None => self.0.partitions_to_write(&record.collection).await?,
                     };
                     partitions.push(Some(table.of(record.key.as_bytes())));
                     tables.insert(record.collection, table);
@@ -189,7 +195,10 @@ impl Node {
         let mut collections = BTreeMap::<&str, Queues<'_>>::new();
         for (position, (record, partition)) in all.iter().zip(&group.partitions).enumerate() {
             let Some(partition) = partition else { continue };
-            let queues = collections.entry(&record.collection).or_default();
+            // A node ignores the case of a name.
+            let known = collections.keys().find(|it| it.eq_ignore_ascii_case(&record.collection));
+            let name = known.copied().unwrap_or(&record.collection);
+            let queues = collections.entry(name).or_default();
             queues.entry(*partition).or_default().push_back((position, record));
         }
         while let Some((collection, mut queues)) = collections.pop_first() {

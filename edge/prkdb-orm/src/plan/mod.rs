@@ -91,7 +91,7 @@ impl Plan {
                 if let (true, Some(other)) =
                     (has_foreign_keys, column.references.map(|other| other()))
                     && wanted.iter().all(|it| it.name != other.name)
-                    && LiveTable::read(session, other).await?.columns.is_empty()
+                    && !exists(session, other).await?
                 {
                     return Err(SqlError::mismatch(format!(
                         "{table} refers to the missing {other}: migrate both"
@@ -139,6 +139,11 @@ impl fmt::Display for Plan {
     }
 }
 
+/// Returns whether the database has a table.
+pub(crate) async fn exists(session: &Session, table: &TableInfo) -> Result<bool> {
+    Ok(!LiveTable::read(session, table).await?.columns.is_empty())
+}
+
 /// Returns the collation with which MySQL or MariaDB compares bytes. `utf8mb4_bin` ignores trailing spaces.
 async fn binary_collation(session: &Session) -> Result<&'static str> {
     let is_mariadb = session.dialect() == Dialect::MySql
@@ -176,6 +181,7 @@ impl SqlDb {
         rest.steps
             .drops
             .retain(|step| plan.steps.drops.iter().any(|seen| seen.text() == step.text()));
+        crate::sink::tables::refill(&transaction, rest.new_tables()).await?;
         for mut statement in rest.statements() {
             (statement.may_take_long, statement.is_cached) = (true, false);
             transaction.run(statement, Mode::Write).await?;

@@ -119,5 +119,8 @@ async fn find_refused(
 pub(super) async fn clear(sql: &Session, table: &'static TableInfo) -> Result<()> {
     let mut delete = Statement::on(sql.dialect(), "DELETE FROM ", table);
     delete.may_take_long = true;
-    sql.run(delete, Mode::Write).await.map(drop)
+    if sql.run(delete, Mode::Write).await?.affected > 0 {
+        super::tables::stop_other_sinks(sql, table.name).await?;
+    }
+    Ok(())
 }

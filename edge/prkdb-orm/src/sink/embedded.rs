@@ -88,6 +88,14 @@ struct Position {
     time_ms: Option<i64>,
 }
 
+#[derive(Serialize)]
+struct StoredPosition {
+    #[serde(flatten)]
+    position: Position,
+    /// Tells plans and other sinks which tables the position covers.
+    tables: Vec<&'static str>,
+}
+
 impl Follower for Embedded {
     fn tables(&self) -> Vec<&'static TableInfo> {
         self.followed.iter().map(|it| it.table).collect()
@@ -142,7 +150,10 @@ impl Follower for Embedded {
             // With relaxed durability, a power cut could take back commits that the tables have.
             self.db.sync().await?;
             let time_ms = self.db.commit_time_ms(revision);
-            let position = serde_json::to_string(&Position { revision, time_ms, ..self.goal });
+            let position = serde_json::to_string(&StoredPosition {
+                position: Position { revision, time_ms, ..self.goal },
+                tables: self.followed.iter().map(|it| it.table.name).collect(),
+            });
             Ok(Step { position: position.map_err(SqlError::invalid)?, rows })
         })
     }

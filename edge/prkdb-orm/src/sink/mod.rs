@@ -11,6 +11,7 @@ mod node;
 #[cfg(feature = "client")]
 mod offsets;
 mod source;
+pub(crate) mod tables;
 
 use std::time::Duration;
 
@@ -170,7 +171,7 @@ impl<S: Source> Sink<S> {
         let row = transaction.lock::<SinkRow>(&self.name).await?;
         row.filter(|row| row.owner == self.owner).ok_or_else(|| {
             self.role = Role::Replaced;
-            let message = "another sink with this name has taken over, or the sink's row in prkdb_sinks was deleted";
+            let message = "another sink with this name has taken over, another sink has emptied one of its tables, or the sink's row in prkdb_sinks was deleted";
             SqlError::new(ErrorCode::ConflictDetected, message)
         })
     }
@@ -179,6 +180,9 @@ impl<S: Source> Sink<S> {
         let (sql, owner, tables) = (&self.sql, self.owner, self.follower.tables());
         if tables.is_empty() {
             return Err(SqlError::invalid("it has no table: add one with `table` or `rows`"));
+        }
+        for table in &tables {
+            tables::check_references(sql, table).await?;
         }
         let source = self.follower.identity().await?;
         sql.migrate::<SinkRow>().await?;

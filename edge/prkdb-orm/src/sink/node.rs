@@ -31,6 +31,7 @@ impl Sink<Client> {
     /// Adds a table whose rows a closure makes of a collection's records. A deleted key is a record without a value.
     ///
     /// An error of the closure stops the sink with `invalid_argument`. The closure may see a record again after a crash.
+    /// To make several rows of each record, call this method once for each row.
     pub fn rows<T: Table>(
         mut self,
         collection: &str,
@@ -39,12 +40,23 @@ impl Sink<Client> {
         + Sync
         + 'static,
     ) -> Self {
-        self.follower_mut().routes.push(Route {
-            collection: collection.to_owned(),
-            table: T::table_info(),
-            decode: Box::new(move |record| change(record).map_err(SqlError::invalid)?.encode()),
-            goal: Goal::default(),
-        });
+        let table = T::table_info();
+        let decoder: Decoder =
+            Box::new(move |record| change(record).map_err(SqlError::invalid)?.encode());
+        let routes = &mut self.follower_mut().routes;
+        // The position has only one offset for a table and a partition.
+        match routes
+            .iter_mut()
+            .find(|it| it.collection == collection && std::ptr::eq(it.table, table))
+        {
+            Some(route) => route.decoders.push(decoder),
+            None => routes.push(Route {
+                collection: collection.to_owned(),
+                table,
+                decoders: vec![decoder],
+                goal: Goal::default(),
+            }),
+        }
         self
     }
 }
@@ -66,10 +78,12 @@ pub struct Node {
     is_step_partial: bool,
 }
 
+type Decoder = Box<dyn Fn(&ConsumedRecord) -> Result<Option<Change>> + Send + Sync>;
+
 struct Route {
     collection: String,
     table: &'static TableInfo,
-    decode: Box<dyn Fn(&ConsumedRecord) -> Result<Option<Change>> + Send + Sync>,
+    decoders: Vec<Decoder>,
     goal: Goal,
 }
 
@@ -166,9 +180,7 @@ impl Follower for Node {
             let metadata = self.client.latest().metadata(&[]).await;
             let recovery = metadata.map_err(|error| with_remedy(error.into()))?.last_recovery;
             for route in &mut self.routes {
-                route.goal = read_goal(&self.client, &route.collection, recovery)
-                    .await
-                    .map_err(with_remedy)?;
+                route.goal = read_goal(&self.client, route, recovery).await.map_err(with_remedy)?;
             }
             Ok(())
         })
@@ -234,9 +246,17 @@ impl Follower for Node {
 }
 
 /// Reads the current state of a collection.
-async fn read_goal(client: &Client, name: &str, recovery: u64) -> Result<Goal> {
+async fn read_goal(client: &Client, route: &Route, recovery: u64) -> Result<Goal> {
+    let name = route.collection.as_str();
     let state = client.latest().describe_collection(name).await?;
     let collection = state.collection.unwrap_or_default();
+    let count = state.partitions.len();
+    if collection.client_partitioner && count > 1 && count != route.goal.partitions.len() {
+        tracing::warn!(
+            collection = name,
+            "producers choose the partitions of this collection; if a key has records in two partitions, the sink may store an older one"
+        );
+    }
     // Older nodes report neither their time nor their recoveries.
     let is_current_node = state.log_time_ms.is_some();
     let is_splitting = state
@@ -292,11 +312,13 @@ impl Route {
             while let Some(record) = consumer.next().await.transpose()? {
                 let ConsumedRecord { partition, offset, .. } = record;
                 offsets.pass(&self.goal, partition, offset..offset + 1).map_err(named)?;
-                changes.extend((self.decode)(&record).map_err(|error| {
-                    with_row_remedy(error).about(format_args!(
-                        "collection '{name}', partition {partition}, offset {offset}"
-                    ))
-                })?);
+                for decode in &self.decoders {
+                    changes.extend(decode(&record).map_err(|error| {
+                        with_row_remedy(error).about(format_args!(
+                            "collection '{name}', partition {partition}, offset {offset}"
+                        ))
+                    })?);
+                }
                 bytes += record.value.map_or(0, |value| value.len());
                 if changes.len() >= STEP_CHANGES * step_factor || bytes >= STEP_BYTES * step_factor
                 {

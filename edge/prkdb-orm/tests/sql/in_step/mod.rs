@@ -6,5 +6,6 @@ mod node;
 mod outbox;
 mod repairs;
 mod reshaped;
+mod shared_tables;
 mod sink;
 mod sink_goes_on;

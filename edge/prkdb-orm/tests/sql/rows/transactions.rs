@@ -40,3 +40,10 @@ async fn transactions() -> anyhow::Result<()> {
     assert_eq!(ids(&db.snapshot::<Customer>().await?), [1, 2, 3, 5]);
     Ok(())
 }
+
+#[tokio::test]
+async fn transact_succeeds_if_its_closure_commits() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    Ok(sql.transact(IsolationLevel::Serializable, async |tx| tx.commit().await).await?)
+}

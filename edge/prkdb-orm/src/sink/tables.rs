@@ -1,0 +1,90 @@
+//! Protects the tables of sinks from other parts of a program, and other tables from sinks.
+
+use serde_json::{Map, Value as Json};
+
+use super::SinkRow;
+use crate::{
+    Session, SqlTransaction, Table as _,
+    error::{Result, SqlError},
+    model::TableInfo,
+    plan,
+    sql::Dialect,
+};
+
+/// The owner of a row whose sink has to stop.
+const NO_OWNER: i64 = 0;
+
+/// Returns a position at which a table has to be copied again; `None` if the position does not cover the table.
+fn without_table(position: &str, table: &str) -> Option<String> {
+    let mut position: Map<String, Json> = serde_json::from_str(position).ok()?;
+    // The sink of an embedded database has one position for all of its tables.
+    if let Some(Json::Array(tables)) = position.get("tables") {
+        return tables.iter().any(|name| name == table).then(String::new);
+    }
+    position.remove(table).filter(Json::is_object)?;
+    Some(Json::Object(position).to_string())
+}
+
+async fn reset(sql: &Session, table: &str, owner: Option<i64>) -> Result<()> {
+    for row in sql.snapshot::<SinkRow>().await? {
+        if without_table(&row.position, table).is_none() {
+            continue;
+        }
+        let change = |row: &mut SinkRow| {
+            if let Some(position) = without_table(&row.position, table) {
+                row.position = position;
+                row.owner = owner.unwrap_or(row.owner);
+            }
+        };
+        sql.update(&row.name, change).await?;
+    }
+    Ok(())
+}
+
+/// Stops the other sinks that have filled a table which was just emptied. The calling sink writes its own row afterwards.
+pub(super) async fn stop_other_sinks(sql: &Session, table: &str) -> Result<()> {
+    reset(sql, table, Some(NO_OWNER)).await
+}
+
+/// Makes sinks fill tables again that were dropped and are about to be created.
+pub(crate) async fn refill(sql: &SqlTransaction, tables: &[&str]) -> Result<()> {
+    if tables.is_empty() || !plan::exists(sql, SinkRow::table_info()).await? {
+        return Ok(());
+    }
+    // The sinks may belong to another user. MySQL does not list such a table at all.
+    let may_read = "SELECT has_table_privilege('prkdb_sinks', 'SELECT')";
+    if sql.dialect() == Dialect::Postgres
+        && sql.raw(may_read).fetch::<(bool,)>().await? != [(true,)]
+    {
+        return Ok(());
+    }
+    for table in tables {
+        reset(sql, table, None).await?;
+    }
+    Ok(())
+}
+
+/// Refuses a table whose deletions change other rows, because a sink updates a row by deleting and inserting it.
+pub(super) async fn check_references(sql: &Session, table: &TableInfo) -> Result<()> {
+    let query = match sql.dialect() {
+        Dialect::Sqlite => {
+            "SELECT m.name FROM sqlite_master m, pragma_foreign_key_list(m.name) f
+            WHERE m.type = 'table' AND f.`table` = ? COLLATE NOCASE AND f.on_delete NOT IN ('NO ACTION', 'RESTRICT')"
+        }
+        Dialect::Postgres => {
+            "SELECT conrelid::regclass::text FROM pg_constraint
+            WHERE confrelid = to_regclass(quote_ident(?)) AND confdeltype NOT IN ('a', 'r')"
+        }
+        Dialect::MySql => {
+            "SELECT table_name FROM information_schema.referential_constraints
+            WHERE constraint_schema = DATABASE() AND referenced_table_name = ?
+                AND delete_rule NOT IN ('NO ACTION', 'RESTRICT')"
+        }
+    };
+    match sql.raw(query).bind(table.name).fetch::<(String,)>().await?.first() {
+        None => Ok(()),
+        Some((other,)) => Err(SqlError::mismatch(format!(
+            "table '{other}' references {table} with an ON DELETE action, which every update by the sink would trigger; drop that foreign key"
+        ))),
+    }
+}

@@ -1,0 +1,82 @@
+//! Tables and collections that several closures, sinks or programs use.
+
+use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put};
+use prkdb_orm::prelude::*;
+
+use crate::shop::{Order, collections, fresh};
+
+fn order(id: u64) -> Order {
+    Order { id, customer: 1, total: 2.5 }
+}
+
+/// Returns a client, and the name of a new collection with one record.
+async fn collection(prefix: &str) -> anyhow::Result<(Client, String)> {
+    let client = Client::connect(ClientOptions::from_env()?).await?;
+    let name = format!("{prefix}-{}", std::process::id());
+    client.ensure_collection(&name, 1).await?;
+    client.put(Put::new(&name, "key", "value")).await?;
+    Ok((client, name))
+}
+
+#[tokio::test]
+async fn sink_notices_that_its_table_was_recreated_or_emptied() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let (client, name) = collection("transfers").await?;
+    let recreate = async || {
+        place.run("DROP TABLE orders").await?;
+        anyhow::Ok(sql.migrate::<Order>().await?)
+    };
+    let mut first = Sink::new("first", &client, &sql)
+        .rows(&name, |_| Ok(RowChange::Put(order(1))))
+        .rows(&name, |_| Ok(RowChange::Put(order(2))));
+    assert_eq!(first.catch_up().await?.rows, 2);
+    recreate().await?;
+    assert_eq!(first.catch_up().await?.rows, 2);
+
+    let (_dir, db) = collections()?;
+    db.put(&order(3)).await?;
+    let mut second = Sink::new("second", &db, &sql).table::<Order>();
+    second.catch_up().await?;
+    assert_eq!(first.catch_up().await.unwrap_err().code(), ErrorCode::ConflictDetected);
+    recreate().await?;
+    second.catch_up().await?;
+    assert_eq!(sql.snapshot::<Order>().await?, [order(3)]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn sink_refuses_a_table_whose_deletions_cascade() -> anyhow::Result<()> {
+    #[derive(Table)]
+    #[table(name = "topics")]
+    struct Topic {
+        id: i64,
+    }
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let (client, name) = collection("topics").await?;
+    sql.migrate::<Topic>().await?;
+    let key = "FOREIGN KEY (topic) REFERENCES topics (id) ON DELETE CASCADE";
+    place.run(&format!("CREATE TABLE notes (topic BIGINT, {key})")).await?;
+    let mut sink = Sink::new("s", &client, &sql).rows(&name, |_| Ok(RowChange::<Topic>::Skip));
+    let error = sink.catch_up().await.unwrap_err();
+    assert!(error.to_string().contains("table 'notes' references"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn outbox_keeps_long_numbers_and_the_order_of_two_spellings() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let (client, name) = collection("cards").await?;
+    sql.migrate::<OutboxTable>().await?;
+    let id = "89014103211118510721";
+    let card = |version: u8| format!(r#"{{"id":{id},"version":{version}}}"#);
+    for (name, card) in [(name.clone(), card(1)), (name.to_uppercase(), card(2))] {
+        let changes = format!(r#"[{{"collection":"{name}","put":{card}}}]"#);
+        place.run(&format!("INSERT INTO prkdb_outbox (changes) VALUES ('{changes}')")).await?;
+    }
+    assert_eq!(Outbox::new(&sql, &client).drain().await?, 2);
+    assert_eq!(client.get(Get::new(&name, id)).await?.value.unwrap().value, card(2));
+    Ok(())
+}
