@@ -109,7 +109,7 @@ fn every_damaged_record_is_named_and_none_is_served() {
 fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records() {
     let node = Node::start_with(Home::new(), &["--segment-bytes", "64KiB"]);
     node.write("lines.log", lines(COUNT, |number| format!("{} {:1000}", text(number), "")));
-    node.done("produce events lines.log --format lines --create=1 --batch-size 1");
+    node.done("produce events lines.log --format lines --create=1 --batch-size 1 --in-flight 1");
     node.done("put intact v");
     node.done("snapshot create");
     let home = crate::archive::stopped(node);

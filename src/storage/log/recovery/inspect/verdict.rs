@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     super::{
-        survey::{PREPARED, Page, Survey, survey},
+        survey::{Found, PREPARED, Page, Survey, survey},
         tail_scan,
     },
     chained::Chained,
@@ -74,7 +74,11 @@ pub fn inspect(
     let mut report = walk.finish(&live, damage, past_end);
     report.segments.extend(quarantined(disk.as_ref(), dir)?);
     report.segments.sort_by_key(|segment| segment.number);
-    blame_checkpoint(&mut report, &survey, cleaning);
+    if report.damage.is_some() || report.was_cleaned {
+        let may_be_cleaned =
+            report.was_cleaned || has_traces_of_cleaning(disk.as_ref(), dir, &survey);
+        blame_checkpoint(&mut report, cleaning, may_be_cleaned);
+    }
     Ok(report)
 }
 
@@ -113,17 +117,22 @@ fn cleaning(disk: &Arc<dyn Disk>, dir: &Path, owner: LogOwner) -> Result<Cleanin
     }
 }
 
+/// A cleaning that keeps nothing does not leave a history segment, but it needs a purge mark and a checkpoint.
+fn has_traces_of_cleaning(disk: &dyn Disk, dir: &Path, survey: &Survey) -> bool {
+    let mut headers = survey.files.values().filter_map(Found::header);
+    let names = disk.list(dir).unwrap_or_default();
+    headers.any(|header| header.hard_state.purged.is_some())
+        && names.iter().any(|name| name.to_string_lossy().ends_with(".checkpoint"))
+}
+
 /// Reports the manifest or the checkpoint of a cleaned log as the damage. Without them, the segments that the cleaner has removed
 /// seem to be missing.
-fn blame_checkpoint(report: &mut LogReport, survey: &Survey, cleaning: Cleaning) {
+fn blame_checkpoint(report: &mut LogReport, cleaning: Cleaning, may_be_cleaned: bool) {
     let is_segment_missing =
         report.damage.as_ref().is_some_and(|it| it.problem == Problem::Missing);
-    // A cleaning that keeps nothing does not leave a history segment, but it needs a purge mark.
-    let mut headers = survey.files.values().filter_map(|found| found.header());
-    let was_cleaned = report.was_cleaned || headers.any(|it| it.hard_state.purged.is_some());
     let error = match cleaning {
         Cleaning::NoCheckpoint(error) => error,
-        Cleaning::NoManifest(error) if is_segment_missing && was_cleaned => error,
+        Cleaning::NoManifest(error) if is_segment_missing && may_be_cleaned => error,
         _ => return,
     };
     let StorageError::Corrupt { path, position, .. } = &error else { return };
