@@ -108,6 +108,8 @@ fn every_damaged_record_is_named_and_none_is_served() {
 #[test]
 fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records() {
     let node = Node::start_with(Home::new(), &["--segment-bytes", "64KiB"]);
+    node.write("only.log", "the only record\n");
+    node.done("produce single only.log --format lines --create=1");
     node.write("lines.log", lines(COUNT, |number| format!("{} {:1000}", text(number), "")));
     node.done("produce events lines.log --format lines --create=1 --batch-size 1 --in-flight 1");
     node.done("put intact v");
@@ -118,7 +120,8 @@ fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records(
     let find = |number| intact.windows(10).position(|it| it == text(number).as_bytes());
     let last = (0..COUNT).take_while(|number| find(*number).is_some()).last().unwrap();
     let mut bytes = intact.clone();
-    // The first and the last batch of the segment, and a stretch with the headers of two entries.
+    // The only batch of a partition, the first and the last batch of another one, and a stretch with the headers of two entries.
+    bytes[intact.windows(8).position(|it| it == b"the only").unwrap()] ^= 1;
     bytes[find(0).unwrap()] ^= 1;
     bytes[find(last).unwrap()] ^= 1;
     bytes[find(5).unwrap()..find(7).unwrap()].fill(0);
@@ -143,6 +146,7 @@ fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records(
             "{found}: {error}"
         );
     }
+    assert_eq!(node.run("consume single --from @2020-01-01 --exit-at-end").code, 12);
     assert_eq!(read(&node, last + 1).0, COUNT - last - 1);
     wait_until("the status is critical", || node.run("status").code == 10);
 

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Starts a node that is expected to end, on a directory.
-fn start(home: &Home, dir: &str) -> Said {
+pub(crate) fn start(home: &Home, dir: &str) -> Said {
     crate::support::said(&mut home.command([
         "serve",
         "--listen",
@@ -264,6 +264,9 @@ fn emptied_shard_is_refused_until_a_repair_accepts_the_loss() {
         let repaired = home.run("wal repair --data-dir d --in-place --yes");
         if shards == [0] {
             assert_eq!(repaired.code, 12, "the records of shard 1 would get another collection");
+        } else if shards == [0, 1] {
+            assert_eq!(start(&home, "d").code, 7, "no log shows that the node was alone");
+            assert_eq!(Node::start_with(home, &["--trust-log"]).run("get a").code, 3);
         } else {
             assert_eq!(Node::start_in(home).run("get a").code, 3);
         }

@@ -3,6 +3,7 @@
 
 mod dump;
 mod mend;
+mod recovery;
 
 use std::{
     fmt::Write as _,

@@ -13,6 +13,7 @@
 //!
 //! Joins, repairs and moves then restore the votes and the copies, as at any other time.
 
+pub(crate) mod alone;
 mod contents;
 mod offsets;
 mod plan;

@@ -242,8 +242,12 @@ pub(crate) async fn boot(
     let membership = opened.first().and_then(|metadata| metadata.log.shard.applied().1);
     let is_restored = membership
         .is_some_and(|(_, bytes)| prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()));
+    let recovers = Box::pin(truncated::begin_recovery(node, &opened)).await?;
     let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
     tokio::spawn(catalog::keep(Arc::clone(node)));
+    if recovers {
+        truncated::finish_recovery(node).await?;
+    }
     readiness::serves(node).await;
     readiness::catches_up(node).await;
     if is_restored

@@ -2,13 +2,18 @@
 //!
 //! If the shard has other voters, they provide the entries again (`raft/group/cut_tail.rs`). Otherwise the records are lost, and their
 //! offsets must not be used again, because consumers and conditional writes may still refer to them.
+//! A single node runs a whole recovery for that. In a cluster, the only replica of a shard just writes gaps.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::try_join_all;
 use prkdb_storage::{
     dir::Note,
-    sequencer::{RECOVERY_GAP, Reshape, WriteRequest},
+    sequencer::{GAP_MIN, Reshape, WriteRequest},
 };
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep};
@@ -16,6 +21,7 @@ use tracing::warn;
 
 use crate::{
     Node, NodeError,
+    cluster::recovery::alone,
     outcome::Failure,
     raft::membership_from_bytes,
     shards::{
@@ -24,16 +30,85 @@ use crate::{
     },
 };
 
-/// The smallest gap. It is less than that of a recovery, so that a later recovery still continues after it.
-const GAP: u64 = RECOVERY_GAP / 20;
 /// The gaps of this many partitions are written at once.
 const PARTITIONS_AT_ONCE: usize = 256;
 /// How long a start retries to write the gaps of a shard, and the pause between the attempts.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// Begins a recovery if a log was truncated and this node is the only voter of its cluster. Returns whether it has begun one.
+pub(super) async fn begin_recovery(
+    node: &Arc<Node>,
+    replicas: &[Found<Open>],
+) -> Result<bool, NodeError> {
+    let mut shards = BTreeSet::new();
+    for found in replicas {
+        if found.dir.has(node.disk(), Note::Truncated)? {
+            shards.insert(found.dir.shard());
+        }
+    }
+    let (Some(first), Some(metadata)) = (shards.first(), replicas.first()) else {
+        return Ok(false);
+    };
+    let Some(standbys) = standbys_of_only_voter(node, replicas) else { return Ok(false) };
+    let config = node.config();
+    let has_peers = !standbys.is_empty() || config.has_other_peers() || config.join.is_some();
+    // The recovery shuts out every other node, and truncated logs may have forgotten some.
+    if (has_peers || shards.len() == replicas.len()) && !config.trusts_log {
+        return Err(NodeError::Cluster {
+            code: ErrorCode::IdentityMismatch,
+            reason: format!("shard {first}: its log was truncated, and other nodes may still have the removed writes"),
+            hint: "if there is a standby, run prkdb recover there; if there are other voters, start this node with an empty \
+                   directory. To continue alone and declare all other nodes lost, start once with --trust-log"
+                .to_owned(),
+        });
+    }
+    alone::begin(node, &metadata.log.shard.catalog(), &shards, standbys).await.map(|()| true)
+}
+
+/// Returns the replicas of each standby; `None` if the cluster has other members, or a replica is being rebuilt.
+fn standbys_of_only_voter(
+    node: &Node,
+    replicas: &[Found<Open>],
+) -> Option<BTreeMap<u64, BTreeSet<u64>>> {
+    let mut standbys = BTreeMap::<u64, BTreeSet<u64>>::new();
+    for found in replicas {
+        if found.filling.is_some() {
+            return None;
+        }
+        let Some((_, bytes)) = found.log.shard.applied().1 else { continue };
+        if prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()) {
+            continue;
+        }
+        let members = membership_from_bytes(&bytes).ok()?;
+        for (id, member) in members.nodes().filter(|(id, _)| **id != found.id) {
+            if !member.is_standby {
+                return None;
+            }
+            standbys.entry(member.node_id).or_default().insert(*id);
+        }
+    }
+    Some(standbys)
+}
+
+/// Finishes the recovery that [`begin_recovery`] has begun. Until then, the node is not ready.
+pub(super) async fn finish_recovery(node: &Arc<Node>) -> Result<(), NodeError> {
+    while let Err(failure) = Box::pin(alone::finish(node)).await {
+        node.waits(format!("recovering from a truncated log: {failure}"));
+        sleep(RETRY_PAUSE).await;
+    }
+    for handle in node.shards().local() {
+        handle.dir.erase(node.disk(), Note::Truncated)?;
+    }
+    Ok(())
+}
+
 /// Refuses a cluster member's log that may have lost the entries which added the other voters. That replica would elect itself.
 pub(super) fn check_memberships(node: &Node, replicas: &[Found<Open>]) -> Result<(), NodeError> {
+    // `begin_recovery` has a better hint for a node with standbys.
+    if standbys_of_only_voter(node, replicas).is_some_and(|standbys| !standbys.is_empty()) {
+        return Ok(());
+    }
     // `--trust-log` has removed the doubt about the tail.
     for found in replicas.iter().filter(|found| found.log.cut_tail.is_some()) {
         let stored = found.log.shard.applied().1;
@@ -105,7 +180,7 @@ async fn write_gaps(node: &Node, handle: &ShardHandle) -> Result<(), Failure> {
     for some in partitions.chunks(PARTITIONS_AT_ONCE) {
         let mut writes = Vec::new();
         for &partition in some {
-            let to = (handle.shard.log_end(partition) / GAP + 2) * GAP;
+            let to = (handle.shard.log_end(partition) / GAP_MIN + 2) * GAP_MIN;
             let request = WriteRequest::Reshape(Arc::new(Reshape::Skip { partition, to }));
             writes.push(node.write(shard, request, None));
         }

@@ -28,6 +28,8 @@ const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
 
 /// A recovery [skips](Reshape::Skip) at least this many offsets: a million records per second for more than a day.
 pub const RECOVERY_GAP: u64 = 100_000_000_000;
+/// The smallest gap that hides lost offsets. A truncated log in a cluster uses it, so that a later recovery still continues after it.
+pub const GAP_MIN: u64 = RECOVERY_GAP / 20;
 
 /// A step of a split or a move. Partitions are named by their number in frames.
 #[derive(Clone, Debug)]

@@ -46,15 +46,17 @@ impl StreamIndex {
                     if frame.is_note() || frame.base_offset < rebuilt.next {
                         continue;
                     }
-                    self.add_placeholder(frame.partition, rebuilt, frame.base_offset);
-                    rebuilt.track.push(&frame_ref(frame, position), frame.batch.max_timestamp());
+                    let time_ms = frame.batch.max_timestamp();
+                    self.add_placeholder(frame.partition, rebuilt, frame.base_offset, time_ms);
+                    rebuilt.track.push(&frame_ref(frame, position), time_ms);
                     rebuilt.next = rebuilt.track.next_offset();
                 }
             }
         }
+        let last_ms = self.usage.get(&segment).map_or(i64::MAX, |usage| usage.last_ms);
         let finish = |(partition, mut rebuilt): (u32, Rebuilt)| {
             let end = rebuilt.end;
-            self.add_placeholder(partition, &mut rebuilt, end);
+            self.add_placeholder(partition, &mut rebuilt, end, last_ms);
             (partition, rebuilt.track)
         };
         let tracks = all.into_iter().map(finish).collect();
@@ -64,8 +66,9 @@ impl StreamIndex {
             self.disk.remove(&self.dir.join(sidecar::file_name(self.log_id, segment)));
     }
 
-    /// Covers the missing offsets before `end`, if there is damage after the last frame.
-    fn add_placeholder(&self, partition: u32, rebuilt: &mut Rebuilt, end: u64) {
+    /// Covers the missing offsets before `end`, if there is damage after the last frame. `time_ms` is the time of
+    /// what follows, so that a search for an earlier time does not pass over the damage.
+    fn add_placeholder(&self, partition: u32, rebuilt: &mut Rebuilt, end: u64, time_ms: i64) {
         let Some(position) = rebuilt.damage.take() else { return };
         let (base_offset, _) = self.visibility.next_run(partition, rebuilt.next, end);
         if base_offset >= end {
@@ -79,6 +82,6 @@ impl StreamIndex {
             bytes: u32::try_from(HEADER_LEN).unwrap_or_default(),
             is_counted: true,
         };
-        rebuilt.track.push(&placeholder, i64::MIN);
+        rebuilt.track.push(&placeholder, time_ms);
     }
 }
