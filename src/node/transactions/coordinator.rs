@@ -117,6 +117,12 @@ pub(super) fn cluster(node: &Node) -> u32 {
     crc32c(&node.history_id())
 }
 
+/// Returns a checksum that changes when the rows of the transactional IDs go back in time. It is never 0.
+pub(super) fn metadata_history(node: &Node) -> u32 {
+    let loss = node.last_loss(|shard| shard == 0).to_be_bytes();
+    crc32c(&[node.cluster_id().as_slice(), &loss].concat()).max(1)
+}
+
 /// Returns a random producer id, so that nodes need not agree on a counter.
 pub(super) fn new_producer() -> Result<i64, Failure> {
     let bits = getrandom::u64()
@@ -156,8 +162,8 @@ pub(super) async fn change(
                 other => other.as_ref().map(|(row, _)| row.clone()),
             };
             let (next, is_own) = match known {
-                Some(row) if row.is_from_other_history(cluster(node)) => {
-                    (Ok(row.restored(new_producer()?, cluster(node))), false)
+                Some(row) if row.is_from_other_history(cluster(node), metadata_history(node)) => {
+                    (Ok(row.restored(new_producer()?, metadata_history(node))), false)
                 }
                 known => (step(known, term), true),
             };

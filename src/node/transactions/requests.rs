@@ -5,7 +5,7 @@ use prkdb_types::{ErrorCode, shell};
 
 use super::{
     ClientConnection, Partition, Phase, Refusal, Row,
-    coordinator::{change, cluster, confirm, new_producer, now_ms},
+    coordinator::{change, cluster, confirm, metadata_history, new_producer, now_ms},
     owners::{self, may_see},
     row::Epoch,
     store,
@@ -62,7 +62,7 @@ pub async fn init(
         }
         let row = owners::take(context, id, row.unwrap_or_else(|| Row::new(spare)))?;
         let mut next = row.clone().init(known, timeout_ms, spare)?;
-        next.cluster = cluster(node);
+        next.metadata_history = metadata_history(node);
         if next.current != row.current {
             node.transactions.requests.note((0, term), id, connection);
         }

@@ -105,9 +105,12 @@ pub struct Row {
     /// In order; none once it has ended everywhere.
     #[prost(message, repeated, tag = "9")]
     pub partitions: Vec<Partition>,
-    /// A checksum of the id of the cluster in which its producer started. A restore and a recovery change it.
+    /// A checksum of the id of the cluster in which it began. A restore and a recovery change it.
     #[prost(fixed32, tag = "10")]
     pub(super) cluster: u32,
+    /// Like `cluster`, for the start of the producer, and unchanged by a recovery of data shards alone. 0 before version 0.1.6.
+    #[prost(fixed32, tag = "11")]
+    pub(super) metadata_history: u32,
 }
 
 impl Row {
@@ -162,15 +165,23 @@ impl Row {
         Self { current, previous: None, ..self }
     }
 
-    /// Returns whether the row was written before a restore or a recovery. Before 0.1.6, only a transaction stored its cluster.
-    pub(super) fn is_from_other_history(&self, cluster: u32) -> bool {
-        self.cluster != cluster && (self.cluster != 0 || self.number > 0)
+    /// Returns whether a restore or a recovery may have lost a part of its producer's work. If the metadata shard went back in
+    /// time, even an idle row may be missing the beginning of a transaction, or a successor.
+    pub(super) fn is_from_other_history(&self, cluster: u32, metadata_history: u32) -> bool {
+        let has_lost_records = self.number > 0 && self.cluster != cluster;
+        match self.metadata_history {
+            0 => has_lost_records,
+            own => own != metadata_history || (has_lost_records && self.phase() == Phase::Open),
+        }
     }
 
-    /// Fences all earlier producers after a restore or a recovery. Even an idle row may have lost the beginning of a transaction,
-    /// which must not commit, or a successor, which has the next epoch.
-    pub(super) fn restored(self, spare: i64, cluster: u32) -> Self {
-        Self { current: Epoch { producer: spare, epoch: 0 }, cluster, ..self.fenced(spare) }
+    /// Fences all earlier producers. It takes a new producer ID, because a lost successor has the next epoch.
+    pub(super) fn restored(self, spare: i64, metadata_history: u32) -> Self {
+        Self {
+            current: Epoch { producer: spare, epoch: 0 },
+            metadata_history,
+            ..self.fenced(spare)
+        }
     }
 
     /// Aborts a transaction that has timed out. Its producer has no successor, so it may ask for the next epoch.
