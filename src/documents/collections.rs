@@ -156,7 +156,9 @@ pub fn ambiguity(text: &str) -> Option<String> {
 
 /// Returns a warning that states how an ambiguous retention is read.
 pub fn retention_warning(text: &str) -> Option<String> {
-    let advice = ambiguity(text)?;
+    let Some(advice) = ambiguity(text) else {
+        return Some(format!("retention: {}", values::duration_warning(text)?));
+    };
     let unit =
         if matches!(retention(text), Ok(RetentionArg::Size(_))) { "bytes" } else { "months" };
     Some(format!("retention is read as a number of {unit}; {advice}"))

@@ -10,6 +10,9 @@ use super::{
     timestamp::TimestampFormat,
 };
 
+/// Numbers of milliseconds that can be neither seconds nor a date such as 20240601103000.
+const CLEAR_MS: std::ops::Range<u64> = 10_u64.pow(10)..10_u64.pow(13);
+
 /// Name and value of a header. Kafka's clients can write one without a value.
 pub type Header = (String, Option<Vec<u8>>);
 
@@ -30,7 +33,7 @@ pub struct Record {
     pub is_printed: bool,
     /// A command printed the value as one that does not expire.
     pub is_lasting: bool,
-    /// A command printed the record, but its timestamp was not read as milliseconds, because a script may have replaced it.
+    /// A command printed the record, but a script may have replaced its timestamp with a number in another unit.
     pub has_guessed_time_unit: bool,
 }
 
@@ -120,7 +123,10 @@ pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
     let printed_ms = (line.timestamp.filter(|_| is_printed && *format == TimestampFormat::Auto))
         .and_then(|value| value.get().trim_matches('"').parse::<i64>().ok());
     let timestamp_ms = (line.timestamp)
-        .map(|value| timestamp(value, format).or_else(|why| printed_ms.ok_or(why)))
+        .map(|value| {
+            timestamp(value, format)
+                .or_else(|why| printed_ms.filter(|ms| ms.unsigned_abs() < CLEAR_MS.end).ok_or(why))
+        })
         .transpose()?;
     Ok(Record {
         key,
@@ -129,7 +135,7 @@ pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
         timestamp_ms,
         partition: line.partition.map(|number| number.0),
         is_printed,
-        has_guessed_time_unit: printed_ms.is_some() && printed_ms != timestamp_ms,
+        has_guessed_time_unit: printed_ms.is_some_and(|ms| !CLEAR_MS.contains(&ms.unsigned_abs())),
         is_lasting: false,
     })
 }

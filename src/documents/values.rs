@@ -30,7 +30,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 /// Returns a warning if a valid duration has the unit `M`, which looks like minutes and means months.
 pub fn duration_warning(text: &str) -> Option<String> {
-    text.contains('M').then(|| {
+    (text.contains('M') && duration(text).is_ok()).then(|| {
         format!("the M in '{text}' means months; write {} for minutes", text.replace('M', "m"))
     })
 }

@@ -90,6 +90,8 @@ fn signal_lets_the_command_finish_and_a_kill_takes_it_along() {
     let mut stopped =
         node.spawn_script(line, &format!("{NOTE}; kill $PPID; sleep 0.1; echo finished >> seen"));
     assert_eq!(stopped.wait(), Some(143));
+    let both = node.run_script(line, "kill $PPID; sleep 1; kill $$");
+    assert!(both.code == 143 && !both.stderr.contains("reset-offset"), "{}", both.stderr);
     let mut killed = node.spawn_script(line, &format!("{NOTE}; sleep 1000 & echo $! > pid; wait"));
     let has_exited = node.process_in("pid");
     killed.kill();

@@ -38,11 +38,11 @@ fn input_arguments_signals_and_exit_code_pass_through() {
 }
 
 #[test]
-fn lock_is_held_until_the_children_of_a_command_that_hung_up_have_exited() {
+fn lock_is_held_until_the_children_of_a_command_that_was_killed_have_exited() {
     let node = Node::start();
     let script =
-        "(while kill -0 $$; do sleep 0.1; done; sleep 1; : > cleaned) >log 2>&1 & kill -HUP $$";
-    assert_eq!(node.run_script("lock l -- env --default-signal sh -c", script).code, 129);
+        "(while kill -0 $$; do sleep 0.1; done; sleep 1; : > cleaned) >log 2>&1 & kill -KILL $$";
+    assert_eq!(node.run_script("lock l -- sh -c", script).code, 137);
     assert!(node.home.dir.path().join("cleaned").exists());
 }
 

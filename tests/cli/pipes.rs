@@ -1,6 +1,12 @@
 //! A named pipe as the input of a command: it is opened once, and a signal ends the wait for it.
 
-use std::{fs, io::Write as _, path::PathBuf, process::Command, thread};
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    path::PathBuf,
+    process::Command,
+    thread,
+};
 
 use prkdb_testkit::{Process, wait_until};
 
@@ -53,4 +59,17 @@ fn what_reads_its_input_twice_refuses_a_pipe() {
     pipe(&node, "pipe");
     let refused = node.run("batch-put pipe --checkpoint c.json");
     assert!(refused.code == 2 && refused.stderr.contains("a pipe cannot"), "{}", refused.stderr);
+}
+
+#[test]
+fn ambiguous_row_is_reported_while_the_pipe_is_open() {
+    let node = Node::start();
+    let path = pipe(&node, "rows.csv");
+    let mut load = node.follow(&["batch-put", "rows.csv", "--key-column", "a,b"]);
+    let mut writer = fs::File::create(path).unwrap();
+    writer.write_all(b"a,b,v\nx|y,z,1\n").unwrap();
+    let mut warnings = BufReader::new(load.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(warnings.any(|line| line.contains("line 2 has the key separator")));
+    drop(writer);
+    assert_eq!((load.wait().unwrap().code(), warnings.count()), (Some(0), 0));
 }

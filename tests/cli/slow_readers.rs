@@ -65,6 +65,7 @@ fn single_rows_are_committed_while_the_pipe_is_full_and_at_a_signal() {
         let stderr = String::from_utf8(ended.stderr).unwrap();
         assert!(stderr.contains("are not committed"), "{format}: {stderr}");
         assert_eq!((ended.status.code(), committed(&node).as_str()), (Some(143), "4"), "{format}");
+        assert_eq!(stdout.read_to_end(&mut Vec::new()).unwrap() % LINE_BYTES, 1, "a row was cut");
     }
 }
 
@@ -85,4 +86,24 @@ fn batch_ends_when_its_partition_is_lost() {
     assert!(records < 1000, "{records}");
     assert_eq!(child.wait().unwrap().code(), Some(0));
     assert_eq!(committed(&node), RECORDS.to_string());
+}
+
+#[test]
+fn record_that_a_signal_cuts_is_reported() {
+    let (_node, child, _stdout) = blocked_member(&format!("-f {}", "%v".repeat(1000)));
+    signal(&child, "-TERM");
+    let stderr = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+    assert!(stderr.contains("may be incomplete"), "{stderr}");
+}
+
+#[test]
+fn member_fails_if_each_buffer_takes_longer_than_the_processing_timeout() {
+    let (_node, mut child, mut stdout) =
+        blocked_member("--processing-timeout 1s --session-timeout 6s");
+    for line in BufReader::new(child.stderr.take().unwrap()).lines() {
+        if line.unwrap().contains("raise --processing-timeout") {
+            stdout.read_exact(&mut [0; 8192]).unwrap();
+        }
+    }
+    assert_eq!(child.wait().unwrap().code(), Some(5));
 }

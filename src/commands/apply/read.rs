@@ -62,6 +62,7 @@ pub(crate) struct Wanted {
     pub(super) collections: Vec<Collection>,
     pub(super) users: Vec<User>,
     pub(super) quotas: Vec<Quota>,
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -111,7 +112,10 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
     let mut wanted = Wanted::default();
     for part in entries(file, root.get_ref()) {
         match part.key {
-            "collections" => wanted.collections = collections(part)?,
+            "collections" => {
+                wanted.collections = collections(part)?;
+                wanted.warnings = duration_warnings(part)?;
+            }
             "users" => part.table()?.try_for_each(|table| add_user(table, &mut wanted))?,
             "space" => wanted.quotas.extend(spaces(part)?),
             _ => return Err(part.unknown(&["collections", "users", "space"])),
@@ -124,6 +128,19 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
         return Err(failure.hint("prkdb export prints a file that you can start from"));
     }
     Ok(wanted)
+}
+
+fn duration_warnings(collections: Entry<'_>) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for collection in collections.table()? {
+        for setting in collection.table()?.filter(|setting| setting.key != "split_keys") {
+            if let Some(warning) = setting.value.as_str().and_then(values::duration_warning) {
+                warnings
+                    .push(format!("{} of collection '{}': {warning}", setting.key, collection.key));
+            }
+        }
+    }
+    Ok(warnings)
 }
 
 fn entries<'a>(file: &'a File, table: &'a DeTable<'a>) -> std::vec::IntoIter<Entry<'a>> {

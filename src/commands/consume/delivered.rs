@@ -92,10 +92,11 @@ impl Undelivered {
         }
     }
 
-    /// Marks the records that the reader has taken as processed.
-    pub(super) fn settle(&mut self, member: &mut GroupConsumer) {
+    /// Marks the records that the reader has taken as processed. Returns whether there were any.
+    pub(super) fn settle(&mut self, member: &mut GroupConsumer) -> bool {
+        let count = self.marks.len();
         let Some(collection) = self.collection.as_ref().filter(|_| !self.marks.is_empty()) else {
-            return;
+            return false;
         };
         let taken = if self.is_pipe { pipe::taken_bytes() } else { UNKNOWN - 1 };
         while let Some(mark) = self.marks.pop_front_if(|mark| mark.position <= taken) {
@@ -106,6 +107,7 @@ impl Undelivered {
                 member.mark_done_before(&CollectionPartition { collection, partition }, mark.next);
             }
         }
+        self.marks.len() < count
     }
 
     /// Forgets the records of a partition that the member has lost, and returns that partition. Only the first and the

@@ -42,6 +42,11 @@ const NOT_RUN: [u8; 2] = [126, 127];
 /// # Errors
 /// 1 if a command fails, 2 if it cannot be run, 130 or 143 after a signal; otherwise as `consume`.
 pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result {
+    if args.processing_timeout().is_zero() {
+        return Err(
+            Failure::usage("--processing-timeout: must be greater than 0 with --exec").into()
+        );
+    }
     let input = Input::of(session, args)?;
     let limit = args.count.into_iter().chain(session.output.take_limit()).min();
     let runtime = runtime()?;
@@ -151,6 +156,13 @@ impl Handler<'_> {
         if code == 0 {
             return Ok(signal);
         }
+        if let Some(signal) = signal.or_else(|| self.signals.next().now_or_never()) {
+            // A service manager sends its signal to the command too, so the record is not at fault.
+            self.stderr.warning(&format!(
+                "the command was interrupted at {place}, which is not committed"
+            ));
+            return Err(Stop::Quiet(signal));
+        }
         if NOT_RUN.contains(&code) {
             let message =
                 format!("--exec: the command could not be run (exit code {code}) at {place}");
@@ -159,8 +171,10 @@ impl Handler<'_> {
         let message = format!("--exec: the command exited with code {code} at {place}");
         let hint = match &self.args.group {
             Some(group) if matches!(self.source, Source::Group(_)) => format!(
-                "the next run starts with this record; to skip it, run: prkdb reset-offset {group} \
+                "the next run starts with this record; to skip it, wait until the group has no members, and \
+                 run: prkdb reset-offset {} \
                  --topic {collection}:{partition} --to-offset {}",
+                prkdb_types::shell::quoted(group.as_ref()),
                 record.offset + 1
             ),
             _ => "with --group, the next run would start with this record".to_owned(),

@@ -11,8 +11,10 @@ use std::{
     rc::Rc,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    thread,
+    time::Duration,
 };
 
 use prkdb_documents::{
@@ -21,17 +23,28 @@ use prkdb_documents::{
 };
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::support::output::Output;
+use crate::support::{output::Output, stderr::Stderr};
 
 /// A pipe takes a write of this size whole or not at all (`PIPE_BUF`).
 const ATOMIC_BYTES: usize = 4096;
 /// A larger record is written in pieces of this size, so that its progress shows.
 const PIECE_BYTES: usize = 64 << 10;
-/// A pipe of the default size has room for this many bytes, even if its pages are only half full.
-const ROOM_BYTES: u64 = 28 << 10;
+/// Pause before a write to a full non-blocking pipe is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
 /// The number of bytes that were written to the pipe.
 static WRITTEN: AtomicU64 = AtomicU64::new(0);
+/// A record that needs several writes is being written.
+static IS_IN_RECORD: AtomicBool = AtomicBool::new(false);
+
+/// Warns if an exit would leave a part of a record in the pipe.
+pub(super) fn warn_of_cut_record(stderr: Stderr) {
+    if IS_IN_RECORD.swap(false, Ordering::Relaxed) {
+        stderr.warning(
+            "the last record in the pipe may be incomplete, because it was not read in time",
+        );
+    }
+}
 
 pub(super) fn written_bytes() -> u64 {
     WRITTEN.load(Ordering::Relaxed)
@@ -48,10 +61,12 @@ fn unread_bytes() -> u64 {
 }
 
 /// Takes over the output if stdout is a pipe. The output of a group member goes into the returned queue.
-pub(super) fn attach(output: &mut Output, is_member: bool) -> Option<Queue> {
+pub(super) fn attach(output: &mut Output, is_member: bool, is_table: bool) -> Option<Queue> {
     let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().ok()?);
     stdout.metadata().ok().filter(|it| it.file_type().is_fifo())?;
-    let pipe = Pipe(Arc::new(stdout));
+    // A large write hides the reader's progress until it has ended.
+    let write_bytes_max = if is_member { ATOMIC_BYTES } else { PIECE_BYTES };
+    let pipe = Pipe { file: Arc::new(stdout), write_bytes_max, is_table };
     let pieces = Pieces::default();
     let writer: Box<dyn Write> = if is_member {
         Box::new(BufWriter::with_capacity(ATOMIC_BYTES, pieces.clone()))
@@ -59,7 +74,7 @@ pub(super) fn attach(output: &mut Output, is_member: bool) -> Option<Queue> {
         Box::new(BufWriter::with_capacity(ATOMIC_BYTES, pipe.clone()))
     };
     *output = Output::to(writer, output.options.clone());
-    is_member.then_some(Queue { pipe, pieces, writing: None })
+    is_member.then_some(Queue { pipe, pieces, writing: None, unread_max: 0 })
 }
 
 /// Output that is not in the pipe yet. A group member must not block in a write, because it has to commit meanwhile.
@@ -69,6 +84,8 @@ pub(super) struct Queue {
     pieces: Pieces,
     /// A write that waits for the reader on another thread.
     writing: Option<JoinHandle<io::Result<()>>>,
+    /// The most bytes that were seen in the pipe.
+    unread_max: u64,
 }
 
 impl Queue {
@@ -103,11 +120,14 @@ impl Queue {
                 written??;
             }
             let Some(piece) = self.pieces.0.borrow_mut().pop_front() else { return Ok(()) };
-            let may_block = unread_bytes() + piece.len() as u64 > ROOM_BYTES;
+            let unread = unread_bytes();
+            self.unread_max = self.unread_max.max(unread);
+            // The size of the pipe is unknown, and its pages may be only half full.
+            let page = ATOMIC_BYTES as u64;
+            let room = (self.unread_max / 2).saturating_sub(page).max(page);
+            let may_block = unread + piece.len() as u64 > room;
             let mut pipe = self.pipe.clone();
-            // A larger write would hide the reader's progress until it has ended.
-            let mut write =
-                move || piece.chunks(ATOMIC_BYTES).try_for_each(|bytes| pipe.write_all(bytes));
+            let mut write = move || pipe.write_all(&piece);
             if may_block {
                 self.writing = Some(spawn_blocking(write));
             } else {
@@ -132,12 +152,31 @@ impl Write for Pieces {
 }
 
 #[derive(Clone)]
-struct Pipe(Arc<File>);
+struct Pipe {
+    file: Arc<File>,
+    write_bytes_max: usize,
+    /// The rows of a table arrive together, and each line is a record.
+    is_table: bool,
+}
 
 impl Write for Pipe {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.0.write(bytes.get(..PIECE_BYTES).unwrap_or(bytes))?;
+        let first = bytes.get(..ATOMIC_BYTES).filter(|_| self.is_table);
+        let rows = first.and_then(|first| first.get(..=memchr::memrchr(b'\n', first)?));
+        if rows.is_none() && bytes.len() > ATOMIC_BYTES {
+            IS_IN_RECORD.store(true, Ordering::Relaxed);
+        }
+        let piece = rows.or(bytes.get(..self.write_bytes_max)).unwrap_or(bytes);
+        let count = loop {
+            match self.file.write(piece) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    thread::sleep(RETRY_PAUSE)
+                }
+                written => break written?,
+            }
+        };
         WRITTEN.fetch_add(count as u64, Ordering::Relaxed);
+        IS_IN_RECORD.store(rows.is_none() && count < bytes.len(), Ordering::Relaxed);
         Ok(count)
     }
 

@@ -1,9 +1,18 @@
 //! Lets a signal end `consume` after a whole record, however slow the reader of its output is.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::{
+    sync::atomic::{AtomicU8, Ordering},
+    time::Duration,
+};
 
-use super::pipe::{taken_bytes, written_bytes};
-use crate::support::runtime::{CLEARING_UP, Signals};
+use super::pipe::{taken_bytes, warn_of_cut_record, written_bytes};
+use crate::support::{
+    runtime::{CLEARING_UP, Signals},
+    stderr::Stderr,
+};
+
+/// Time for a last warning. Stderr may be the same full pipe as stdout.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The exit code of the first signal; 0 before it.
 static SIGNAL: AtomicU8 = AtomicU8::new(0);
@@ -14,13 +23,15 @@ pub(super) fn signalled() -> Option<u8> {
 }
 
 /// Notes a signal. Ends the process at a second one, or when the output has stood still for some time.
-pub(super) async fn watch(mut signals: Signals) {
+pub(super) async fn watch(mut signals: Signals, stderr: Stderr) {
     let code = signals.next().await;
     SIGNAL.store(code, Ordering::Relaxed);
     let progress = || (written_bytes(), taken_bytes());
     loop {
         let before = progress();
         if tokio::time::timeout(CLEARING_UP, signals.next()).await.is_ok() || progress() == before {
+            let warning = tokio::task::spawn_blocking(move || warn_of_cut_record(stderr));
+            let _blocked = tokio::time::timeout(WARNING_TIMEOUT, warning).await;
             #[expect(clippy::exit, reason = "the main thread may be blocked in a write")]
             std::process::exit(code.into());
         }

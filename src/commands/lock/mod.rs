@@ -187,9 +187,8 @@ async fn hold(
     let is_stopping = std::cell::Cell::new(false);
     let mut exited = pin!(async {
         let status = process_group::wait(child).await;
-        // Ctrl-C reaches only the command, and a hangup does not stop every command.
-        let signal = status.as_ref().ok().and_then(ExitStatusExt::signal);
-        if [Signal::INT, Signal::HUP].iter().any(|it| signal == Some(it.as_raw())) {
+        // The signal may have reached only the command, as Ctrl-C does.
+        if status.as_ref().ok().and_then(ExitStatusExt::signal).is_some() {
             is_stopping.set(true);
         }
         // A shell exits at a signal, while its children may still be shutting down.

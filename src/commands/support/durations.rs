@@ -20,7 +20,7 @@ pub(crate) fn warn_of_ambiguous(mut matches: &ArgMatches, stderr: Stderr) {
                 "--ttl 0 makes the value expire immediately; write --ttl never to keep it",
             );
         }
-        if ttl.is_ok() || matches.try_get_one::<Duration>(id).is_ok() {
+        if ttl.is_ok() || id == "by_duration" || matches.try_get_one::<Duration>(id).is_ok() {
             let texts = matches.get_raw(id).into_iter().flatten();
             for warning in texts.filter_map(|text| values::duration_warning(text.to_str()?)) {
                 stderr.warning(&warning);

@@ -38,6 +38,14 @@ const CASES: &[Case] = &[
     ("f.csv", "id,2024\na,x\n", "--key-column id --value-column 2024", 2, "", "write 2 for"),
     ("f.csv", "a,b,v\nx|y,z,1\nx,y|z,2\n", COMPOUND, 0, "x|y|z=2", "line 2 has the key separator"),
     ("f.csv", "a,b,v\nx,y,1|2\n", COMPOUND, 0, "x|y=1|2", ""),
+    (
+        "f.csv",
+        "a,b,v\n1,23,x\n12,3,y\n",
+        "--key-column a,b --value-column v --key-separator=",
+        0,
+        "123=y",
+        "another width",
+    ),
     ("f.txt", "a,1\r\nb,2\r", "", 0, "a=1 b=2", ""),
     ("f.csv", "1\t\"Lee, Ann\"\n2\t\"Bo, Li\"\n", "", 0, "1=Lee, Ann 2=Bo, Li", "split at"),
     ("f.tsv", "a\t1\nb\t2\tnote\n", "--value-column 2", 8, "a=1", "3 columns, expected 2"),
@@ -92,6 +100,11 @@ fn printed_milliseconds_are_copied_or_reported() {
         let copied = node.run(&format!("produce b{day} f.jsonl --create=1"));
         let time = node.done(&format!("consume b{day} --exit-at-end --columns timestamp"));
         assert_eq!(time.starts_with(day), is_exact, "{time}");
-        assert_eq!(copied.stderr.contains("--time epoch-ms"), !is_exact, "{}", copied.stderr);
+        assert_eq!(
+            copied.stderr.contains("--time epoch-ms"),
+            day.starts_with("1970"),
+            "{}",
+            copied.stderr
+        );
     }
 }

@@ -57,6 +57,7 @@ fn truncation_reports_an_offset_that_it_cannot_check() {
 #[test]
 fn ambiguous_values_are_reported_or_refused() {
     let node = Node::start();
+    node.write("a.toml", "[collections.d]\nttl = \"5M\"\n");
     for (line, code, message) in [
         ("collection create a --retention 86400", 0, "read as a number of bytes"),
         ("collection alter a --retention 500M", 0, "read as a number of months"),
@@ -69,6 +70,10 @@ fn ambiguous_values_are_reported_or_refused() {
         ("put k v --ttl 5M", 0, "means months"),
         ("expire k --in 5M", 0, "means months"),
         ("collection alter a --ttl 1h30M", 0, "write 1h30m"),
+        ("collection alter a --retention 1h30M", 0, "write 1h30m"),
+        ("apply a.toml --dry-run", 0, "means months"),
+        ("reset-offset h --topic a --by-duration 5M --allow-new --dry-run", 0, "means months"),
+        ("consume a --exec true --processing-timeout 0", 2, "greater than 0"),
         ("collection alter a --ttl never", 0, ""),
         ("collection create c --ttl never", 2, "omit the setting"),
         ("collection create c --ttl forever", 2, "such as 30s"),

@@ -158,6 +158,14 @@ impl Follower for Embedded {
         })
     }
 
+    fn prepare_retry(&mut self, error: SqlError) -> Result<()> {
+        if error.code() != ErrorCode::UniqueViolation {
+            return Err(error);
+        }
+        let remedy = "if the type no longer has this unique index, drop the index from the table";
+        Err(SqlError::new(error.code(), format!("{error}; {remedy}")))
+    }
+
     fn changed(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
             self.db.feed(&self.collections, self.goal.revision)?.changed().await?;

@@ -23,6 +23,7 @@ use super::{
     source::{Chunk, Source},
     sticky::Sticky,
 };
+use crate::support::stderr::Stderr;
 
 /// Number of conditional puts that may wait for an earlier put in the same lane.
 pub(super) const PUTS_WAITING: usize = 1024;
@@ -121,6 +122,8 @@ pub(crate) struct Pipeline<'a> {
     pub(super) rejects: Option<Rejects>,
     pub(super) save: Option<Save<'a>>,
     progress: Progress,
+    /// Receives the warnings about single rows.
+    pub(super) stderr: Option<Stderr>,
     /// The time from which `--rate` counts.
     pub(super) started: Instant,
     /// Number of records that `--rate` has allowed so far.
@@ -153,6 +156,7 @@ impl<'a> Pipeline<'a> {
             rejects: None,
             save: None,
             progress,
+            stderr: None,
             started: Instant::now(),
             admitted: 0,
         }
@@ -212,6 +216,9 @@ impl<'a> Pipeline<'a> {
                     failure
                 }
             })?;
+            if let Some(stderr) = self.stderr {
+                source.report_doubts(stderr);
+            }
             self.items(items).await?;
             self.progress.set(self.read_to.offset, self.tally.written);
         }

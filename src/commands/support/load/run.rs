@@ -70,6 +70,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     }
     let progress = Progress::new(session.stderr.has_progress, source.size);
     let mut pipeline = Pipeline::new(link, options, progress);
+    pipeline.stderr = Some(session.stderr);
     let known = state.map_or_else(Rejected::default, |state| state.rejects);
     pipeline.with_rejects(open_rejects(job, known, source.header_row.as_deref())?);
     if let Some(state) = state {
@@ -105,7 +106,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     let tally = pipeline.tally();
     let offsets = pipeline.take_offsets();
     drop(pipeline);
-    source.doubts.get().into_iter().flatten().for_each(|doubt| session.stderr.warning(doubt));
+    source.report_doubts(session.stderr);
     let printed = offsets.map_or(Ok(()), |offsets| offsets.end(session.stderr));
     conclude(session, job, &tally, started.elapsed(), ended?, printed)
 }

@@ -3,7 +3,7 @@
 use std::{
     io::{self, BufRead as _},
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -21,6 +21,7 @@ use super::{
         spaced_name,
     },
 };
+use crate::support::stderr::Stderr;
 
 /// Size of the records that are passed on at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -36,8 +37,8 @@ pub(crate) struct Source {
     pub chunks: mpsc::Receiver<Chunk>,
     /// Number of skipped lines: empty ones and comments.
     pub skipped: Arc<AtomicU64>,
-    /// Warnings about single rows, once the input is read.
-    pub doubts: Arc<OnceLock<Vec<String>>>,
+    /// Warnings about single rows that are not reported yet.
+    pub doubts: Arc<Mutex<Vec<String>>>,
     /// The header row, if there is one.
     pub header_row: Option<Vec<u8>>,
     /// Warnings about the input.
@@ -49,6 +50,15 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Prints the warnings about the rows that were read since the last call.
+    pub(super) fn report_doubts(&self, stderr: Stderr) {
+        let doubts =
+            std::mem::take(&mut *self.doubts.lock().unwrap_or_else(PoisonError::into_inner));
+        for doubt in doubts {
+            stderr.warning(&doubt);
+        }
+    }
+
     /// Starts to read the input of a job in another thread: a pipe makes it wait for its writer and its first row, and
     /// signals must end that.
     ///
@@ -189,7 +199,7 @@ struct Ahead {
     kind: Kind,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
-    doubts: Arc<OnceLock<Vec<String>>>,
+    doubts: Arc<Mutex<Vec<String>>>,
     is_live: bool,
 }
 
@@ -223,8 +233,13 @@ enum Ended {
 impl Ahead {
     /// Reads until the input ends or fails, or until the receiver is dropped.
     fn run(mut self) {
+        let mut known = Vec::new();
         loop {
             let (chunk, ended) = self.chunk();
+            let doubts = self.reader.doubts(matches!(ended, Ended::Input));
+            let new = doubts.iter().filter(|doubt| !known.contains(*doubt));
+            self.doubts.lock().unwrap_or_else(PoisonError::into_inner).extend(new.cloned());
+            known = doubts;
             self.skipped.store(self.reader.skipped(), Ordering::Relaxed);
             let is_sent = chunk.is_empty() || self.sender.blocking_send(Ok(chunk)).is_ok();
             match ended {
@@ -259,10 +274,7 @@ impl Ahead {
                         return (chunk, Ended::Chunk);
                     }
                 }
-                Ok(None) => {
-                    let _set_once = self.doubts.set(self.reader.doubts());
-                    return (chunk, Ended::Input);
-                }
+                Ok(None) => return (chunk, Ended::Input),
                 Err(error) => return (chunk, Ended::Error(error)),
             }
         }

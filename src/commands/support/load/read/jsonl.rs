@@ -99,8 +99,8 @@ impl Reader for JsonLines {
         self.skipped
     }
 
-    fn doubts(&self) -> Vec<String> {
-        let text = "has a timestamp of 10 or 16 digits, which is not read as milliseconds: copy records without \
+    fn doubts(&self, _is_at_end: bool) -> Vec<String> {
+        let text = "has a timestamp whose unit is ambiguous: write RFC 3339, and copy records without \
                     --time epoch-ms";
         self.ambiguous_line.iter().map(|line| format!("line {line} {text}")).collect()
     }

@@ -90,8 +90,8 @@ pub trait Reader: Send {
     /// Returns the number of skipped lines: empty ones and comments.
     fn skipped(&self) -> u64;
 
-    /// Returns warnings about single rows, once the input has ended.
-    fn doubts(&self) -> Vec<String> {
+    /// Returns warnings about the rows that were read so far.
+    fn doubts(&self, _is_at_end: bool) -> Vec<String> {
         Vec::new()
     }
 

@@ -94,6 +94,9 @@ pub struct Table {
     total_line: Option<u64>,
     /// The first line in which a part of a compound key contains the key separator.
     ambiguous_key_line: Option<u64>,
+    /// Without a key separator: the widths of the first key's parts, and the first line with other widths.
+    key_widths: Option<Vec<usize>>,
+    uneven_key_line: Option<u64>,
     /// An empty value deletes its key.
     has_empty_tombstone: bool,
     /// The first line in which `""` deletes a key.
@@ -136,6 +139,8 @@ impl Table {
             skipped: 0,
             total_line: None,
             ambiguous_key_line: None,
+            key_widths: None,
+            uneven_key_line: None,
             has_empty_tombstone: false,
             empty_string_line: None,
             options,
@@ -334,6 +339,13 @@ impl Table {
                 {
                     self.ambiguous_key_line = Some(self.row_start.line + 1);
                 }
+                if separator.is_empty() {
+                    let widths = || parts.iter().rev().skip(1).map(|part| part.len());
+                    let first = self.key_widths.get_or_insert_with(|| widths().collect());
+                    if !widths().eq(first.iter().copied()) {
+                        self.uneven_key_line.get_or_insert(self.row_start.line + 1);
+                    }
+                }
                 Some(key)
             }
         };
@@ -376,14 +388,21 @@ impl Reader for Table {
         self.skipped
     }
 
-    fn doubts(&self) -> Vec<String> {
+    fn doubts(&self, is_at_end: bool) -> Vec<String> {
         let doubts = [
+            (
+                self.uneven_key_line,
+                "has key columns of another width, so different rows can get the same key: set a --key-separator",
+            ),
             (self.repeated_line, "repeats the header, as in joined files: such lines are skipped"),
             (
                 self.similar_line,
                 "looks like the header of a joined file with other columns: load each file separately",
             ),
-            (self.total_line, "looks like a row of totals, but is loaded as a record"),
+            (
+                self.total_line.filter(|_| is_at_end),
+                "looks like a row of totals, but is loaded as a record",
+            ),
             (
                 self.ambiguous_key_line,
                 "has the key separator in a key column, so different rows can get the same key: set another --key-separator",
