@@ -21,6 +21,7 @@ BEFORE = """\
 {"key":"persisted","value":"1","headers":[["prkdb.ttl-ms","3600000"]]}
 {"key":"expired","value":"1"}
 {"key":"deleted","value":"1"}
+{"key":"ended","value":"1"}
 {"key_b64":"/w==","value":"1","headers_b64":[["binary","/w=="]]}
 """
 WRONG = """\
@@ -29,6 +30,7 @@ WRONG = """\
 {"key":"corrected","value":"wrong"}
 {"key":"expired","value":"wrong","ttl_ms":1}
 {"key":"deleted","value":"wrong"}
+{"key":"ended","value":"wrong"}
 {"key_b64":"/w==","value":"wrong"}
 """
 
@@ -44,7 +46,7 @@ def check(cluster: Cluster) -> None:
     cluster.run("produce prices --format jsonl", BEFORE)
     point = json.loads(cluster.run("archive sync -o json"))["time"]
     cluster.run("batch-put -c prices --format jsonl", WRONG)
-    for line in "put corrected 2", "put brief 2 --ttl 1s", "delete deleted", "persist persisted":
+    for line in "put corrected 2", "put brief 2 --ttl 1s", "delete deleted", "expire ended", "persist persisted":
         cluster.run(f"{line} -c prices")
     wait_until("two values have expired", lambda: cluster.run(HISTORY).count("prkdb.op") == 2)
     times = [row["timestamp"] for row in map(json.loads, cluster.run(HISTORY).splitlines()) if row["value"] == "wrong"]

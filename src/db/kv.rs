@@ -217,8 +217,9 @@ impl Kv {
         if ttl == Ttl::Never && leaf.expires_ms == NEVER {
             return Ok(None);
         }
+        let now_ms = self.db.engine().clock.wall_ms();
         // The clone counts a reference.
-        Ok(Some(shard.renewal((partition, collection), key.clone(), leaf, ttl)?))
+        Ok(Some(shard.renewal((partition, collection), key.clone(), leaf, ttl, now_ms)?))
     }
 
     /// Deletes a key. If it has no value, nothing is written and `existed` is false.

@@ -129,7 +129,8 @@ fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records(
     let node = Node::start_in(home);
     node.done("backup create b --skip-damaged");
     node.done("backup restore b --collection default --as copy");
-    assert_eq!(node.run("backup restore b --collection events --as partial").code, 12);
+    let partial = node.run("backup restore b --collection events --as partial");
+    assert!(partial.code == 12 && partial.stderr.contains("--data-dir"), "{}", partial.stderr);
     let home = node.killed();
     fs::remove_dir_all(home.dir.path().join("d")).unwrap();
     assert_eq!(home.run("backup restore b --data-dir d").code, 0);

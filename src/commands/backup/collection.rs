@@ -77,8 +77,14 @@ pub(crate) async fn restore(
     // Each step gets the whole timeout, because restoring and copying a large backup take a while.
     let timely = || cluster.with_deadline(session.deadline());
     let partial = create_partial(session, &timely(), target, request).await?;
-    let incomplete = |error| {
-        let again = if partial == target { "" } else { "run the command again, or " };
+    let incomplete = |error: ClientError| {
+        let again = match error.code() {
+            ErrorCode::Corrupt => {
+                "to read past the damage, restore with --data-dir. Keep the copy, or "
+            }
+            _ if partial == target => "",
+            _ => "run the command again, or ",
+        };
         failed(error).hint(format!(
             "the copy is incomplete; {again}remove it with: prkdb collection drop {partial}"
         ))

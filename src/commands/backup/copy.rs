@@ -81,7 +81,12 @@ pub(super) async fn copy(from: Place<'_>, to: Place<'_>, clock: &dyn Clock) -> R
     let producer = Producer::open(cluster, target, writing).await?;
     let mut time = TargetTime { target: to, clock, reading: None };
     let mut expired = 0;
-    while let Some(record) = consumer.next().await.transpose()? {
+    while let Some(record) = consumer.next().await {
+        if record.is_err() {
+            // The partial copy keeps the records that were read before the error.
+            producer.close().await?;
+        }
+        let record = record?;
         let expiry = record.key.as_deref().and_then(|key| expiries.get(key));
         let mut ttl = None;
         if let Some((_, expires_ms)) = expiry.filter(|(version, _)| *version == record.offset) {

@@ -84,7 +84,9 @@ pub(super) async fn serve(
         }
         // A slice would pin the whole message.
         let key = bytes::Bytes::copy_from_slice(&request.key);
-        let write = handle.shard.renewal((place.partition, route.collection.id), key, leaf, ttl)?;
+        let now_ms = context.node.clock().wall_ms();
+        let write =
+            handle.shard.renewal((place.partition, route.collection.id), key, leaf, ttl, now_ms)?;
         let value_bytes = match &write {
             WriteRequest::Put { value, .. } => value.len(),
             _ => 0,

@@ -12,7 +12,7 @@ use crate::{
 
 impl Shard {
     /// Returns a write that sets a key's time to live: a copy of its record, or a tombstone for
-    /// zero. It is conditional on the key's version.
+    /// zero, which has the timestamp `now_ms`. It is conditional on the key's version.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -22,6 +22,7 @@ impl Shard {
         key: Bytes,
         leaf: Leaf,
         ttl: Ttl,
+        now_ms: i64,
     ) -> Result<WriteRequest, StorageError> {
         let (producer, condition) = (None, Condition::IfVersion(leaf.version));
         let (found, headers) = self.record(leaf)?;
@@ -31,7 +32,7 @@ impl Shard {
                 partition,
                 collection,
                 key,
-                timestamp_ms,
+                timestamp_ms: now_ms,
                 producer,
                 condition,
             });
