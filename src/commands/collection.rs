@@ -331,6 +331,7 @@ async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
     let RenameArgs { name, new_name } = args;
     let client = session.client().await?;
     let warning = consumers::warning(&client, name).await;
+    let client = client.with_deadline(session.deadline());
     let renamed = session.writing(client.rename_collection(name, new_name)).await;
     let collection = renamed.map_err(|error| session::failure(&error))?;
     if let Some(warning) = warning {
@@ -393,6 +394,7 @@ async fn drop(session: &mut Session, args: &DropArgs) -> Result {
     session.confirmation.severe(&what, &args.name, args.confirm.as_deref())?;
     let client = session.client().await?;
     let warning = consumers::warning(&client, &args.name).await;
+    let client = client.with_deadline(session.deadline());
     let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
     let is_changed = match session.writing(client.drop_collection(&args.name)).await {
         Ok(()) => true,

@@ -163,13 +163,25 @@ impl Api {
         let (head, body) = request.into_parts();
         let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
         let name = format!("{} {}", route.method, route.path);
-        let caller = Users::identify(&self.node, origin, credential, &name).await?;
-        let client = Client::of_http(&self.node, &caller);
-        client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
-        let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
-        if let Some(metered) = &metered {
-            metered.take_turn(&self.limits).await?;
+        let length = body.size_hint().lower();
+        let admitted: Result<_> = async {
+            let caller = Users::identify(&self.node, origin, credential, &name).await?;
+            let client = Client::of_http(&self.node, &caller);
+            client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
+            let metered = Metered::of(&self.node, client, route, length);
+            if let Some(metered) = &metered {
+                metered.take_turn(&self.limits).await?;
+            }
+            Ok((caller, metered))
         }
+        .await;
+        let (caller, metered) = match admitted {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                limits::discard(&head.headers, body).await;
+                return Err(refusal);
+            }
+        };
         let (body, _room) = self.limits.read(&head.headers, body).await?;
         if let Some(metered) = &metered {
             metered.charge_body(body.len());

@@ -33,7 +33,11 @@ const STREAMS_MAX: usize = 64;
 /// The remaining connections are for probes, and for refusals.
 pub(super) const CALLS_MAX: usize = HTTP_CONNECTIONS_MAX - STREAMS_MAX - 32;
 /// Calls that wait for a rate or for a record. The others remain for requests that can be served at once.
-const WAITING_CALLS_MAX: usize = CALLS_MAX - 64;
+const WAITING_CALLS_MAX: usize = CALLS_MAX - 32;
+/// Those of them that wait for a record.
+const POLLS_MAX: usize = WAITING_CALLS_MAX - 32;
+/// How long the body of a refused request is read.
+const DISCARD_TIME_MAX: Duration = Duration::from_secs(2);
 /// Pages that are being read, bodies of requests, and answers that clients have not read yet.
 const BYTES_MAX: usize = 256 << 20;
 /// Pages have half of the limit to themselves, so that a queue of reads does not keep out writes. Each takes up to
@@ -49,6 +53,7 @@ pub(super) struct Limits {
     node: Arc<Node>,
     calls: Arc<Semaphore>,
     waiting_calls: Arc<Semaphore>,
+    polls: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     pages: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
@@ -68,10 +73,10 @@ impl AsRef<[u8]> for Held {
 
 impl Limits {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        let [calls, waiting_calls, streams, pages, bytes] =
-            [CALLS_MAX, WAITING_CALLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX / 2]
+        let [calls, waiting_calls, polls, streams, pages, bytes] =
+            [CALLS_MAX, WAITING_CALLS_MAX, POLLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX / 2]
                 .map(|count| Arc::new(Semaphore::new(count)));
-        Self { node, calls, waiting_calls, streams, pages, bytes }
+        Self { node, calls, waiting_calls, polls, streams, pages, bytes }
     }
 
     pub(super) fn call(&self) -> Result<OwnedSemaphorePermit> {
@@ -85,6 +90,14 @@ impl Limits {
             names::HTTP_CONNECTIONS,
         );
         self.take(&self.waiting_calls, 1, limit)
+    }
+
+    pub(super) fn poll(&self) -> Result<OwnedSemaphorePermit> {
+        self.take(
+            &self.polls,
+            1,
+            (POLLS_MAX, "requests that wait for a record", names::HTTP_CONNECTIONS),
+        )
     }
 
     pub(super) fn stream(&self) -> Result<OwnedSemaphorePermit> {
@@ -160,5 +173,13 @@ impl Limits {
             return Err(Failure::of(ErrorCode::MessageTooLarge, message).into());
         }
         Ok((bytes.into(), room))
+    }
+}
+
+/// Discards the body of a refused request. A client that is still sending would otherwise see a reset instead of the refusal.
+pub(super) async fn discard(headers: &HeaderMap, mut body: Incoming) {
+    if !headers.contains_key(EXPECT) {
+        let reading = async { while let Some(Ok(_)) = body.frame().await {} };
+        let _is_complete = timeout(DISCARD_TIME_MAX, reading).await;
     }
 }

@@ -138,20 +138,29 @@ fn first_offset(route: &Route, partition: u32) -> Option<u64> {
 async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
     let from = call.query.read("from", |text| place(call, text))?;
-    let is_resumed = only.is_none() && after.is_some();
-    let known = match (after, call.query.get::<String>("group")?) {
+    // From `first_added` on, a partition without an offset was added after the reader began.
+    let (known, first_added) = match (after, call.query.get::<String>("group")?) {
         (Some(after), _) => {
             let (position, id) = Position::parse(&after)?;
             if let Some(id) = id {
                 id.expect(CollectionId::current(client, &call.name).await?, &call.name)?;
             }
-            position.0
+            // The ID of an event has every partition that existed when its stream began.
+            let after_last = position
+                .0
+                .keys()
+                .next_back()
+                .filter(|_| id.is_none())
+                .map_or(0, |last| last.saturating_add(1));
+            (position.0, only.is_none().then_some(after_last))
         }
         (None, Some(group)) => {
-            let committed = client.fetch_offsets(&group, &call.name).await?.offsets;
-            committed.into_iter().map(|commit| (commit.partition, commit.offset)).collect()
+            let committed = client.latest().fetch_offsets(&group, &call.name).await?;
+            let offsets = committed.offsets.iter().map(|commit| (commit.partition, commit.offset));
+            let has_begun = committed.partitions_at_start > 0 && !committed.offsets.is_empty();
+            (offsets.collect(), has_begun.then_some(committed.partitions_at_start))
         }
-        (None, None) => BTreeMap::new(),
+        (None, None) => (BTreeMap::new(), None),
     };
     let mut items = client.latest().list_offsets(&call.name, Vec::new()).await?;
     if let Some(missing) = known.keys().chain(&only).find(|number| **number as usize >= items.len())
@@ -180,9 +189,9 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
     let until = until.map(|(until, _)| until.0).unwrap_or_default();
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());
     // If records of a new partition were removed before its reader saw it, that is reported as for any other partition.
-    let route = call.api.node.route(&call.name).ok().filter(|_| is_resumed);
+    let route = call.api.node.route(&call.name).ok();
     for Item { partition, log_start, log_end, offset, held, .. } in items {
-        let added = route.as_ref().filter(|_| known.range(partition..).next().is_none());
+        let added = route.as_ref().filter(|_| first_added.is_some_and(|first| partition >= first));
         let first = added.and_then(|route| first_offset(route, partition));
         let next = known.get(&partition).copied().or(first).unwrap_or(if from.is_some() {
             offset
@@ -238,7 +247,7 @@ pub(super) async fn read(call: Call) -> Result {
     fill(&call, &mut position, ends, &selection, &mut page).await?;
     if let Some(wait) = wait.filter(|_| page.is_empty()) {
         page.release();
-        let _permit = call.api.limits.waiting_call()?;
+        let _permits = (call.api.limits.poll()?, call.api.limits.waiting_call()?);
         let mut consumer = position.follow(&call).await?;
         let first = timeout(wait.min(WAIT_MAX), consumer.next_batch()).await;
         if let Some(batch) = first.ok().transpose()?.flatten() {

@@ -113,12 +113,13 @@ test("printed records are appended to a collection with another partition count"
 test("a reader finds new partitions, and is told if their records were removed", async (t) => {
   const node = await start(t);
   await node.prkdb("collection create c --partitions 1 --no-index");
+  await node.prkdb("consume c --group g --exit-at-end");
   const waiting = node.json("collections/c/records?after=0:0&wait=50s");
   await node.prkdb("collection alter c --partitions 3 --yes");
   await node.append("c/records?partition=2", [{ value: "first" }]);
   assert.equal((await waiting).next, "0:0,1:0,2:1");
   await node.prkdb("collection truncate c --before latest --yes");
-  assert.equal((await node.api("collections/c/records?after=0:0")).status, 416);
+  for (const query of ["after=0:0", "group=g"]) assert.equal((await node.api(`collections/c/records?${query}`)).status, 416);
   assert.equal((await node.api("collections/c/records?after=0:0&partition=0")).status, 200);
 });
 

@@ -157,17 +157,17 @@ def test_a_small_write_passes_the_debt_of_a_bulk_load(secured):
     assert node.http("collections/t/keys/k", LARGE * 10)[0] == 200
     code, throttle_ms = node.connect("ads").produce(b"v")
     assert code == 0 and throttle_ms > 1000
-    assert node.http("collections/t/keys/k", LARGE)[0] == 429
+    assert node.http("collections/t/keys/k", LARGE * 10)[0] == 429
 
 
 def test_throttled_http_requests_leave_room_for_other_users(secured):
     node, key = secured(1), "collections/t/keys/k"
-    users = ["bob", "eve", "joe"]
+    users = ["bob", "eve", "joe", "sue"]
     for user in users:
         node.tokens[user] = node.run(f"user create {user} --role owner:t").strip()
         node.run(f"quota set --user {user} --write-rate 10")
-    with ThreadPoolExecutor(180) as pool:
-        calls = [pool.submit(node.http, key, b"v", user=user) for user in users * 60]
+    with ThreadPoolExecutor(210) as pool:
+        calls = [pool.submit(node.http, key, b"v", user=user) for user in users * 52]
         assert any(b"requests that wait for a rate" in call.result()[1] for call in as_completed(calls))
         assert node.http(key, b"v", user="ann")[0] == 200
         for user in users:

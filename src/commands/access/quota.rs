@@ -136,7 +136,11 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
             rates.unwrap_or_default();
         if user != "*" && [args.write_rate, args.read_rate].contains(&Some(0)) {
             let listed = client.latest().list_quotas(false).await.unwrap_or_default();
-            if listed.rates.iter().any(|rates| rates.user == "*") {
+            if listed.rates.iter().any(|rates| {
+                rates.user == "*"
+                    && (write.is_none() && rates.write_rate_bytes.is_some()
+                        || read.is_none() && rates.read_rate_bytes.is_some())
+            }) {
                 session.stderr.warning(&format!(
                     "the default rates apply where {user} has none: prkdb quota list"
                 ));

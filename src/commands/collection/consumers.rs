@@ -7,21 +7,20 @@ use prkdb_client::Client;
 use tokio::time::timeout;
 
 /// A shard without a leader must not hold up the change.
-const LOOKUP_TIME_MAX: Duration = Duration::from_secs(1);
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
+const ADVICE: &str = "Stop their Kafka consumers before you use the name again, or they skip records of the new collection";
 
 /// Returns the warning for a collection that active groups read, if the node serves Kafka clients.
 pub(super) async fn warning(client: &Client, name: &str) -> Option<String> {
-    let lookup = async {
-        client.latest().status().await.ok()?.node.filter(|node| !node.kafka_address.is_empty())?;
-        client.list_groups().await.ok()
+    let status = timeout(LOOKUP_TIME_MAX, Box::pin(client.latest().status())).await.ok()?.ok()?;
+    status.node.filter(|node| !node.kafka_address.is_empty())?;
+    let Ok(Ok(mut groups)) = timeout(LOOKUP_TIME_MAX, Box::pin(client.list_groups())).await else {
+        return Some(format!("cannot list the groups that were reading '{name}'. {ADVICE}"));
     };
-    let mut groups = timeout(LOOKUP_TIME_MAX, Box::pin(lookup)).await.ok()??;
     groups.retain(|it| {
         it.members > 0 && it.collections.iter().any(|of| of.eq_ignore_ascii_case(name))
     });
     let names: Vec<String> = groups.into_iter().map(|group| group.name).collect();
-    (!names.is_empty()).then(|| format!(
-        "these groups were reading '{name}': {}. Stop their Kafka consumers before you use the name again, or they skip records of the new collection",
-        names.join(", ")
-    ))
+    (!names.is_empty())
+        .then(|| format!("these groups were reading '{name}': {}. {ADVICE}", names.join(", ")))
 }

@@ -11,6 +11,26 @@ pub(super) const NO_QUORUM: &str = "no_quorum";
 /// Codes of problems that follow from others.
 pub(super) const SYMPTOMS: [&str; 2] = ["leaderless_shard", "leader_unreachable"];
 
+/// Returns the problem of a node that is not running, or is still starting.
+fn node_down(node: &Asked, failure: &crate::failure::Failure) -> wire::Reason {
+    let (state, hint) = if failure.code() == ErrorCode::Replaying.name() {
+        ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
+    } else {
+        (
+            "does not respond",
+            format!("start the node; if its data is lost: prkdb member replace {}", node.id),
+        )
+    };
+    wire::Reason {
+        severity: wire::Severity::Degraded.into(),
+        code: "node_down".to_owned(),
+        node: Some(node.id),
+        message: format!("node {} ({}) {state}: {}", node.id, node.address, failure.message()),
+        hint,
+        ..Default::default()
+    }
+}
+
 /// Returns the problems that nodes report, and the nodes that do not answer, without duplicates. The worst come
 /// first, and among them causes before their symptoms.
 pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
@@ -26,30 +46,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
                 hint: "stop it before clients write there; then start it with an empty directory and --join".to_owned(),
                 ..Default::default()
             }],
-            Err(failure) if failure.code() == ErrorCode::Replaying.name() => vec![wire::Reason {
-                severity: wire::Severity::Degraded.into(),
-                code: "node_down".to_owned(),
-                node: Some(node.id),
-                message: format!("node {} ({}) is not ready: {}", node.id, node.address, failure.message()),
-                hint: "wait for the node; if it does not become ready, read its log".to_owned(),
-                ..Default::default()
-            }],
-            Err(failure) => vec![wire::Reason {
-                severity: wire::Severity::Degraded.into(),
-                code: "node_down".to_owned(),
-                node: Some(node.id),
-                message: format!(
-                    "node {} ({}) does not respond: {}",
-                    node.id,
-                    node.address,
-                    failure.message()
-                ),
-                hint: format!(
-                    "start the node; if its data is lost: prkdb member replace {}",
-                    node.id
-                ),
-                ..Default::default()
-            }],
+            Err(failure) => vec![node_down(node, failure)],
         };
         for reason in found {
             if !all.contains(&reason) {

@@ -115,7 +115,7 @@ impl Cluster<'_> {
             let guard = group.begin_change().await?;
             let change = for_passed_vote(&guard.replicas, from, to)
                 .map_err(|node| format!("the replicas of node {node} are changing"))?;
-            if !self.is_up(to) {
+            if !self.is_up(to) || self.has_full_disk(to) {
                 return Err(ChangeError::Behind(to).into());
             }
             Ok(guard.apply(change).await?)
