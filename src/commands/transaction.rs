@@ -91,8 +91,12 @@ async fn list(session: &mut Session) -> Result {
 
 async fn abort(session: &mut Session, id: &str) -> Result {
     let client = session.client().await?;
-    let open =
-        client.latest().list_transactions().await.map_err(|error| session::failure(&error))?;
+    let open = client.latest().list_transactions().await.map_err(|error| match error.code() {
+        ErrorCode::PermissionDenied => {
+            session::failure(&error).hint("an abort needs the role admin")
+        }
+        _ => session::failure(&error),
+    })?;
     let listed = open.iter().find(|transaction| transaction.id == id).ok_or_else(|| {
         Failure::of(ErrorCode::KeyNotFound, format!("'{id}' has no open transaction"))
             .hint("prkdb transaction list")

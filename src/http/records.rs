@@ -134,12 +134,13 @@ fn first_offset(route: &Route, partition: u32) -> Option<u64> {
     }
 }
 
-/// Returns where a read begins, and where it ends.
-async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
-    let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
-    let from = call.query.read("from", |text| place(call, text))?;
-    // From `first_added` on, a partition without an offset was added after the reader began.
-    let (known, first_added) = match (after, call.query.get::<String>("group")?) {
+/// Returns the offsets of a reader, and the number from which a partition without one was added after the reader began.
+async fn known_offsets(
+    call: &Call,
+    after: Option<String>,
+) -> Result<(BTreeMap<u32, u64>, Option<u32>)> {
+    let (client, only) = (call.client(), call.query.bytes("partition"));
+    Ok(match (after, call.query.get::<String>("group")?) {
         (Some(after), _) => {
             let (position, id) = Position::parse(&after)?;
             if let Some(id) = id {
@@ -161,12 +162,20 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
             (offsets.collect(), has_begun.then_some(committed.partitions_at_start))
         }
         (None, None) => (BTreeMap::new(), None),
-    };
+    })
+}
+
+/// Returns where a read begins, and where it ends.
+async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
+    let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
+    let from = call.query.read("from", |text| place(call, text))?;
+    let (known, first_added) = known_offsets(call, after).await?;
     let mut items = client.latest().list_offsets(&call.name, Vec::new()).await?;
     if let Some(missing) = known.keys().chain(&only).find(|number| **number as usize >= items.len())
     {
         let message = format!("collection '{}' has no partition {missing}", call.name);
-        return Err(Failure::of(ErrorCode::PartitionNotFound, message).into());
+        let hint = "if a recovery has lost the partition, remove it from the position";
+        return Err(Failure::of(ErrorCode::PartitionNotFound, message).hint(hint).into());
     }
     items.retain(|item| only.is_none_or(|only| only == item.partition));
     if items.len() > PARTITIONS_MAX {
@@ -249,8 +258,9 @@ pub(super) async fn read(call: Call) -> Result {
         page.release();
         let _permits = (call.api.limits.poll()?, call.api.limits.waiting_call()?);
         let mut consumer = position.follow(&call).await?;
-        let first = timeout(wait.min(WAIT_MAX), consumer.next_batch()).await;
-        if let Some(batch) = first.ok().transpose()?.flatten() {
+        let first = timeout(wait.min(WAIT_MAX), consumer.next_batch());
+        let first = call.api.stop.run_until_cancelled(first).await;
+        if let Some(batch) = first.and_then(std::result::Result::ok).transpose()?.flatten() {
             if !position.0.contains_key(&batch.partition) {
                 // Several partitions may have been added, and the next position must have them all.
                 drop((batch, consumer));

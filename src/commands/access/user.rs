@@ -149,7 +149,12 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         }
         Command::Password { name, remove } => {
             let password = if remove { String::new() } else { ask_password(session, &name)? };
-            AlterUserRequest { password: Some(password), ..change(name) }
+            let notice = format!(
+                "tokens and console sessions stay valid; to revoke them, see: prkdb token list --user {name}"
+            );
+            alter(session, AlterUserRequest { password: Some(password), ..change(name) }).await?;
+            session.stderr.notice(&notice);
+            return Ok(());
         }
     };
     alter(session, request).await

@@ -49,7 +49,9 @@ export async function request(path, query = {}, options = {}) {
   });
   if (response.ok) return response;
   const other = { code: "http", message: `The response has status ${response.status}.`, retryable: response.status >= 500 };
-  throw new ApiError((await response.json().catch(() => null))?.error ?? other);
+  const error = (await response.json().catch(() => null))?.error;
+  // Without an error document, the status comes from a proxy.
+  throw !error && options.method && response.status >= 500 ? lostResponse(options) : new ApiError(error ?? other);
 }
 
 /** @type {<T>(path: string, query?: Query, options?: Options) => Promise<T>} */

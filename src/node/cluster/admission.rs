@@ -185,16 +185,7 @@ impl Cluster<'_> {
         self.node.check_leads(0)?;
         let from = asks.from.clone().unwrap_or_default();
         let id = from.node_id;
-        if from.protocol != PROTOCOL {
-            let message = format!("node {id} uses a different version of the peer protocol");
-            return Err(mismatch(message).with_hint("run the same release on all nodes"));
-        }
-        check_member(&self.node.catalog(), &from)?;
-        if !from.cluster_id.is_empty() && from.cluster_id != self.node.cluster_id().as_slice() {
-            return Err(mismatch(format!(
-                "the data directory of node {id} belongs to another cluster"
-            )));
-        }
+        self.check_compatible(&from)?;
         if self.candidates.known().leaving.contains(&id) {
             // The membership is not decided yet.
             return Ok(id);
@@ -257,6 +248,22 @@ impl Cluster<'_> {
             self.node.wake.all();
         }
         Ok(id)
+    }
+
+    /// Refuses a node of another cluster, or of a version that cannot be a member.
+    fn check_compatible(self, from: &v1::Introduction) -> Result<(), Failure> {
+        let id = from.node_id;
+        if from.protocol != PROTOCOL {
+            let message = format!("node {id} uses a different version of the peer protocol");
+            return Err(mismatch(message).with_hint("run the same release on all nodes"));
+        }
+        check_member(&self.node.catalog(), from)?;
+        if !from.cluster_id.is_empty() && from.cluster_id != self.node.cluster_id().as_slice() {
+            return Err(mismatch(format!(
+                "the data directory of node {id} belongs to another cluster"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns whether a former member's ID now belongs to another machine. A repair of the former would evict the latter.

@@ -161,9 +161,11 @@ pub(super) async fn change(
                 }
                 other => other.as_ref().map(|(row, _)| row.clone()),
             };
+            let (history, was_recovered) =
+                (metadata_history(node), node.last_loss(|shard| shard == 0) > 0);
             let (next, is_own) = match known {
-                Some(row) if row.is_from_other_history(cluster(node), metadata_history(node)) => {
-                    (Ok(row.restored(new_producer()?, metadata_history(node))), false)
+                Some(row) if row.is_from_other_history(cluster(node), history, was_recovered) => {
+                    (Ok(row.restored(new_producer()?, history)), false)
                 }
                 known => (step(known, term), true),
             };

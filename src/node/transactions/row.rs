@@ -167,10 +167,16 @@ impl Row {
 
     /// Returns whether a restore or a recovery may have lost a part of its producer's work. If the metadata shard went back in
     /// time, even an idle row may be missing the beginning of a transaction, or a successor.
-    pub(super) fn is_from_other_history(&self, cluster: u32, metadata_history: u32) -> bool {
+    pub(super) fn is_from_other_history(
+        &self,
+        cluster: u32,
+        metadata_history: u32,
+        was_recovered: bool,
+    ) -> bool {
         let has_lost_records = self.number > 0 && self.cluster != cluster;
         match self.metadata_history {
-            0 => has_lost_records,
+            // Before version 0.1.6, only a transaction stored its history.
+            0 => has_lost_records || (self.number == 0 && was_recovered),
             own => own != metadata_history || (has_lost_records && self.phase() == Phase::Open),
         }
     }

@@ -68,7 +68,7 @@ pub(crate) async fn pending_rows(
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let mut group = store::read_commits(&context.node, name, &[]).await?;
     let (begun, mut attempts) =
-        (BTreeSet::from_iter(keys.iter().map(|key| key.collection)), Attempts::default());
+        (keys.iter().map(|key| key.collection).collect::<BTreeSet<_>>(), Attempts::default());
     // Written outside the transaction, because members cannot join while the group's own row is pending.
     while begun.iter().any(|id| group.begins_with_commit(*id)) {
         let edit = Edit { begun: begun.clone(), ..Edit::default() };
