@@ -87,8 +87,10 @@ fn group_commits_only_records_whose_command_succeeded() {
 #[test]
 fn signal_lets_the_command_finish_and_a_kill_takes_it_along() {
     let (node, line) = (with_records(3), "consume c --group g --exit-at-end --exec");
-    let mut stopped =
-        node.spawn_script(line, &format!("{NOTE}; kill $PPID; sleep 0.1; echo finished >> seen"));
+    let mut stopped = node.spawn_script(
+        line,
+        &format!("{NOTE}; kill $PPID; kill $PPID; sleep 0.1; echo finished >> seen"),
+    );
     assert_eq!(stopped.wait(), Some(143));
     let both = node.run_script(line, "kill $PPID; sleep 1; kill $$");
     assert!(both.code == 143 && !both.stderr.contains("reset-offset"), "{}", both.stderr);

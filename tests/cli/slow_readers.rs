@@ -107,3 +107,14 @@ fn member_fails_if_each_buffer_takes_longer_than_the_processing_timeout() {
     }
     assert_eq!(child.wait().unwrap().code(), Some(5));
 }
+
+#[test]
+fn last_commit_waits_for_a_paused_node() {
+    let (node, mut child, mut stdout) = blocked_member("-n 550 --timeout 3s");
+    node.signal("STOP");
+    stdout.read_exact(&mut vec![0; 550 * LINE_BYTES]).unwrap();
+    let paused = Instant::now();
+    wait_until("a commit has timed out", || paused.elapsed() > Duration::from_secs(4));
+    node.signal("CONT");
+    assert_eq!((child.wait().unwrap().code(), committed(&node).as_str()), (Some(0), "550"));
+}

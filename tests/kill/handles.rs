@@ -93,6 +93,9 @@ async fn dropped_transactions_do_not_use_up_the_snapshots_of_a_node() {
     for _ in 0..1100 {
         client.begin().get("out", "key").await.unwrap();
     }
+    let metrics = client.metrics().await.unwrap();
+    let rejections = metrics.lines().find(|line| line.contains("transaction-snapshots"));
+    assert!(rejections.is_none_or(|line| line.ends_with(" 0")), "{rejections:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

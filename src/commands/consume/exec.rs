@@ -137,7 +137,13 @@ impl Handler<'_> {
         let limit = self.args.processing_timeout();
         let mut overdue = pin!(sleep(limit));
         let mut signal = None;
+        let mut signalled = Instant::now();
         let code = loop {
+            let is_signalled = signal.is_some();
+            let signals = &mut self.signals;
+            let next_signal = async move {
+                if is_signalled { signals.second(signalled).await } else { signals.next().await }
+            };
             tokio::select! {
                 status = &mut exited => break process_group::exit_code(status?),
                 () = &mut overdue => {
@@ -145,7 +151,8 @@ impl Handler<'_> {
                     let message = format!("--exec: the command was killed after {limit} at {place}");
                     return Err(Failure::command_failed(message).hint("raise --processing-timeout").into());
                 }
-                code = self.signals.next() => {
+                code = next_signal => {
+                    signalled = Instant::now();
                     if signal.replace(code).is_some() {
                         return Err(Stop::Quiet(code));
                     }

@@ -112,7 +112,8 @@ impl Source {
 
     pub(super) async fn leave(self) -> Result {
         let Self::Group(member) = self else { return Ok(()) };
-        Ok(member.leave().await.map_err(|error| session::failure(&error))?)
+        let hint = "the last commit has failed, so the next run may repeat some records";
+        Ok(member.leave().await.map_err(|error| session::failure(&error).hint(hint))?)
     }
 }
 

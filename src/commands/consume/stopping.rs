@@ -26,10 +26,13 @@ pub(super) fn signalled() -> Option<u8> {
 pub(super) async fn watch(mut signals: Signals, stderr: Stderr) {
     let code = signals.next().await;
     SIGNAL.store(code, Ordering::Relaxed);
+    let first = tokio::time::Instant::now();
     let progress = || (written_bytes(), taken_bytes());
     loop {
         let before = progress();
-        if tokio::time::timeout(CLEARING_UP, signals.next()).await.is_ok() || progress() == before {
+        if tokio::time::timeout(CLEARING_UP, signals.second(first)).await.is_ok()
+            || progress() == before
+        {
             let warning = tokio::task::spawn_blocking(move || warn_of_cut_record(stderr));
             let _blocked = tokio::time::timeout(WARNING_TIMEOUT, warning).await;
             #[expect(clippy::exit, reason = "the main thread may be blocked in a write")]

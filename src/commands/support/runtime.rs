@@ -19,6 +19,8 @@ use crate::support::session::Session;
 pub(crate) const CLEARING_UP: Duration = Duration::from_secs(5);
 /// Time to wait for the reader of stdout after a signal.
 const STUCK: Duration = Duration::from_secs(2);
+/// Signals within this time count as one.
+const SAME_REQUEST: Duration = Duration::from_millis(500);
 
 /// Runs a command on the calling thread.
 ///
@@ -130,6 +132,17 @@ impl Signals {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
         })
+    }
+
+    /// Waits for a second signal after one at `first`. An immediate one is part of the same request, because `timeout`
+    /// signals both its child and its process group.
+    pub async fn second(&mut self, first: tokio::time::Instant) -> u8 {
+        loop {
+            let code = self.next().await;
+            if first.elapsed() >= SAME_REQUEST {
+                return code;
+            }
+        }
     }
 
     /// Waits for a signal; returns the exit code for it.
