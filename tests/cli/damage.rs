@@ -158,6 +158,36 @@ fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records(
     assert_eq!(read(&Node::start_in(home), 0).0, COUNT);
 }
 
+/// The cleaner skipped a damaged segment even if the damaged records were deleted, so backups failed for ever.
+#[test]
+fn backups_succeed_again_after_the_damaged_records_are_deleted() {
+    let node = Node::start();
+    node.write("rows.csv", lines(COUNT, |number| format!("k{number},{number:0100}")));
+    node.done("batch-put rows.csv --format delimited");
+    for (number, name) in [(0, "dropped"), (1, "trimmed")] {
+        node.write("line", text(number));
+        node.done(&format!("produce {name} line --format lines --create=1"));
+    }
+    node.done("put -c trimmed kept v");
+    node.done("snapshot create");
+    let keys = node.done("scan");
+    let home = crate::archive::stopped(node);
+    let path = crate::directory::segments(&home).remove(0);
+    assert_eq!(turn_bits(&path), 2);
+    let node = Node::start_in(home);
+    node.done("collection drop dropped --confirm dropped");
+    assert_eq!(node.run("backup create b").code, 12);
+    node.done("collection truncate trimmed --before 1 --yes");
+    wait_until("the segment is cleaned", || {
+        node.done("snapshot create");
+        !path.exists()
+    });
+    let node = node.restart("-TERM", Some(0));
+    node.done("backup create b");
+    node.done("status --fail-on critical");
+    assert_eq!((node.done("scan"), node.done("get -c trimmed kept")), (keys, "v\n".to_owned()));
+}
+
 #[test]
 fn a_reader_that_meets_damage_has_the_logs_read() {
     let node = Node::start_with(damaged(), &["--scrub-every", "0", "--log-format", "text"]);

@@ -322,10 +322,11 @@ impl Writer {
         let recovery = node.fencing().number();
         if journal.newest.recovery > recovery {
             let message =
-                "the archive belongs to a cluster that was recovered without this node".to_owned();
+                "the archive belongs to a cluster that was recovered without this node, and writes to this node do not reach that cluster".to_owned();
             return Err(conflict(
                 message,
-                "stop this node, and start it with an empty directory and --join",
+                "stop this node now, and keep its data directory, which may have writes that the other cluster has lost. \
+                 If the other cluster was only a trial of a repaired copy, start this node with a new URL for --archive",
             ));
         }
         if is_damaged || journal.newest.recovery < recovery {

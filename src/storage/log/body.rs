@@ -39,13 +39,24 @@ pub enum BodyFault {
 /// # Errors
 /// The part that fails verification.
 pub fn decode_body(header: &EntryHeader, body: &Bytes, seed: &Seed) -> Result<Item, BodyFault> {
+    decode_body_except(header, body, seed, |_, _| false)
+}
+
+/// As [`decode_body`], without verifying the batches that the caller discards. `is_discarded` gets the partition and the end
+/// offset of a frame, from its verified header.
+pub(super) fn decode_body_except(
+    header: &EntryHeader,
+    body: &Bytes,
+    seed: &Seed,
+    is_discarded: impl Fn(u32, u64) -> bool,
+) -> Result<Item, BodyFault> {
     let body_len = usize::try_from(header.body_len).map_err(|_| BodyFault::Shape)?;
     if body.len() != body_len + padding_of(body_len) {
         return Err(BodyFault::Shape);
     }
     let id = LogId { term: header.term, index: header.index };
     if header.kind == Kind::Normal {
-        let write = decode_write(header, body, body_len, seed)?;
+        let write = decode_write(header, body, body_len, seed, is_discarded)?;
         let payload = Payload::Normal(Arc::new(write));
         return Ok(Item::Entry(Entry { id, is_void: header.is_void, payload }));
     }
@@ -177,6 +188,7 @@ fn decode_write(
     body: &Bytes,
     body_len: usize,
     seed: &Seed,
+    is_discarded: impl Fn(u32, u64) -> bool,
 ) -> Result<Write, BodyFault> {
     let (heads_len, frames) = checked_heads(header, body, body_len, seed)?;
     let heads = body.get(..heads_len).ok_or(BodyFault::Shape)?;
@@ -184,7 +196,8 @@ fn decode_write(
     for (number, head) in frames.iter().enumerate() {
         let fault = || BodyFault::Batch { frame: u32::try_from(number).unwrap_or(u32::MAX) };
         let batch = Batch::parse(body.slice(head.start..head.end)).map_err(|_| fault())?;
-        if !bug!(CrcNotChecked) {
+        let end = head.base_offset.saturating_add(head.record_count.into());
+        if !is_discarded(head.partition, end) && !bug!(CrcNotChecked) {
             batch.verify_crc().map_err(|_| fault())?;
         }
         out.push(Frame {

@@ -14,8 +14,9 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    body::decode_body_except,
     entry::{Entry, Item, Stamp},
-    header::{EntryHeader, Lsn, Seed},
+    header::{ENTRY_HEADER_BYTES, EntryHeader, Lsn, Seed},
     index::Stretch,
     segment::{HardState, SEGMENT_HEADER_BYTES, SegmentHeader},
     segments::Segment,
@@ -222,6 +223,24 @@ impl Entries {
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub(crate) fn next(&mut self) -> Result<Option<Placed>, StorageError> {
+        self.next_except(&|_, _| false)
+    }
+
+    /// As [`Entries::next`], and tolerates damage in the batches that the caller discards without reading them.
+    ///
+    /// # Errors
+    /// The same errors.
+    pub(crate) fn next_except(
+        &mut self,
+        is_discarded: &dyn Fn(u32, u64) -> bool,
+    ) -> Result<Option<Placed>, StorageError> {
+        let without_discarded = |reader: &Segment, position: u64| {
+            let (header, _) = reader.read_header(position).ok()?;
+            let len = usize::try_from(header.total_bytes()).ok()? - ENTRY_HEADER_BYTES;
+            let body = reader.read(position + ENTRY_HEADER_BYTES as u64, len).ok()?;
+            let item = decode_body_except(&header, &body, &reader.seed, is_discarded).ok()?;
+            Some((header, item))
+        };
         let position = match &mut self.places {
             Places::Known(places) => match places.next() {
                 Some(position) => u64::from(position),
@@ -230,7 +249,12 @@ impl Entries {
             Places::Dense(position, end) if *position < *end => *position,
             Places::Dense(..) => return Ok(None),
         };
-        let (header, item) = self.reader.read_entry(position)?;
+        let (header, item) = match self.reader.read_entry(position) {
+            Err(error @ StorageError::Corrupt { .. }) => {
+                without_discarded(&self.reader, position).ok_or(error)?
+            }
+            read => read?,
+        };
         if let Places::Dense(next, _) = &mut self.places {
             *next = position + header.total_bytes();
         }

@@ -1,7 +1,7 @@
 //! When a checkpoint is due, and the state that a shard is opened with.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{Arc, MutexGuard, PoisonError, TryLockError, Weak},
 };
@@ -67,6 +67,10 @@ pub(super) struct Checkpoints {
     pub(super) is_under_way: bool,
     /// Segments that cannot be cleaned because they cannot be read.
     pub(super) unreadable: BTreeSet<u64>,
+    /// By segment and partition, the offset after the last damaged record that a scrub has found.
+    pub(super) damaged: BTreeMap<u64, BTreeMap<u32, u64>>,
+    /// Segments whose damaged records were all dropped or trimmed. Cleaning them removes the damage.
+    pub(super) disposable: BTreeSet<u64>,
     /// A cleaning stopped half way: the state in memory must not be saved.
     pub(super) is_broken: bool,
 }

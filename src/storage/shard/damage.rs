@@ -1,6 +1,7 @@
 //! Damage in a shard's files: what readers have met, and the search of the whole log for more.
 
 use std::{
+    collections::BTreeSet,
     ops::ControlFlow,
     path::{Path, PathBuf},
     sync::Arc,
@@ -9,7 +10,9 @@ use std::{
 use super::{JudgedShard, Shard};
 use crate::{
     StorageError,
-    log::{Damaged, EndsWith, Log, Pace, Segment, read_for_damage},
+    log::{
+        Damaged, EndsWith, Log, Lost, Pace, Segment, read_for_damage, segment::parse_any_file_name,
+    },
     stream::StreamIndex,
 };
 
@@ -86,7 +89,33 @@ impl Shard {
             end += bytes;
             end > skipped_bytes || skipped_bytes == 0
         });
-        read(log_id, segments, pace, on_damage)
+        read(log_id, segments, pace, &mut |path, damaged| {
+            let name = path.file_name().and_then(|name| parse_any_file_name(name.to_str()?));
+            if let (Some((_, number)), Lost::Records { partition, offset, count }) =
+                (name, &damaged.lost)
+            {
+                let mut known = self.checkpoints();
+                let end = known.damaged.entry(number).or_default().entry(*partition).or_default();
+                *end = offset.saturating_add((*count).into()).max(*end);
+            }
+            on_damage(path, damaged);
+        })
+    }
+
+    /// Returns the segments whose damaged records were all dropped or trimmed, and allows one more attempt to clean each.
+    pub(super) fn disposable_segments(&self) -> BTreeSet<u64> {
+        let mut known = self.checkpoints();
+        let is_discarded = |(partition, end): (&u32, &u64)| {
+            self.log_start(*partition).is_none_or(|start| *end <= start)
+        };
+        let found: Vec<_> =
+            known.damaged.extract_if(.., |_, ends| ends.iter().all(is_discarded)).collect();
+        for (number, _) in found {
+            if known.disposable.insert(number) {
+                known.unreadable.remove(&number);
+            }
+        }
+        known.disposable.clone()
     }
 
     /// Returns how many bytes [`Shard::read_for_damage`] reads.

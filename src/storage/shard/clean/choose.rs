@@ -30,6 +30,8 @@ pub(super) struct Candidate {
     pub(super) expiring_bytes: u64,
     /// Its live records could not be copied, or an open transaction holds it.
     pub(super) is_unreadable: bool,
+    /// It has damage only in its garbage, which prevents backups until it is cleaned.
+    pub(super) has_disposable_damage: bool,
     /// It waits for its retention.
     pub(super) is_postponed: bool,
 }
@@ -64,12 +66,14 @@ impl Candidate {
 
     pub(super) fn is_worth_it(&self) -> bool {
         let is_garbage = self.garbage_bytes * 100 >= self.bytes * GARBAGE_PERCENT;
-        self.is_available() && (is_garbage || self.is_compacted_enough())
+        self.is_available()
+            && (is_garbage || self.has_disposable_damage || self.is_compacted_enough())
     }
 
     /// Returns whether most of what a cleaning would copy is about to be removed.
     fn expires_soon(&self) -> bool {
         self.is_worth_it()
+            && !self.has_disposable_damage
             && !self.is_compacted_enough()
             && self.expiring_bytes * 2 > self.left_bytes()
             && self.expiring_bytes * 100 >= self.bytes * EXPIRING_PERCENT

@@ -194,6 +194,7 @@ impl Shard {
             let log = self.log();
             sealed.truncate(sealed.iter().take_while(|(it, _)| log.is_retired(*it)).count());
         }
+        let disposable = self.disposable_segments();
         let mut unreadable = self.checkpoints().unreadable.clone();
         unreadable.append(&mut self.held_segments());
         let now_ms = self.log_time_ms();
@@ -210,7 +211,10 @@ impl Shard {
             if Some(number) == kept || !stream.is_finished(number) {
                 break;
             }
-            let candidate = candidate(&stream, number, bytes, &unreadable);
+            let candidate = Candidate {
+                has_disposable_damage: disposable.contains(&number),
+                ..candidate(&stream, number, bytes, &unreadable)
+            };
             let tombstones = tombstones_go.then(|| stream.tombstones_of(number, is_old));
             if tombstones.is_some_and(|it| it.records > 0 && candidate.without(it).is_worth_it()) {
                 old.insert(number);

@@ -120,6 +120,12 @@ impl CleaningView {
         self.partitions.get(&partition).map_or(0, |hosted| hosted.log_start)
     }
 
+    /// Returns whether the batch that ends at an offset was dropped or trimmed.
+    pub(super) fn is_discarded(&self, partition: u32, end: u64) -> bool {
+        partition != CONTROL_PARTITION
+            && self.partitions.get(&partition).is_none_or(|hosted| end <= hosted.log_start)
+    }
+
     /// Returns where a compacted partition ended: whatever replaces a record later is not before that offset.
     pub(super) fn compacted_end(&self, partition: u32) -> Option<u64> {
         self.partitions.get(&partition)?.compacted_end
