@@ -31,7 +31,11 @@ impl Folder {
 
     /// Returns the random id of the folder; `None` if the folder has not begun.
     pub async fn id(&self) -> Result<Option<String>> {
-        let content = self.find(names::MARKER).await?;
+        let content = self.find(names::MARKER).await.map_err(|error| {
+            let hint =
+                "delete that object, and run: prkdb archive accept. The restore points are kept";
+            if error.is_damage() { error.with_hint(hint) } else { error }
+        })?;
         Ok(content.map(|id| String::from_utf8_lossy(&id).into_owned()))
     }
 

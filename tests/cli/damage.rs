@@ -32,17 +32,17 @@ fn damaged() -> Home {
     for entry in fs::read_dir(home.dir.path().join("d/shard-0000000001")).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_some_and(|extension| extension == "log") {
-            turned += turn_bits(&path);
+            turned += turn_bits(&path, COUNT);
         }
     }
     assert_eq!(turned, COUNT);
     home
 }
 
-fn turn_bits(path: &Path) -> u32 {
+fn turn_bits(path: &Path, count: u32) -> u32 {
     let mut bytes = fs::read(path).unwrap();
     let mut turned = 0;
-    for number in 0..COUNT {
+    for number in 0..count {
         let text = text(number).into_bytes();
         if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
             bytes[at] ^= 1;
@@ -173,7 +173,7 @@ fn backups_succeed_again_after_the_damaged_records_are_deleted() {
     let keys = node.done("scan");
     let home = crate::archive::stopped(node);
     let path = crate::directory::segments(&home).remove(0);
-    assert_eq!(turn_bits(&path), 2);
+    assert_eq!(turn_bits(&path, 2), 2);
     let node = Node::start_in(home);
     node.done("collection drop dropped --confirm dropped");
     assert_eq!(node.run("backup create b").code, 12);

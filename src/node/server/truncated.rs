@@ -2,7 +2,7 @@
 //!
 //! If the shard has other voters, they provide the entries again (`raft/group/cut_tail.rs`). Otherwise the records are lost, and their
 //! offsets must not be used again, because consumers and conditional writes may still refer to them.
-//! A single node runs a whole recovery for that. In a cluster, the only replica of a shard just writes gaps.
+//! A single node runs a whole recovery for that. In a cluster, a truncated replica that leads its shard just writes gaps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -136,7 +136,8 @@ pub(super) async fn protect_offsets(node: &Arc<Node>) {
     truncated.retain(|handle| handle.dir.has(node.disk(), Note::Truncated).unwrap_or(false));
     for handle in truncated {
         let shard = handle.number;
-        if handle.group.is_alone()
+        // A truncated replica also leads if the other voters were truncated too.
+        if (handle.group.is_alone() || handle.leads_group())
             && let Err(failure) = continue_after_gap(node, &handle).await
         {
             warn!(shard, %failure, "new records will reuse the offsets that were truncated; fix the cause, and restart the node before clients write");
@@ -155,7 +156,12 @@ async fn continue_after_gap(node: &Arc<Node>, handle: &ShardHandle) -> Result<()
         sleep(RETRY_PAUSE).await;
     }
     // A group can still be ahead if the truncation has removed an earlier gap.
-    crate::groups::restored::lower_offsets(node, "a truncation of the log").await
+    if let Err(failure) =
+        crate::groups::restored::lower_offsets(node, "a truncation of the log").await
+    {
+        warn!(%failure, "cannot compare the committed offsets with the truncated partitions: see prkdb consumer lag");
+    }
+    Ok(())
 }
 
 async fn write_gaps(node: &Node, handle: &ShardHandle) -> Result<(), Failure> {

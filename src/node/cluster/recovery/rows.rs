@@ -211,6 +211,13 @@ impl Follower<'_> {
             (false, false) => Cleanup::Expire,
             (false, true) => Cleanup::Keep,
         };
+        if put.compact && !row.name.is_system() && !row.partitions.is_empty() {
+            // Only the catalogue stores these settings.
+            self.agreement.changes.push(format!(
+                "collection '{}' has lost its last change: check its compaction lag and tombstone retention",
+                row.name
+            ));
+        }
         if settings != row.settings && settings.check().is_ok() {
             row.settings = settings;
             self.agreement.changes.push(format!(
