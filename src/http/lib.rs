@@ -44,7 +44,7 @@ use hyper::{
     body::{Body as _, Incoming},
     header::{ALLOW, AUTHORIZATION, USER_AGENT},
 };
-use prkdb_documents::failure::Failure;
+use prkdb_documents::failure::{Failure, Outcome};
 use prkdb_node::{
     HttpApi, HttpResponse, Node, Port,
     quotas::Client,
@@ -116,7 +116,9 @@ impl HttpApi for Api {
             };
             let answered = timeout(CALL_TIME_MAX, self.dispatch(&origin, found, request)).await;
             let answered = answered.unwrap_or_else(|_| {
-                Err(Failure::of(late, format!("no response within {CALL_TIME_MAX:?}")).into())
+                let failure = Failure::of(late, format!("no response within {CALL_TIME_MAX:?}"));
+                let is_write = late == ErrorCode::UnknownOutcome;
+                Err(if is_write { failure.outcome(Outcome::Unknown) } else { failure }.into())
             });
             let response = answered.unwrap_or_else(Error::into_response);
             self.node.metrics().http(name, response.status().as_u16(), began.elapsed());

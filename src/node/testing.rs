@@ -62,6 +62,7 @@ impl Running {
         let directory = Arc::new(try_open_directory(node, None)?);
         node.adopt(directory.identity().clone());
         let (opened, _) = server::open::open_replicas(node, &directory, None).await?;
+        let _is_reserved = directory.begin_ballast(node.disk());
         let booted = boot::start(node, &directory, opened, true, runtime.handle(), fatal).await?;
         for shard in node.shards().local() {
             let _leads = shard.leading().wait_for(|term| *term != 0).await.map(drop);

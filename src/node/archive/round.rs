@@ -174,11 +174,8 @@ impl Round<'_> {
         } else if ends.iter().any(|(_, end)| matches!(end, End::Failed(_))) {
             journal.check().await?;
         }
-        Ok(if is_point {
-            Outcome::Point { covered_at: held, is_new: true }
-        } else {
-            missed(causes, &ends)
-        })
+        let point = Outcome::Point { covered_at: held, is_new: true };
+        Ok(if is_point { point } else { missed(causes, &ends) })
     }
 
     /// Updates the shards whose bases fail. A shard that has not answered keeps its state.

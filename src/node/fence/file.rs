@@ -39,7 +39,7 @@ pub(super) fn read(disk: &dyn Disk, data_dir: &Path) -> Result<Fence, NodeError>
         code: ErrorCode::Corrupt,
         reason: format!("{} is damaged", path.display()),
         hint:
-            "copy that file from another node of the cluster, or start with an empty data directory"
+            "copy that file from another node of the cluster, or let the cluster rebuild this node from an empty data directory. A single node can start without the file, if all lost nodes stay switched off"
                 .to_owned(),
     })
 }

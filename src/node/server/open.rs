@@ -120,9 +120,6 @@ pub(crate) async fn open_replicas(
         truncated::check_memberships(node, replicas.sound())?;
     }
     let opened = files::on_site(node, directory, |site| replicas.begin_repairs(site)).await?;
-    if let Err(error) = directory.begin_ballast(node.disk()) {
-        warn!(%error, "no space to create the disk reserve");
-    }
     Ok((opened, role == Some(Role::Begin)))
 }
 
@@ -181,13 +178,20 @@ async fn retire_old_copies(
     others: &[String],
     replicas: &mut Replicas<Open>,
 ) -> Result<bool, NodeError> {
-    let short = cluster::check_directory(node, others, replicas.sound()).await?;
+    let mut short = cluster::check_directory(node, others, replicas.sound()).await?;
+    let truncated = truncated::shards(node, replicas.sound())?;
+    if truncated::overrules_standbys(node, replicas.sound()) {
+        short.retain(|short| !truncated.contains(&short.shard));
+    }
     let of = |found: &Found<Open>| {
         short.iter().find(|short| (short.shard, short.replica) == (found.dir.shard(), found.id))
     };
     // A tail that was cut explains one short log. Anything else has set the whole directory back, and the other shards
     // may lack entries that only a leader that is down knows of.
-    let mut uncut = replicas.sound().iter().filter(|found| found.log.cut_tail.is_none());
+    let mut uncut = replicas
+        .sound()
+        .iter()
+        .filter(|found| found.log.cut_tail.is_none() && !truncated.contains(&found.dir.shard()));
     let of_all = uncut.find_map(of);
     replicas.retire(|found| {
         let short = of(found).or(of_all)?;

@@ -243,6 +243,10 @@ pub(crate) async fn boot(
     let is_restored = membership
         .is_some_and(|(_, bytes)| prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()));
     let recovers = Box::pin(truncated::begin_recovery(node, &opened)).await?;
+    // Only now, because the fence of that recovery may need the space.
+    if let Err(error) = directory.begin_ballast(node.disk()) {
+        warn!(%error, "no space to create the disk reserve");
+    }
     let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
     tokio::spawn(catalog::keep(Arc::clone(node)));
     if recovers {

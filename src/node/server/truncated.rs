@@ -36,17 +36,29 @@ const PARTITIONS_AT_ONCE: usize = 256;
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Begins a recovery if a log was truncated and this node is the only voter of its cluster. Returns whether it has begun one.
-pub(super) async fn begin_recovery(
-    node: &Arc<Node>,
-    replicas: &[Found<Open>],
-) -> Result<bool, NodeError> {
+/// Returns the shards whose logs were truncated.
+pub(super) fn shards(node: &Node, replicas: &[Found<Open>]) -> Result<BTreeSet<u32>, NodeError> {
     let mut shards = BTreeSet::new();
     for found in replicas {
         if found.dir.has(node.disk(), Note::Truncated)? {
             shards.insert(found.dir.shard());
         }
     }
+    Ok(shards)
+}
+
+/// Returns whether the operator has chosen the truncated logs over those of the standbys.
+pub(super) fn overrules_standbys(node: &Node, replicas: &[Found<Open>]) -> bool {
+    node.config().trusts_log
+        && standbys_of_only_voter(node, replicas).is_some_and(|all| !all.is_empty())
+}
+
+/// Begins a recovery if a log was truncated and this node is the only voter of its cluster. Returns whether it has begun one.
+pub(super) async fn begin_recovery(
+    node: &Arc<Node>,
+    replicas: &[Found<Open>],
+) -> Result<bool, NodeError> {
+    let shards = shards(node, replicas)?;
     let (Some(first), Some(metadata)) = (shards.first(), replicas.first()) else {
         return Ok(false);
     };
@@ -66,7 +78,7 @@ pub(super) async fn begin_recovery(
     alone::begin(node, &metadata.log.shard.catalog(), &shards, standbys).await.map(|()| true)
 }
 
-/// Returns the replicas of each standby; `None` if the cluster has other members, or a replica is being rebuilt.
+/// Returns the replicas of each standby or learner; `None` if the cluster has other voters, or a replica is being rebuilt.
 fn standbys_of_only_voter(
     node: &Node,
     replicas: &[Found<Open>],
@@ -82,7 +94,7 @@ fn standbys_of_only_voter(
         }
         let members = membership_from_bytes(&bytes).ok()?;
         for (id, member) in members.nodes().filter(|(id, _)| **id != found.id) {
-            if !member.is_standby {
+            if members.voter_ids().any(|voter| voter == *id) {
                 return None;
             }
             standbys.entry(member.node_id).or_default().insert(*id);

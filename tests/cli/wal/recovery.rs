@@ -86,3 +86,15 @@ fn standby_is_removed_if_the_only_voter_continues_from_a_truncated_log() {
     ok(&node, "put k new");
     assert_eq!(ok(&node, "member list --no-headers").lines().count(), 1);
 }
+
+/// The standby reported the longer log, so the node discarded all its shards as an old copy.
+#[test]
+fn trusted_log_is_kept_while_the_standby_is_running() {
+    let node = Node::start();
+    let standby = Node::start_with(Home::new(), &["--standby", "--node-id", "2"]);
+    let add = format!("replication add {} --wait", standby.address);
+    ok(&node, &add);
+    ok(&node, "put k kept");
+    let node = Node::start_with(lose(node, 1, &["put k lost", &add]), &["--trust-log"]);
+    assert_eq!(ok(&node, "get k").trim(), "kept");
+}

@@ -125,7 +125,8 @@ pub fn cut_in_place(
     {
         let short = copy_beside(disk, &segment.path, ".cut", len)?;
         state_length(disk, &short, segment, len)?;
-        let copy = copy_beside(disk, &segment.path, ".whole", segment.file_bytes)?;
+        let copy = copy_beside(disk, &segment.path, ".whole", segment.file_bytes)
+            .inspect_err(|_| drop(disk.remove(&short)))?;
         let whole = quarantine_name(&segment.path, now_ms);
         disk.rename(&copy, &whole).map_err(StorageError::io("set aside", &segment.path))?;
         sync_dir(disk, dir)?;
@@ -225,7 +226,8 @@ fn copy_beside(
     if disk.exists(&copy).map_err(StorageError::io("look for", &copy))? {
         disk.remove(&copy).map_err(StorageError::io("remove", &copy))?;
     }
-    copy_file(disk, path, &copy, len)?;
+    // A partial copy would keep the disk full.
+    copy_file(disk, path, &copy, len).inspect_err(|_| drop(disk.remove(&copy)))?;
     Ok(copy)
 }
 
