@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, fs};
 
-use crate::{generated::root, serve::Node, support::Home};
+use crate::{
+    generated::root,
+    serve::Node,
+    support::{Home, said},
+};
 
 #[test]
 fn the_page_of_the_client_file_has_every_key_and_a_right_example() {
@@ -56,4 +60,24 @@ fn a_protected_profile_refuses_unconfirmed_changes_in_a_script() {
     assert_eq!(node.done("consumer list --columns lag"), "1\n");
     node.done(&format!("--config protected.toml {reset} --yes"));
     assert_eq!(node.done("consumer list --columns lag"), "0\n");
+}
+
+#[test]
+fn options_are_not_silently_overridden_by_the_environment() {
+    let node = Node::start();
+    node.done("put k v");
+    node.write("p.toml", "[profiles.p]\nservers = ['127.0.0.1:1']\n");
+    for (variable, line, code, printed, warning) in [
+        ("PRKDB_OUTPUT=json", "get --raw k", 0, "v", ""),
+        ("PRKDB_OUTPUT=json", "consume default -n 1 -f %v", 0, "v", ""),
+        ("COMPLETE=bash", "get --raw k", 0, "v", ""),
+        ("PRKDB_COLLECTION=other", "lock k --wait 0 -- /bin/true", 7, "", "is not a lock"),
+        ("PRKDB_YES=0\r", "delete --prefix k", 9, "", ""),
+        ("PRKDB_YES=maybe", "get --raw k", 0, "v", "confirms all prompts"),
+        ("PRKDB_CONFIG=p.toml", "--profile p get --raw k", 0, "v", "PRKDB_SERVER overrides"),
+    ] {
+        let run = said(node.prepare(line).envs(variable.split_once('=')));
+        assert_eq!((run.code, run.text().as_str()), (code, printed), "{line}: {}", run.stderr);
+        assert!(run.stderr.contains(warning), "{line}: {}", run.stderr);
+    }
 }

@@ -185,3 +185,15 @@ fn a_member_is_put_out_by_its_name_and_a_group_is_waited_for_before_it_exists() 
     node.done("consumer remove-member late pod-0");
     node.done("consumer delete late --yes");
 }
+
+#[test]
+fn no_commit_reports_removed_records_of_an_added_partition() {
+    let node = with_numbers();
+    node.done(&format!("{READ} --exit-at-end"));
+    node.done("collection alter t --partitions 3 --yes");
+    node.done("produce t numbers.jsonl --partition 2");
+    let line = format!("{READ} --no-commit --exit-at-end");
+    assert_eq!(node.done(&line).lines().count(), 40);
+    node.done("collection truncate t --partition 2 --before 5 --yes");
+    assert_eq!(node.run(&line).code, 1);
+}

@@ -29,7 +29,10 @@ async fn failed_batch_is_neither_skipped_nor_committed_twice() {
     let (_server, client) = scene(Server::start()).await;
     let mut member = member(&client).await;
     let [failed, later] = [next(&mut member).await, next(&mut member).await];
-    client.begin().consumed(&failed).unwrap();
+    let mut open = client.begin();
+    open.consumed(&failed).unwrap();
+    assert_eq!(commit(&client, &[&later]).await, Err(ErrorCode::NotOwner));
+    drop(open);
     assert_eq!(commit(&client, &[&later]).await, Err(ErrorCode::NotOwner));
     let repeated = next(&mut member).await;
     assert_eq!(commit(&client, &[&failed, &repeated]).await, Err(ErrorCode::NotOwner));
@@ -57,9 +60,13 @@ async fn pause_and_seek_apply_after_transactions_and_errors() {
     client.begin().consumed(&again).unwrap();
     for sought in [1, 0] {
         member.seek("in", 0, sought).unwrap();
+        client.begin().consumed(&again).unwrap();
         assert_eq!(commit(&client, &[&next(&mut member).await]).await, Ok(()));
         assert_eq!(offset(&client).await, sought + 1);
     }
+    let prefetched = next(&mut member).await;
+    member.seek("in", 0, 0).unwrap();
+    assert_eq!(commit(&client, &[&prefetched]).await, Err(ErrorCode::NotOwner));
     member.seek("in", 0, 999).unwrap();
     assert_eq!(member.next_batch().await.unwrap_err().code(), ErrorCode::OffsetOutOfRange);
     member.seek("in", 0, 0).unwrap();
@@ -155,4 +162,19 @@ async fn handles_reconnect_after_the_deadline_of_their_opening() {
     direct.put(Put::new("out", "key", "value")).await.unwrap();
     producer.send(Record::new(b"three")).await.unwrap().await.unwrap();
     within_limit("the record arrives", consumer.next()).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_transaction_also_rewinds_the_batches_that_it_did_not_reach() {
+    let (_server, client) = scene(Server::start()).await;
+    for name in ["out", "default"] {
+        client.put(Put::new(name, "key", "value")).await.unwrap();
+    }
+    let builder = Consumer::builder().group("g").topics(["out", "default"]).manual_commit();
+    let mut member = builder.join(&client).await.unwrap();
+    for _ in 0..2 {
+        let [first, second] = [next(&mut member).await, next(&mut member).await];
+        assert_ne!(first.collection(), second.collection());
+        client.begin().consumed(&first).unwrap();
+    }
 }

@@ -78,9 +78,10 @@ impl Partitions {
         })
     }
 
-    /// Returns whether partitions may have been added unnoticed. Without a key index, any partition accepts any key.
+    /// Returns whether partitions may have been added unnoticed. That is possible if any partition accepts any key.
     pub(crate) fn has_expired(&self) -> bool {
-        self.collection.settings.is_some_and(|it| it.key_index() == wire::KeyIndex::Off)
+        (self.has_client_partitioner
+            || self.collection.settings.is_some_and(|it| it.key_index() == wire::KeyIndex::Off))
             && !self.has_ranges()
             && self.described.elapsed() > UNCHECKED_AGE_MAX
     }

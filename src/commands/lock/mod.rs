@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::lease::{Attempt, Lease};
 use crate::support::{
-    collection_arg::CollectionArg,
+    complete,
     input::{self, Encoding},
     output::escape_bytes,
     process_group::{self, ProcessGroup, Received},
@@ -56,8 +56,9 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 pub struct Args {
     /// Name of the lock, which is a key
     name: OsString,
-    #[command(flatten)]
-    collection: CollectionArg,
+    /// Collection of the lock. Profiles and the environment do not change it, so that all machines use the same key
+    #[arg(short, long, alias = "topic", value_name = "NAME", default_value = "default", add = complete::collections())]
+    collection: String,
     /// Time after which the lock of a failed holder expires, from 1s to 24h
     #[arg(long, value_name = "DUR", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
@@ -91,7 +92,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             client = session.streaming_client() => client?,
             signal = signals.next() => return Err(interrupted(signal)),
         };
-        let mut lease = Lease::new(client, args.collection.name(session), key, args.ttl)?;
+        let mut lease = Lease::new(client, args.collection.clone(), key, args.ttl)?;
         let group = ProcessGroup::start()?;
         let taken = tokio::select! {
             taken = take(session, args, &name, &mut lease) => Ok(taken?),

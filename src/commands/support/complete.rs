@@ -35,6 +35,10 @@ static TREE: OnceLock<fn() -> clap::Command> = OnceLock::new();
 /// anything is written to stdout.
 pub fn hook(cli: fn() -> clap::Command) -> Option<u8> {
     let cli = *TREE.get_or_init(|| cli);
+    // Other programs may set the variable too. A shell passes no arguments, or begins them with `--`.
+    if std::env::args_os().nth(1).is_some_and(|first| first != "--") {
+        return None;
+    }
     let answered = CompleteEnv::with_factory(cli)
         .bin("prkdb")
         .completer("prkdb")

@@ -82,11 +82,21 @@ impl Session {
             is_coloured: stderr::is_coloured(global.color, stderr::stderr_is_terminal()),
             has_progress: has_progress(global),
         };
+        let other_servers = replaced_servers(global, &config);
+        if let Some(servers) =
+            other_servers.as_ref().filter(|_| is_option("profile") && !is_server_named)
+        {
+            stderr.warning(&format!(
+                "PRKDB_SERVER overrides the servers of --profile: using {servers}"
+            ));
+        }
         let confirmation = Confirmation {
-            is_yes: global.yes,
+            is_yes: global.yes && (is_option("yes") || is_yes_variable(stderr)),
             is_silent: global.no_input,
             policy: config.confirm_policy(),
-            protected_profile: config.profile.clone().filter(|_| config.is_protected()),
+            protected_profile: other_servers
+                .or_else(|| config.profile.clone())
+                .filter(|_| config.is_protected()),
         };
         let timeout = global.timeout.or_else(|| config.get(|layer| layer.timeout));
         let patience = Patience {
@@ -255,6 +265,26 @@ fn sort_key(text: &str) -> Result<(String, bool)> {
 fn terminal_width() -> Option<u16> {
     let columns = std::env::var("COLUMNS").ok().and_then(|text| u16::from_str(&text).ok());
     columns.or_else(|| terminal_size::terminal_size().map(|(width, _)| width.0))
+}
+
+/// Returns the servers of the option or variable, if they are not among those of the configuration.
+fn replaced_servers(global: &Global, config: &Config) -> Option<String> {
+    let configured = config.get(|layer| layer.servers.clone())?;
+    let is_replaced = global.servers.iter().any(|server| !configured.contains(server));
+    is_replaced.then(|| global.servers.join(","))
+}
+
+/// Reads `PRKDB_YES`, which may have kept the quotes or the line ending of an environment file.
+fn is_yes_variable(stderr: Stderr) -> bool {
+    let text = std::env::var("PRKDB_YES").unwrap_or_else(|_| "1".to_owned()).to_lowercase();
+    match text.trim().trim_matches(['"', '\'']) {
+        "" | "0" | "f" | "false" | "n" | "no" | "off" | "never" => false,
+        "1" | "t" | "true" | "y" | "yes" | "on" => true,
+        other => {
+            stderr.warning(&format!("PRKDB_YES={other} confirms all prompts; write 1 or 0"));
+            true
+        }
+    }
 }
 
 fn has_progress(global: &Global) -> bool {

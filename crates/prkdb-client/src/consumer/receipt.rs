@@ -19,14 +19,31 @@ pub(crate) struct Origin {
     pub(super) pass: Arc<Pass>,
 }
 
-/// The batches of a partition between two rewinds of the consumer. It holds the first offsets of those whose last
-/// transaction did not commit.
+/// The batches of a partition between two rewinds of the consumer.
 #[derive(Debug, Default)]
-pub(super) struct Pass(Mutex<BTreeSet<u64>>);
+pub(super) struct Pass(Mutex<PassState>);
+
+#[derive(Debug, Default)]
+struct PassState {
+    /// The first offsets of the batches whose transaction is open or has failed.
+    uncommitted: BTreeSet<u64>,
+    /// Those of the batches whose last transaction has failed.
+    failed: BTreeSet<u64>,
+    /// The consumer has continued elsewhere, so these batches no longer move it.
+    has_ended: bool,
+    /// The offset of the seek that has ended the pass.
+    sought: Option<u64>,
+}
 
 impl Pass {
-    fn failed(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+    fn state(&self) -> MutexGuard<'_, PassState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn end(&self, sought: Option<u64>) {
+        let mut state = self.state();
+        state.has_ended = true;
+        state.sought = sought;
     }
 }
 
@@ -51,7 +68,7 @@ pub(crate) struct Receipt {
     pub(crate) is_committed: bool,
 }
 
-/// Checks that a transaction with these receipts neither repeats a batch nor skips a batch that has failed.
+/// Checks that a transaction with these receipts neither repeats a batch nor skips a batch of another transaction.
 ///
 /// # Errors
 /// The reason.
@@ -66,26 +83,41 @@ pub(crate) fn check_order(receipts: &[Receipt]) -> Result<(), String> {
         batches.insert(*from);
     }
     for (CollectionPartition { collection, partition }, (pass, batches)) in partitions {
-        if let Some(from) = pass.failed().difference(&batches).find(|it| Some(*it) < batches.last())
+        let pass = pass.state();
+        if pass.sought.is_some_and(|sought| batches.last() >= Some(&sought)) {
+            return Err(format!("a batch of {collection}/{partition} was read before a seek"));
+        }
+        if let Some(from) =
+            pass.uncommitted.difference(&batches).find(|it| Some(*it) < batches.last())
         {
             return Err(format!(
-                "the earlier batch at offset {from} of {collection}/{partition} has failed"
+                "the earlier batch at offset {from} of {collection}/{partition} is not committed"
             ));
         }
     }
     Ok(())
 }
 
+impl Receipt {
+    pub(crate) fn new(origin: Origin, of: CollectionPartition, from: u64, next: u64) -> Self {
+        origin.pass.state().uncommitted.insert(from);
+        Self { origin, of, from, next, is_committed: false }
+    }
+}
+
 impl Drop for Receipt {
     fn drop(&mut self) {
-        let mut failed = self.origin.pass.failed();
+        let mut pass = self.origin.pass.state();
         if self.is_committed {
-            failed.remove(&self.from);
+            pass.uncommitted.remove(&self.from);
+            pass.failed.remove(&self.from);
         } else {
-            failed.insert(self.from);
+            pass.failed.insert(self.from);
         }
-        let mut outcomes = self.origin.outcomes.lock();
-        let outcome = outcomes.entry(self.of.clone()).or_default();
-        *outcome = failed.is_empty().then(|| self.next.max(outcome.unwrap_or(0)));
+        if !pass.has_ended {
+            let mut outcomes = self.origin.outcomes.lock();
+            let outcome = outcomes.entry(self.of.clone()).or_default();
+            *outcome = pass.failed.is_empty().then(|| self.next.max(outcome.unwrap_or(0)));
+        }
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     error::ClientError,
     producer::{
         Delivery, ProducerOptions, Record,
-        outbox::{Added, Outbox, Turn, as_final},
+        outbox::{Added, Outbox, Turn, as_final, is_unknown},
         queue::Filling,
         settings::Settings,
     },
@@ -191,7 +191,7 @@ impl Producer {
         let mut first = loss.map_or(Ok(()), Err);
         for delivery in waiting {
             if let Err(error) = delivery.of_whole_batch().await
-                && first.is_ok()
+                && (first.is_ok() || is_unknown(&error))
             {
                 first = Err(error);
             }

@@ -255,7 +255,9 @@ impl Outbox {
     pub(super) fn refuse(&mut self, token: u64, error: ClientError) {
         if let Some(batch) = self.release(token) {
             self.counts.failed_batches += 1;
-            self.lost.entry(batch.partition).or_insert_with(|| error.clone());
+            if is_unknown(&error) || !self.lost.contains_key(&batch.partition) {
+                self.lost.insert(batch.partition, error.clone());
+            }
             batch.fate.settle(Err(error));
         }
     }
@@ -301,6 +303,9 @@ impl Outbox {
 
     /// Returns the error of records that have failed, unless their partition was resumed since.
     pub(super) fn loss(&self) -> Option<ClientError> {
+        if let Some(error) = self.lost.values().find(|error| is_unknown(error)) {
+            return Some(error.clone());
+        }
         let (partition, error) = self.lost.first_key_value()?;
         let error = self.failure(*partition).unwrap_or(error).clone();
         Some(if self.ended.is_some() { as_final(error) } else { error })
@@ -408,7 +413,7 @@ impl Outbox {
 
 /// Converts the error that has ended a producer into one that is not retryable, because no later call can succeed.
 pub(super) fn as_final(error: ClientError) -> ClientError {
-    if !error.is_retryable() || error.outcome() == Some(crate::Outcome::Unknown) {
+    if !error.is_retryable() || is_unknown(&error) {
         return error;
     }
     let code = Some(error.code()).filter(|code| code.retry() != Retry::Automatic);
@@ -416,4 +421,9 @@ pub(super) fn as_final(error: ClientError) -> ClientError {
         code: code.unwrap_or(ErrorCode::Unreachable),
         message: format!("the producer has stopped, so open a new one: {error}"),
     }
+}
+
+/// Such an error takes precedence, so that a caller does not repeat records that may be stored.
+pub(super) fn is_unknown(error: &ClientError) -> bool {
+    error.outcome() == Some(crate::Outcome::Unknown)
 }

@@ -144,8 +144,7 @@ impl Transaction {
             partition: batch.partition,
         };
         let (from, next) = (batch.base_offset(), batch.next_offset());
-        let receipt =
-            Receipt { origin: origin.clone(), of, from: from.min(next), next, is_committed: false };
+        let receipt = Receipt::new(origin.clone(), of, from.min(next), next);
         if origin.member.is_empty() || first.member != origin.member {
             let message = "the member has lost its partitions since it read a batch".to_owned();
             return Err(ClientError::Request { code: ErrorCode::NotOwner, message });

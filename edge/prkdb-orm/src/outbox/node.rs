@@ -70,13 +70,11 @@ impl Record {
             .ok_or_else(|| SqlError::invalid("a record without a field \"id\" needs a \"key\""))?;
         let key = match serde_json::from_str(json.get()).map_err(SqlError::invalid)? {
             Json::String(text) => text,
-            // An integer with more than 64 bits was rounded by the parser.
-            Json::Number(_) if !json.get().contains(['.', 'e', 'E']) => json.get().to_owned(),
             Json::Null => {
                 tracing::warn!(collection, "the ID of a record is null, so it gets the key 'null'");
                 "null".to_owned()
             }
-            other => other.to_string(),
+            other => key_text(&other, &json),
         };
         Ok(Self { collection, key, value })
     }
@@ -100,6 +98,34 @@ impl Record {
             return Ok(());
         };
         Err(SqlError::new(code, message))
+    }
+}
+
+/// Writes a key as compact JSON. Large numbers keep their text, because the parser has rounded them.
+fn key_text(parsed: &Json, raw: &RawValue) -> String {
+    /// From here on, a float cannot represent every integer.
+    const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+    let text = raw.get();
+    match parsed {
+        Json::Number(number)
+            if number.as_f64().is_some_and(|it| it.abs() >= EXACT_MAX)
+                && !text.contains(['e', 'E']) =>
+        {
+            text.to_owned()
+        }
+        Json::Array(items) => {
+            let raw: Vec<&RawValue> = serde_json::from_str(text).unwrap_or_default();
+            let items: Vec<_> = items.iter().zip(raw).map(|(it, raw)| key_text(it, raw)).collect();
+            format!("[{}]", items.join(","))
+        }
+        Json::Object(fields) => {
+            let raw: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
+            let field = |(name, it): (&String, &Json)| {
+                Some(format!("{}:{}", Json::from(name.as_str()), key_text(it, raw.get(name)?)))
+            };
+            format!("{{{}}}", fields.iter().filter_map(field).collect::<Vec<_>>().join(","))
+        }
+        other => other.to_string(),
     }
 }
 

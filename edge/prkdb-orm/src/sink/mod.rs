@@ -168,16 +168,29 @@ impl<S: Source> Sink<S> {
 
     /// The lock also waits for a commit whose answer was lost, so the position is the true one.
     async fn lock_row(&mut self, transaction: &SqlTransaction) -> Result<SinkRow> {
-        let row = transaction.lock::<SinkRow>(&self.name).await?;
+        let mut row = transaction.lock::<SinkRow>(&self.name).await?;
+        if let Some(row) = row.as_mut().filter(|row| row.owner == tables::NO_OWNER) {
+            self.check_unshared(transaction).await?;
+            row.owner = self.owner;
+        }
         row.filter(|row| row.owner == self.owner).ok_or_else(|| {
             self.role = Role::Replaced;
-            let message = "another sink with this name has taken over, another sink has emptied one of its tables, or the sink's row in prkdb_sinks was deleted";
+            let message = "another sink with this name has taken over, or the sink's row in prkdb_sinks was deleted";
             SqlError::new(ErrorCode::ConflictDetected, message)
         })
     }
 
+    async fn check_unshared(&mut self, sql: &crate::Session) -> Result<()> {
+        let checked = tables::check_unshared(sql, &self.name, &self.follower.tables()).await;
+        checked.inspect_err(|error| {
+            if error.code() == ErrorCode::ConflictDetected {
+                self.role = Role::Replaced;
+            }
+        })
+    }
+
     async fn take_over(&mut self) -> Result<()> {
-        let (sql, owner, tables) = (&self.sql, self.owner, self.follower.tables());
+        let (sql, owner, tables) = (&self.sql.clone(), self.owner, self.follower.tables());
         if tables.is_empty() {
             return Err(SqlError::invalid("it has no table: add one with `table` or `rows`"));
         }
@@ -192,12 +205,15 @@ impl<S: Source> Sink<S> {
             owner,
             position: String::new(),
         };
-        let known = sql.get_or_insert(new).await?.source;
+        let SinkRow { source: known, owner: last_owner, .. } = sql.get_or_insert(new).await?;
         if known != source {
             let message = format!(
                 "its tables were copied from database {known}, but the source is database {source}; {COPY_AGAIN}"
             );
             return Err(SqlError::new(ErrorCode::IdentityMismatch, message));
+        }
+        if last_owner == tables::NO_OWNER {
+            self.check_unshared(sql).await?;
         }
         let plan = Plan::make(sql, &tables, false).await?;
         // Reset before creating: after a crash in between, an empty table must not count as filled.

@@ -1,5 +1,6 @@
 //! Protects the tables of sinks from other parts of a program, and other tables from sinks.
 
+use prkdb_types::ErrorCode;
 use serde_json::{Map, Value as Json};
 
 use super::SinkRow;
@@ -11,8 +12,8 @@ use crate::{
     sql::Dialect,
 };
 
-/// The owner of a row whose sink has to stop.
-const NO_OWNER: i64 = 0;
+/// The owner of a row after another sink has emptied one of its tables.
+pub(super) const NO_OWNER: i64 = 0;
 
 /// Returns a position at which a table has to be copied again; `None` if the position does not cover the table.
 fn without_table(position: &str, table: &str) -> Option<String> {
@@ -25,13 +26,49 @@ fn without_table(position: &str, table: &str) -> Option<String> {
     Some(Json::Object(position).to_string())
 }
 
-async fn reset(sql: &Session, table: &str, owner: Option<i64>) -> Result<()> {
+/// Returns a position at which a recreated table is filled again; `None` if the position does not cover the table.
+fn before_refill(position: &str, table: &str) -> Option<String> {
+    let mut fields: Map<String, Json> = serde_json::from_str(position).ok()?;
+    if let Some(Json::Object(collections)) = fields.get_mut(table) {
+        // The operator may restore rows whose records are gone. A node's sink keeps those if only columns are new.
+        for offsets in collections.values_mut().filter_map(Json::as_object_mut) {
+            offsets.insert("columns".to_owned(), Json::Array(Vec::new()));
+        }
+        return Some(Json::Object(fields).to_string());
+    }
+    // Version 0.1.5 did not list the tables of an embedded database's sink.
+    let is_unknown =
+        fields.get("revision").is_some_and(Json::is_u64) && !fields.contains_key("tables");
+    if is_unknown { Some(String::new()) } else { without_table(position, table) }
+}
+
+/// Fails if another sink fills one of the tables.
+pub(super) async fn check_unshared(sql: &Session, name: &str, tables: &[&TableInfo]) -> Result<()> {
+    for other in sql.snapshot::<SinkRow>().await?.iter().filter(|row| row.name != name) {
+        if let Some(table) =
+            tables.iter().find(|it| without_table(&other.position, it.name).is_some())
+        {
+            let message = format!(
+                "sink '{}' has replaced the rows of {table}; a table can have only one sink, so stop that sink and delete its row in prkdb_sinks, or use another table",
+                other.name
+            );
+            return Err(SqlError::new(ErrorCode::ConflictDetected, message));
+        }
+    }
+    Ok(())
+}
+
+async fn reset(
+    sql: &Session,
+    changed: impl Fn(&str) -> Option<String> + Sync,
+    owner: Option<i64>,
+) -> Result<()> {
     for row in sql.snapshot::<SinkRow>().await? {
-        if without_table(&row.position, table).is_none() {
+        if changed(&row.position).is_none() {
             continue;
         }
         let change = |row: &mut SinkRow| {
-            if let Some(position) = without_table(&row.position, table) {
+            if let Some(position) = changed(&row.position) {
                 row.position = position;
                 row.owner = owner.unwrap_or(row.owner);
             }
@@ -43,7 +80,7 @@ async fn reset(sql: &Session, table: &str, owner: Option<i64>) -> Result<()> {
 
 /// Stops the other sinks that have filled a table which was just emptied. The calling sink writes its own row afterwards.
 pub(super) async fn stop_other_sinks(sql: &Session, table: &str) -> Result<()> {
-    reset(sql, table, Some(NO_OWNER)).await
+    reset(sql, |position| without_table(position, table), Some(NO_OWNER)).await
 }
 
 /// Makes sinks fill tables again that were dropped and are about to be created.
@@ -59,7 +96,7 @@ pub(crate) async fn refill(sql: &SqlTransaction, tables: &[&str]) -> Result<()> 
         return Ok(());
     }
     for table in tables {
-        reset(sql, table, None).await?;
+        reset(sql, |position| before_refill(position, table), None).await?;
     }
     Ok(())
 }
@@ -77,7 +114,7 @@ pub(super) async fn check_references(sql: &Session, table: &TableInfo) -> Result
         }
         Dialect::MySql => {
             "SELECT table_name FROM information_schema.referential_constraints
-            WHERE constraint_schema = DATABASE() AND referenced_table_name = ?
+            WHERE unique_constraint_schema = DATABASE() AND referenced_table_name = ?
                 AND delete_rule NOT IN ('NO ACTION', 'RESTRICT')"
         }
     };

@@ -1,6 +1,6 @@
 //! Tables and collections that several closures, sinks or programs use.
 
-use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put};
+use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put, wire};
 use prkdb_orm::prelude::*;
 
 use crate::shop::{Order, collections, fresh};
@@ -34,11 +34,28 @@ async fn sink_notices_that_its_table_was_recreated_or_emptied() -> anyhow::Resul
     recreate().await?;
     assert_eq!(first.catch_up().await?.rows, 2);
 
+    // Restored rows are the only copy of truncated records.
+    let before = Some(wire::truncate_collection_request::Before::Offset(1));
+    client
+        .truncate_collection(wire::TruncateCollectionRequest {
+            name: name.clone(),
+            partition: None,
+            before,
+        })
+        .await?;
+    recreate().await?;
+    sql.insert(&order(9)).await?;
+    first.catch_up().await?;
+    assert_eq!(sql.get::<Order>(&9).await?, Some(order(9)));
+
     let (_dir, db) = collections()?;
     db.put(&order(3)).await?;
     let mut second = Sink::new("second", &db, &sql).table::<Order>();
     second.catch_up().await?;
     assert_eq!(first.catch_up().await.unwrap_err().code(), ErrorCode::ConflictDetected);
+    let mut restarted =
+        Sink::new("first", &client, &sql).rows(&name, |_| Ok(RowChange::Put(order(1))));
+    assert_eq!(restarted.run().await.unwrap_err().code(), ErrorCode::ConflictDetected);
     recreate().await?;
     second.catch_up().await?;
     assert_eq!(sql.snapshot::<Order>().await?, [order(3)]);
@@ -70,7 +87,7 @@ async fn outbox_keeps_long_numbers_and_the_order_of_two_spellings() -> anyhow::R
     let sql = SqlDb::connect(&place.url).await?;
     let (client, name) = collection("cards").await?;
     sql.migrate::<OutboxTable>().await?;
-    let id = "89014103211118510721";
+    let id = r#"["de",89014103211118510721,{"n":9007199254740993.0}]"#;
     let card = |version: u8| format!(r#"{{"id":{id},"version":{version}}}"#);
     for (name, card) in [(name.clone(), card(1)), (name.to_uppercase(), card(2))] {
         let changes = format!(r#"[{{"collection":"{name}","put":{card}}}]"#);
