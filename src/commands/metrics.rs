@@ -98,6 +98,9 @@ async fn show(session: &mut Session, args: &Args, readings: &mut Readings) -> Re
     };
     let exposition = client.metrics().await.map_err(|error| session::failure(&error))?;
     if is_text {
+        if args.pattern.is_some() || args.command.is_some() {
+            session.stderr.warning("-o prometheus always prints all metrics");
+        }
         return session.output.bytes(exposition.as_bytes());
     }
     let rows = match &args.command {
@@ -120,6 +123,8 @@ struct Readings {
     at: Option<Instant>,
     /// Values by series.
     values: BTreeMap<String, f64>,
+    /// The start time of the process that they came from.
+    process: Option<String>,
 }
 
 impl Readings {
@@ -127,6 +132,13 @@ impl Readings {
     /// histograms are left out, so that the rest fits on a screen.
     fn again(&mut self, exposition: &str, pattern: Option<&Regex>, now: Instant) -> Vec<Vec<Cell>> {
         let passed = self.at.replace(now).map(|before| now.duration_since(before).as_secs_f64());
+        let process =
+            exposition.lines().find(|line| line.starts_with("process_start_time_seconds"));
+        if self.process.as_deref() != process {
+            // The node has restarted, or another node has responded.
+            self.process = process.map(str::to_owned);
+            self.values.clear();
+        }
         let before = std::mem::take(&mut self.values);
         let mut found = series(exposition, pattern);
         found.sort_unstable();
@@ -141,7 +153,8 @@ impl Readings {
                 continue;
             }
             let change = change.filter(|change| change.is_finite());
-            let change = change.map_or(Cell::Absent, |change| Cell::Float(change.round() + 0.0));
+            let change = change
+                .map_or(Cell::Absent, |change| Cell::Float((change * 1e3).round() / 1e3 + 0.0));
             rows.push(vec![Cell::from(name), Cell::from(labels), number(value), change]);
         }
         rows

@@ -120,6 +120,11 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             () = reader_gone() => return Err(Stop::Quiet(exit::OK)),
         };
         rows.end(&mut session.output, &session.stderr)?;
+        if ended.is_ok() && stream.interrupted_since().is_some() {
+            session
+                .stderr
+                .warning("the watch was disconnected when it ended, so changes may be missing");
+        }
         if !matches!(&ended, Err(Stop::Failed(failure)) if !failure.is_transient()) {
             session.stderr.notice(&format!("continue with --from {}", stream.token()));
         }
@@ -133,7 +138,9 @@ fn request(session: &Session, args: &Args) -> Result<Watch> {
     let mut watch =
         Watch::new(args.collection.name(session), prefix.transpose()?.unwrap_or_default());
     watch = if args.initial { watch.initial() } else { watch };
-    watch = if args.prev_value { watch.prev_value() } else { watch };
+    let columns = &session.output.options.columns;
+    let has_column = columns.iter().any(|name| name.eq_ignore_ascii_case("prev-value"));
+    watch = if args.prev_value || has_column { watch.prev_value() } else { watch };
     Ok(watch.after(args.from.clone().unwrap_or_default()))
 }
 

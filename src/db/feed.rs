@@ -67,7 +67,8 @@ impl FeedSnapshot {
         self.0.revision()
     }
 
-    /// Reads the keys of a collection that start with a prefix, in order.
+    /// Reads the keys of a collection that start with a prefix, in order. The handle must be of the same database,
+    /// which is not checked.
     pub fn scan_prefix(&self, collection: &Collection, prefix: &[u8]) -> Scan {
         let end = after_prefix(prefix.to_vec());
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);

@@ -73,3 +73,24 @@ fn ambiguous_row_is_reported_while_the_pipe_is_open() {
     drop(writer);
     assert_eq!((load.wait().unwrap().code(), warnings.count()), (Some(0), 0));
 }
+
+#[test]
+fn complete_frames_are_sent_while_the_next_one_is_incomplete() {
+    let node = Node::start();
+    let path = pipe(&node, "in.frames");
+    let mut load = node.follow(&["batch-put", "in.frames"]);
+    let mut writer = fs::File::create(path).unwrap();
+    writer.write_all(b"\0\0\0\x01k\0\0\0\x01v\0\0").unwrap();
+    wait_until("the frame is stored", || node.run("get k").code == 0);
+    drop(writer);
+    assert_eq!(load.wait().unwrap().code(), Some(8));
+}
+
+// The token was read through a buffer, which swallowed the records after it.
+#[test]
+fn reading_a_token_leaves_the_rest_of_standard_input() {
+    let node = Node::start();
+    node.write("input", "token\nrest\n");
+    let script = format!("({} --token-file - get k; cat) < input", env!("CARGO_BIN_EXE_prkdb"));
+    assert_eq!(node.run_script("lock l --ttl 5m -- sh -c", &script).text(), "rest\n");
+}

@@ -176,5 +176,6 @@ async fn failed_transaction_also_rewinds_the_batches_that_it_did_not_reach() {
         let [first, second] = [next(&mut member).await, next(&mut member).await];
         assert_ne!(first.collection(), second.collection());
         client.begin().consumed(&first).unwrap();
+        member.seek(first.collection(), first.partition, 0).unwrap();
     }
 }

@@ -38,12 +38,15 @@ pub struct SledStorage {
 }
 
 impl SledStorage {
-    /// Opens the database in a directory, and creates it if it is missing.
+    /// Opens the database in a directory, and creates it if it is missing. Do not move the directory while it is open:
+    /// after Sled has failed to write a large record, dropping the storage can block.
     ///
     /// # Errors
     /// `locked` if the database is open elsewhere, `corrupt` if Sled finds damage, else `io`.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, AdapterError> {
-        let path = path.as_ref();
+        // Sled opens files later, when the working directory may have changed.
+        let absolute = std::path::absolute(&path);
+        let path = absolute.as_deref().unwrap_or(path.as_ref());
         let refused = |error: sled::Error| AdapterError::Refused {
             code: match &error {
                 sled::Error::Io(io) if io.kind() == io::ErrorKind::WouldBlock => ErrorCode::Locked,

@@ -3,7 +3,10 @@
 use std::{
     fs::{self, File},
     io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _},
-    os::unix::fs::{MetadataExt as _, fchown},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{MetadataExt as _, fchown},
+    },
     path::Path,
 };
 
@@ -38,7 +41,10 @@ pub(super) fn read_key(path: &Path) -> Result<ClusterKey> {
 /// Reads one line of standard input, and leaves the rest for the command.
 pub(super) fn read_line() -> Result<String> {
     let mut line = String::new();
-    let read = io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line);
+    // A larger buffer would take bytes from whoever reads the descriptor next.
+    let read = io::stdin().as_fd().try_clone_to_owned().and_then(|stdin| {
+        io::BufReader::with_capacity(1, File::from(stdin)).take(LINE_BYTES_MAX).read_line(&mut line)
+    });
     read.map_err(|error| Failure::io("read standard input", &error))?;
     Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -215,6 +215,12 @@ impl Profiles {
                     .transpose()?
             }
         };
+        let wants_tls = global.servers.iter().any(|server| server.starts_with("https://"));
+        if wants_tls && token.is_none() && global.tls_cert.is_none() {
+            session.stderr.warning(
+                "the profile has no token or certificate, so it does not use TLS despite https://",
+            );
+        }
         if let Some(token) = token {
             files::create(&self.path.with_file_name(token_file(name)), &(token.expose() + "\n"))?;
             profile.insert("token_file", value(token_file(name)));

@@ -134,7 +134,13 @@ fn duration_warnings(collections: Entry<'_>) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     for collection in collections.table()? {
         for setting in collection.table()?.filter(|setting| setting.key != "split_keys") {
-            if let Some(warning) = setting.value.as_str().and_then(values::duration_warning) {
+            let items = setting
+                .value
+                .as_array()
+                .into_iter()
+                .flat_map(|items| items.iter().map(Spanned::get_ref));
+            let texts = items.chain([setting.value]).filter_map(DeValue::as_str);
+            for warning in texts.filter_map(values::duration_warning) {
                 warnings
                     .push(format!("{} of collection '{}': {warning}", setting.key, collection.key));
             }

@@ -170,7 +170,7 @@ impl Write for Pipe {
         let count = loop {
             match self.file.write(piece) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    thread::sleep(RETRY_PAUSE)
+                    thread::sleep(RETRY_PAUSE);
                 }
                 written => break written?,
             }

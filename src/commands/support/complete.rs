@@ -69,7 +69,15 @@ pub(crate) fn groups() -> ArgValueCandidates {
 }
 
 fn candidates(named: Named) -> Vec<CompletionCandidate> {
-    ask(named).unwrap_or_default().into_iter().map(CompletionCandidate::new).collect()
+    // Bash inserts a candidate without quotes.
+    let is_plain =
+        |name: &String| name.chars().all(|it| it.is_alphanumeric() || "._-:/@+".contains(it));
+    ask(named)
+        .unwrap_or_default()
+        .into_iter()
+        .filter(is_plain)
+        .map(CompletionCandidate::new)
+        .collect()
 }
 
 /// Returns the names that a server knows; `None` without an answer in time.

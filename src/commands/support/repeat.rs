@@ -48,6 +48,9 @@ pub(crate) async fn repeat(
     session.output.stop_when_closed();
     let is_screen = session.output.is_terminal && session.output.options.format == Format::Table;
     if !is_screen {
+        if session.is_format_named && !session.output.options.format.is_json() {
+            session.stderr.warning("--watch prints ndjson, unless it shows a table on a terminal");
+        }
         session.output.options.format = Format::Ndjson;
     }
     // Such a terminal has no escape sequences: print the tables one below the other.

@@ -36,6 +36,8 @@ fn options_of_lists_are_applied_refused_or_reported() {
         assert_eq!(node.run(line).code, 2, "{line}");
     }
     assert_eq!(node.done("scan --keys-only"), "k3\n");
+    let values = node.done("metrics --match ^process_ --sort value --columns value");
+    assert!(values.lines().map(|it| it.parse::<f64>().unwrap()).is_sorted(), "{values}");
     let ignored = node.run("put k v --sort key");
     assert_eq!(
         (ignored.code, ignored.stderr.trim()),
@@ -71,6 +73,8 @@ fn ambiguous_values_are_reported_or_refused() {
         ("expire k --in 5M", 0, "means months"),
         ("collection alter a --ttl 1h30M", 0, "write 1h30m"),
         ("collection alter a --retention 1h30M", 0, "write 1h30m"),
+        ("put k --json --value-encoding hex 22e922", 2, "not JSON"),
+        ("metrics -o prometheus --match x", 0, "all metrics"),
         ("apply a.toml --dry-run", 0, "means months"),
         ("reset-offset h --topic a --by-duration 5M --allow-new --dry-run", 0, "means months"),
         ("consume a --exec true --processing-timeout 0", 2, "greater than 0"),

@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use super::CollectionPartition;
@@ -50,11 +53,19 @@ impl Pass {
 /// The end of the last transaction for each partition, until the consumer takes it: the offset that was committed, or
 /// `None` if the transaction failed or was dropped.
 #[derive(Debug, Default)]
-pub(super) struct Outcomes(Mutex<BTreeMap<CollectionPartition, Option<u64>>>);
+pub(super) struct Outcomes {
+    partitions: Mutex<BTreeMap<CollectionPartition, Option<u64>>>,
+    has_abandoned: AtomicBool,
+}
 
 impl Outcomes {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<CollectionPartition, Option<u64>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether a batch was given up before its commit, since the last call.
+    pub(super) fn take_abandoned(&self) -> bool {
+        self.has_abandoned.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -65,6 +76,8 @@ pub(crate) struct Receipt {
     pub(crate) of: CollectionPartition,
     pub(crate) from: u64,
     pub(crate) next: u64,
+    /// The caller has tried to commit the transaction.
+    pub(crate) is_submitted: bool,
     pub(crate) is_committed: bool,
 }
 
@@ -101,12 +114,15 @@ pub(crate) fn check_order(receipts: &[Receipt]) -> Result<(), String> {
 impl Receipt {
     pub(crate) fn new(origin: Origin, of: CollectionPartition, from: u64, next: u64) -> Self {
         origin.pass.state().uncommitted.insert(from);
-        Self { origin, of, from, next, is_committed: false }
+        Self { origin, of, from, next, is_submitted: false, is_committed: false }
     }
 }
 
 impl Drop for Receipt {
     fn drop(&mut self) {
+        if !self.is_submitted {
+            self.origin.outcomes.has_abandoned.store(true, Ordering::Relaxed);
+        }
         let mut pass = self.origin.pass.state();
         if self.is_committed {
             pass.uncommitted.remove(&self.from);

@@ -184,7 +184,8 @@ impl Producer {
     ///
     /// # Errors
     /// The failure of an earlier record, even if it failed before this call. A failure is returned until its partition
-    /// is [resumed](Self::resume). The other records are waited for too.
+    /// is [resumed](Self::resume). The other records are waited for too. Do not retry a failed flush, even if its
+    /// error is retryable, because it does not send the failed records again.
     pub async fn flush(&self) -> Result<(), ClientError> {
         let (waiting, loss) = self.handle.core.with(|outbox| (outbox.flush(), outbox.loss()));
         self.handle.core.work.notify_one();

@@ -295,6 +295,9 @@ impl Transaction {
             self.rollback().await?;
             return Ok(Committed { revision, append_time_ms: 0, duplicate: false });
         }
+        for receipt in &mut self.attached.receipts {
+            receipt.is_submitted = true;
+        }
         check_order(&self.attached.receipts).map_err(|reason| ClientError::Request {
             code: ErrorCode::NotOwner,
             message: format!("{reason}; nothing was committed, so continue with the next batch"),

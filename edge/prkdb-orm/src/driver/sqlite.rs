@@ -19,8 +19,15 @@ pub(super) async fn connect(url: &str, mut options: SqlOptions) -> sqlx::Result<
     if url.contains(":memory:") || url.contains("mode=memory") || file.get_filename() == "" {
         // The database lives as long as its one connection.
         options.max_connections = 1;
-    } else if !url.contains("mode=ro") {
-        file = file.journal_mode(SqliteJournalMode::Wal);
+    } else {
+        // The working directory may change before the pool opens its next connection. SQLite resolves a URI itself.
+        if !file.get_filename().to_string_lossy().starts_with("file:") {
+            let path = std::path::absolute(file.get_filename())?;
+            file = file.filename(path);
+        }
+        if !url.contains("mode=ro") {
+            file = file.journal_mode(SqliteJournalMode::Wal);
+        }
     }
     let pool = PoolOptions::<Sqlite>::new()
         .idle_timeout(None)

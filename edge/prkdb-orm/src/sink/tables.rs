@@ -89,9 +89,9 @@ pub(crate) async fn refill(sql: &SqlTransaction, tables: &[&str]) -> Result<()> 
         return Ok(());
     }
     // The sinks may belong to another user. MySQL does not list such a table at all.
-    let may_read = "SELECT has_table_privilege('prkdb_sinks', 'SELECT')";
+    let may_change = "SELECT has_table_privilege('prkdb_sinks', 'SELECT') AND has_table_privilege('prkdb_sinks', 'UPDATE')";
     if sql.dialect() == Dialect::Postgres
-        && sql.raw(may_read).fetch::<(bool,)>().await? != [(true,)]
+        && sql.raw(may_change).fetch::<(bool,)>().await? != [(true,)]
     {
         return Ok(());
     }

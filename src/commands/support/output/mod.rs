@@ -9,6 +9,7 @@
 
 pub(crate) mod formula;
 mod listing;
+mod order;
 pub(crate) mod table;
 mod writer;
 

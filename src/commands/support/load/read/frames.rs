@@ -42,6 +42,12 @@ impl Frames {
     }
 }
 
+/// Returns what follows a length and that number of bytes.
+fn after_part(bytes: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = bytes.split_first_chunk::<4>()?;
+    rest.get(usize::try_from(u32::from_be_bytes(*length)).ok()?..)
+}
+
 enum Part {
     Nothing,
     Truncated,
@@ -77,7 +83,6 @@ impl Reader for Frames {
     }
 
     fn may_wait(&self) -> bool {
-        // A record rarely arrives in parts.
-        self.scanner.is_drained()
+        after_part(self.scanner.buffered()).and_then(after_part).is_none()
     }
 }

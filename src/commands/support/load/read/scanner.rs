@@ -158,9 +158,9 @@ impl Scanner {
         memchr::memchr(terminator, self.input.buffer()).is_none()
     }
 
-    /// Returns whether the buffer is empty.
-    pub fn is_drained(&self) -> bool {
-        self.input.buffer().is_empty()
+    /// Returns the bytes that can be read without waiting.
+    pub fn buffered(&self) -> &[u8] {
+        self.input.buffer()
     }
 
     /// Reads exactly `count` bytes into `raw`, or fewer at the end of the input; skips them if there are too many.
