@@ -35,6 +35,10 @@ static TREE: OnceLock<fn() -> clap::Command> = OnceLock::new();
 /// anything is written to stdout.
 pub fn hook(cli: fn() -> clap::Command) -> Option<u8> {
     let cli = *TREE.get_or_init(|| cli);
+    // Other programs may set the variable too. A shell passes no arguments, or begins them with `--`.
+    if std::env::args_os().nth(1).is_some_and(|first| first != "--") {
+        return None;
+    }
     let answered = CompleteEnv::with_factory(cli)
         .bin("prkdb")
         .completer("prkdb")
@@ -65,7 +69,15 @@ pub(crate) fn groups() -> ArgValueCandidates {
 }
 
 fn candidates(named: Named) -> Vec<CompletionCandidate> {
-    ask(named).unwrap_or_default().into_iter().map(CompletionCandidate::new).collect()
+    // Bash inserts a candidate without quotes.
+    let is_plain =
+        |name: &String| name.chars().all(|it| it.is_alphanumeric() || "._-:/@+".contains(it));
+    ask(named)
+        .unwrap_or_default()
+        .into_iter()
+        .filter(is_plain)
+        .map(CompletionCandidate::new)
+        .collect()
 }
 
 /// Returns the names that a server knows; `None` without an answer in time.

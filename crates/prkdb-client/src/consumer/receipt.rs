@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use super::CollectionPartition;
@@ -19,25 +22,50 @@ pub(crate) struct Origin {
     pub(super) pass: Arc<Pass>,
 }
 
-/// The batches of a partition between two rewinds of the consumer. It holds the first offsets of those whose last
-/// transaction did not commit.
+/// The batches of a partition between two rewinds of the consumer.
 #[derive(Debug, Default)]
-pub(super) struct Pass(Mutex<BTreeSet<u64>>);
+pub(super) struct Pass(Mutex<PassState>);
+
+#[derive(Debug, Default)]
+struct PassState {
+    /// The first offsets of the batches whose transaction is open or has failed.
+    uncommitted: BTreeSet<u64>,
+    /// Those of the batches whose last transaction has failed.
+    failed: BTreeSet<u64>,
+    /// The consumer has continued elsewhere, so these batches no longer move it.
+    has_ended: bool,
+    /// The offset of the seek that has ended the pass.
+    sought: Option<u64>,
+}
 
 impl Pass {
-    fn failed(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+    fn state(&self) -> MutexGuard<'_, PassState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn end(&self, sought: Option<u64>) {
+        let mut state = self.state();
+        state.has_ended = true;
+        state.sought = sought;
     }
 }
 
 /// The end of the last transaction for each partition, until the consumer takes it: the offset that was committed, or
 /// `None` if the transaction failed or was dropped.
 #[derive(Debug, Default)]
-pub(super) struct Outcomes(Mutex<BTreeMap<CollectionPartition, Option<u64>>>);
+pub(super) struct Outcomes {
+    partitions: Mutex<BTreeMap<CollectionPartition, Option<u64>>>,
+    has_abandoned: AtomicBool,
+}
 
 impl Outcomes {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<CollectionPartition, Option<u64>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether a batch was given up before its commit, since the last call.
+    pub(super) fn take_abandoned(&self) -> bool {
+        self.has_abandoned.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -48,10 +76,12 @@ pub(crate) struct Receipt {
     pub(crate) of: CollectionPartition,
     pub(crate) from: u64,
     pub(crate) next: u64,
+    /// The caller has tried to commit the transaction.
+    pub(crate) is_submitted: bool,
     pub(crate) is_committed: bool,
 }
 
-/// Checks that a transaction with these receipts neither repeats a batch nor skips a batch that has failed.
+/// Checks that a transaction with these receipts neither repeats a batch nor skips a batch of another transaction.
 ///
 /// # Errors
 /// The reason.
@@ -66,26 +96,44 @@ pub(crate) fn check_order(receipts: &[Receipt]) -> Result<(), String> {
         batches.insert(*from);
     }
     for (CollectionPartition { collection, partition }, (pass, batches)) in partitions {
-        if let Some(from) = pass.failed().difference(&batches).find(|it| Some(*it) < batches.last())
+        let pass = pass.state();
+        if pass.sought.is_some_and(|sought| batches.last() >= Some(&sought)) {
+            return Err(format!("a batch of {collection}/{partition} was read before a seek"));
+        }
+        if let Some(from) =
+            pass.uncommitted.difference(&batches).find(|it| Some(*it) < batches.last())
         {
             return Err(format!(
-                "the earlier batch at offset {from} of {collection}/{partition} has failed"
+                "the earlier batch at offset {from} of {collection}/{partition} is not committed"
             ));
         }
     }
     Ok(())
 }
 
+impl Receipt {
+    pub(crate) fn new(origin: Origin, of: CollectionPartition, from: u64, next: u64) -> Self {
+        origin.pass.state().uncommitted.insert(from);
+        Self { origin, of, from, next, is_submitted: false, is_committed: false }
+    }
+}
+
 impl Drop for Receipt {
     fn drop(&mut self) {
-        let mut failed = self.origin.pass.failed();
-        if self.is_committed {
-            failed.remove(&self.from);
-        } else {
-            failed.insert(self.from);
+        if !self.is_submitted {
+            self.origin.outcomes.has_abandoned.store(true, Ordering::Relaxed);
         }
-        let mut outcomes = self.origin.outcomes.lock();
-        let outcome = outcomes.entry(self.of.clone()).or_default();
-        *outcome = failed.is_empty().then(|| self.next.max(outcome.unwrap_or(0)));
+        let mut pass = self.origin.pass.state();
+        if self.is_committed {
+            pass.uncommitted.remove(&self.from);
+            pass.failed.remove(&self.from);
+        } else {
+            pass.failed.insert(self.from);
+        }
+        if !pass.has_ended {
+            let mut outcomes = self.origin.outcomes.lock();
+            let outcome = outcomes.entry(self.of.clone()).or_default();
+            *outcome = pass.failed.is_empty().then(|| self.next.max(outcome.unwrap_or(0)));
+        }
     }
 }

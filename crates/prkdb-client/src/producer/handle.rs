@@ -15,7 +15,7 @@ use crate::{
     error::ClientError,
     producer::{
         Delivery, ProducerOptions, Record,
-        outbox::{Added, Outbox, Turn, as_final},
+        outbox::{Added, Outbox, Turn, as_final, is_unknown},
         queue::Filling,
         settings::Settings,
     },
@@ -184,14 +184,15 @@ impl Producer {
     ///
     /// # Errors
     /// The failure of an earlier record, even if it failed before this call. A failure is returned until its partition
-    /// is [resumed](Self::resume). The other records are waited for too.
+    /// is [resumed](Self::resume). The other records are waited for too. Do not retry a failed flush, even if its
+    /// error is retryable, because it does not send the failed records again.
     pub async fn flush(&self) -> Result<(), ClientError> {
         let (waiting, loss) = self.handle.core.with(|outbox| (outbox.flush(), outbox.loss()));
         self.handle.core.work.notify_one();
         let mut first = loss.map_or(Ok(()), Err);
         for delivery in waiting {
             if let Err(error) = delivery.of_whole_batch().await
-                && first.is_ok()
+                && (first.is_ok() || is_unknown(&error))
             {
                 first = Err(error);
             }
