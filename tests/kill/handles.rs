@@ -178,4 +178,26 @@ async fn failed_transaction_also_rewinds_the_batches_that_it_did_not_reach() {
         client.begin().consumed(&first).unwrap();
         member.seek(first.collection(), first.partition, 0).unwrap();
     }
+    // A batch that the worker still holds is not repeated.
+    let [failing, held] = [next(&mut member).await, next(&mut member).await];
+    client.begin().consumed(&failing).unwrap();
+    for _ in 0..3 {
+        let again = next(&mut member).await;
+        assert_eq!(again.collection(), failing.collection());
+        client.begin().consumed(&again).unwrap();
+    }
+    assert_eq!(commit(&client, &[&held]).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seek_to_a_failed_batch_keeps_the_earlier_batches_of_its_transaction() {
+    let (_server, client) = scene(Server::start()).await;
+    let mut member = member(&client).await;
+    let mut transaction = client.begin();
+    for _ in 0..2 {
+        transaction.consumed(&next(&mut member).await).unwrap();
+    }
+    drop(transaction);
+    member.seek("in", 0, 1).unwrap();
+    assert_eq!(next(&mut member).await.base_offset(), 0);
 }

@@ -36,7 +36,7 @@ pub(super) struct PartitionProgress {
     /// The next offset to return.
     pub(super) next: u64,
     /// Records before this offset were processed.
-    done: u64,
+    pub(super) done: u64,
     committed: u64,
     pub(super) is_paused: bool,
     /// Since when another member waits for it.

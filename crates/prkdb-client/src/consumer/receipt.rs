@@ -43,6 +43,11 @@ impl Pass {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns whether the last transaction of the batch at an offset has failed.
+    pub(super) fn has_failed(&self, offset: u64) -> bool {
+        self.state().failed.contains(&offset)
+    }
+
     pub(super) fn end(&self, sought: Option<u64>) {
         let mut state = self.state();
         state.has_ended = true;

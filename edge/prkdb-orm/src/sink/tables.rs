@@ -49,7 +49,7 @@ pub(super) async fn check_unshared(sql: &Session, name: &str, tables: &[&TableIn
             tables.iter().find(|it| without_table(&other.position, it.name).is_some())
         {
             let message = format!(
-                "sink '{}' has replaced the rows of {table}; a table can have only one sink, so stop that sink and delete its row in prkdb_sinks, or use another table",
+                "sink '{}' has replaced the rows of {table}; a table can have only one sink, so stop that sink and delete its row in prkdb_sinks, or use another table. This sink then replaces all rows",
                 other.name
             );
             return Err(SqlError::new(ErrorCode::ConflictDetected, message));
