@@ -1,10 +1,12 @@
 //! What a start reads: the state at the last checkpoint, and the log behind it.
 
-use std::fs;
+use std::{fs, time::Instant};
 
+use prkdb_testkit::wait_until;
 use serde_json::Value;
 
 use crate::{
+    archive::ok,
     serve::Node,
     support::{Home, lines},
 };
@@ -61,4 +63,18 @@ fn a_start_reads_what_is_behind_the_last_checkpoint_and_all_without_one() {
     assert!(read > written / 10 * 9, "{read} of {written} bytes");
     assert_eq!(count(&node), KEYS.to_string());
     assert!(node.log().contains("no checkpoint that can be used"), "{}", node.log());
+}
+
+/// The primary continued from the time of its last entry, as if the outage had not happened.
+#[test]
+fn value_expires_during_an_outage_although_the_standby_stays_down() {
+    let node = Node::start();
+    let standby = Node::start_with(Home::new(), &["--standby", "--node-id", "2"]);
+    ok(&node, &format!("replication add {} --wait", standby.address));
+    drop(standby.killed());
+    ok(&node, "put k v --ttl 5s");
+    let written = Instant::now();
+    let home = node.killed();
+    wait_until("the time to live has passed", || written.elapsed().as_secs() > 5);
+    assert_eq!(ok(&Node::start_with(home, &[]), "scan --count").trim(), "0");
 }

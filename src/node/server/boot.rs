@@ -43,7 +43,7 @@ pub(crate) async fn start(
         );
     }
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.
-    let is_only_member = is_alone(node, metadata)?;
+    let (is_only_member, is_only_voter) = is_alone(node, metadata)?;
     let is_alone = is_only_member && !node.config().has_other_peers();
     if node.config().pauses_retention && !is_alone {
         return Err(NodeError::Cluster {
@@ -56,8 +56,8 @@ pub(crate) async fn start(
         // Reports of other nodes take precedence.
         let _known = node.clock_ahead_ms.set(offset_ms);
     }
-    if is_only_member && node.fencing().number() > 0 {
-        // The nodes in --peers were declared lost, so none of them will report its time.
+    if is_only_voter && (!is_alone || node.fencing().number() > 0) {
+        // It commits writes without waiting for a peer, so a later report of the time would make values expire early.
         let _known = node.clock_ahead_ms.set(0);
     }
     let election_timeout = if is_alone {
@@ -117,15 +117,15 @@ fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tas
     tasks
 }
 
-/// Returns whether the metadata shard has no replica but this node's.
-fn is_alone(node: &Node, metadata: &Found<Open>) -> Result<bool, NodeError> {
+/// Returns whether the metadata shard has no replica but this node's, and whether it has no other voter.
+fn is_alone(node: &Node, metadata: &Found<Open>) -> Result<(bool, bool), NodeError> {
     let membership = metadata.log.shard.applied().1.filter(|_| metadata.filling.is_none());
-    let Some((_, bytes)) = membership else { return Ok(false) };
+    let Some((_, bytes)) = membership else { return Ok((false, false)) };
     let own = own_replica(node, metadata.id);
     let set = own
         .membership(&bytes)
         .map_err(|error| NodeError::Consensus { shard: 0, reason: error.to_string() })?;
-    Ok(set.nodes().all(|(id, _)| *id == own.id))
+    Ok((set.nodes().all(|(id, _)| *id == own.id), set.voter_ids().eq([own.id])))
 }
 
 impl Booted {

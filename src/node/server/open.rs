@@ -191,7 +191,7 @@ async fn retire_old_copies(
     let mut uncut = replicas
         .sound()
         .iter()
-        .filter(|found| found.log.cut_tail.is_none() && !truncated.contains(&found.dir.shard()));
+        .filter(|found| !found.log.was_cut && !truncated.contains(&found.dir.shard()));
     let of_all = uncut.find_map(of);
     replicas.retire(|found| {
         let short = of(found).or(of_all)?;

@@ -53,6 +53,8 @@ pub(crate) struct Open {
     pub(crate) shard: Arc<Shard>,
     pub(crate) recovery: Recovery,
     pub(crate) cut_tail: Option<CutTail>,
+    /// Its tail was cut, even if `--trust-log` lets it vote.
+    pub(crate) was_cut: bool,
 }
 
 /// A replica that cannot run.
@@ -137,16 +139,23 @@ impl Site<'_> {
             let file = file.display();
             warn!(shard, %file, "no checkpoint that can be used: the whole log was read");
         }
+        let was_cut = log.cuts_tail() || dir.has(disk, Note::CutTail)?;
         if self.trusts_log {
             dir.erase(disk, Note::CutTail)?;
         } else if log.cuts_tail() {
             dir.write(disk, Note::CutTail, "")?;
         }
-        let cut_tail = dir.has(disk, Note::CutTail)?;
+        let cut_tail = was_cut && !self.trusts_log;
         let cut_tail = cut_tail.then(|| CutTail { disk: Arc::clone(&self.disk), dir: dir.clone() });
         let (log, recovery) = log.settle().map_err(|source| NodeError::Shard { shard, source })?;
         let took = took + self.clock.monotonic().saturating_sub(started);
-        Ok(Found { dir, id, filling, log: Open { shard: Arc::new(log), recovery, cut_tail }, took })
+        Ok(Found {
+            dir,
+            id,
+            filling,
+            log: Open { shard: Arc::new(log), recovery, cut_tail, was_cut },
+            took,
+        })
     }
 
     /// Opens one replica.
