@@ -31,8 +31,6 @@ pub(super) const VALUE_BYTES_MAX: usize = limits::MAX_VALUE_CEILING;
 
 /// Maximum number of attempts to rewrite a key that changes concurrently.
 const RENEWALS_MAX: usize = 16;
-/// A version that no record has.
-const NO_VERSION: u64 = u64::MAX;
 
 /// The keys of one collection. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -199,17 +197,11 @@ impl Kv {
 
     fn renew(&self, key: Bytes, ttl: Ttl) -> Reply<bool> {
         let kv = self.clone();
-        let mut has_waited = false;
         Reply::trying(RENEWALS_MAX - 1, move || {
             kv.renewal(&key, ttl).map_or_else(
                 |error| Reply::ready(Err(error)),
                 |request| match request {
                     Some(request) => kv.db.write(request, |_| true),
-                    // A pending put may still create the key. This deletion is refused after the earlier writes of
-                    // the key are applied, which causes another attempt.
-                    None if !std::mem::replace(&mut has_waited, true) => {
-                        kv.delete_if_version(key.clone(), NO_VERSION).map(|_| false)
-                    }
                     None => Reply::ready(Ok(false)),
                 },
             )

@@ -258,18 +258,12 @@ fn handle_of_another_database_or_of_a_dropped_collection_is_refused() {
 }
 
 #[test]
-fn expire_and_persist_apply_to_a_pending_put() {
+fn expire_and_persist_of_a_missing_key_do_not_change_a_later_put() {
     let (_dir, db) = fresh();
-    let kv = db.kv();
-    let hour = Duration::from_hours(1);
-    for key in (0..20).map(|number| number.to_string()) {
-        assert!(!answer(kv.expire(key.clone(), hour)).unwrap());
-        let _pending = kv.put(key.clone(), "value");
-        assert!(answer(kv.expire(key.clone(), hour)).unwrap());
-        answer(kv.put(key.clone(), "value")).unwrap();
-        let _pending = kv.put_with_ttl(key.clone(), "value", hour);
-        assert!(answer(kv.persist(key)).unwrap());
-    }
+    let (kv, hour) = (db.kv(), Duration::from_hours(1));
+    let earlier = [kv.expire("key", hour), kv.persist("key")];
+    answer(kv.put_with_ttl("key", "value", hour)).unwrap();
+    assert_eq!(earlier.map(|reply| answer(reply).unwrap()), [false; 2]);
 }
 
 // The database kept its relative path, and wrote into the database below the new working directory.

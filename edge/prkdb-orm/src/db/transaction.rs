@@ -140,6 +140,9 @@ impl Session {
         loop {
             let transaction = self.begin_at(level).await?;
             let outcome = run(transaction.handle()).await;
+            if transaction.open().await.is_committed {
+                return outcome;
+            }
             match transaction.finish(outcome).await {
                 Ok(result) => return Ok(result),
                 Err(error) => conflicts.pause(error).await?,

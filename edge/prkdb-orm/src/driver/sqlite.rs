@@ -23,7 +23,9 @@ pub(super) async fn connect(url: &str, mut options: SqlOptions) -> sqlx::Result<
         // The working directory may change before the pool opens its next connection. SQLite resolves a URI itself.
         if !file.get_filename().to_string_lossy().starts_with("file:") {
             let path = std::path::absolute(file.get_filename())?;
-            file = file.filename(path);
+            if path.to_str().is_some() {
+                file = file.filename(path);
+            }
         }
         if !url.contains("mode=ro") {
             file = file.journal_mode(SqliteJournalMode::Wal);

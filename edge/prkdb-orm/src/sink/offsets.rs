@@ -60,6 +60,9 @@ pub(super) struct Offsets {
     columns: Option<BTreeSet<String>>,
     /// The table reflects every deletion before this time of the log.
     complete_ms: Option<i64>,
+    /// The table was created again. It must be filled, and any rows in it were restored by the operator.
+    #[serde(default)]
+    is_recreated: bool,
 }
 
 /// What happens to the rows of a table before the sink continues.
@@ -89,7 +92,7 @@ pub(super) fn resume(
             known.check(goal).map_err(|error| error.about(format_args!("collection '{name}'")))?;
         }
         let mut offsets = match known {
-            Some(known) if !has_new_column => known.clone(),
+            Some(known) if !has_new_column && !known.is_recreated => known.clone(),
             _ => Offsets::at_start(goal),
         };
         offsets.recovery = offsets.recovery.or(goal.recovery);

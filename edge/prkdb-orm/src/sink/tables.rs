@@ -30,16 +30,12 @@ fn without_table(position: &str, table: &str) -> Option<String> {
 fn before_refill(position: &str, table: &str) -> Option<String> {
     let mut fields: Map<String, Json> = serde_json::from_str(position).ok()?;
     if let Some(Json::Object(collections)) = fields.get_mut(table) {
-        // The operator may restore rows whose records are gone. A node's sink keeps those if only columns are new.
         for offsets in collections.values_mut().filter_map(Json::as_object_mut) {
-            offsets.insert("columns".to_owned(), Json::Array(Vec::new()));
+            offsets.insert("is_recreated".to_owned(), Json::Bool(true));
         }
         return Some(Json::Object(fields).to_string());
     }
-    // Version 0.1.5 did not list the tables of an embedded database's sink.
-    let is_unknown =
-        fields.get("revision").is_some_and(Json::is_u64) && !fields.contains_key("tables");
-    if is_unknown { Some(String::new()) } else { without_table(position, table) }
+    without_table(position, table)
 }
 
 /// Fails if another sink fills one of the tables.
@@ -80,6 +76,13 @@ async fn reset(
 
 /// Stops the other sinks that have filled a table which was just emptied. The calling sink writes its own row afterwards.
 pub(super) async fn stop_other_sinks(sql: &Session, table: &str) -> Result<()> {
+    // Positions do not have a schema, so another sink may mean another table of this name.
+    let is_ambiguous = "SELECT count(*) > 1 FROM pg_tables WHERE tablename = ?";
+    if sql.dialect() == Dialect::Postgres
+        && sql.raw(is_ambiguous).bind(table).fetch::<(bool,)>().await? == [(true,)]
+    {
+        return Ok(());
+    }
     reset(sql, |position| without_table(position, table), Some(NO_OWNER)).await
 }
 
