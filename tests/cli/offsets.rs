@@ -90,7 +90,7 @@ fn every_destination_leads_to_an_offset_that_is_there() {
         ("--to-datetime @1370304000", "0:3 1:3 2:0"),
         ("--by-duration 1ms", "0:5 1:3 2:0"),
         ("--by-duration 36500d", "0:2 1:0 2:0"),
-        ("--to-group other", "0:4 1:2"),
+        ("--to-group other", "0:4 1:2 2:0"),
         ("--to-group nobody", "exit 3"),
         ("--to-datetime yesterday-ish", "exit 2"),
         ("--to-latest --topic t:3", "exit 3"),
