@@ -76,7 +76,7 @@ def test_running_consumers_get_every_record_that_is_written_after_a_recovery(sta
     with pytest.raises(KafkaException, match="FENCED|INVALID_PRODUCER_ID_MAPPING"):
         producer.commit_transaction(PATIENCE)
 
-    # This consumer does not refresh its metadata by itself, like one that still knows a partition that was lost.
+    # This consumer does not refresh its metadata automatically, like one that still knows a partition that was lost.
     cluster.prkdb("collection create grown --no-index --partitions 1")
     member = cluster.member("grown", {"topic.metadata.refresh.interval.ms": 3_600_000})
     share([member], 1)

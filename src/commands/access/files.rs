@@ -41,7 +41,7 @@ pub(super) fn read_key(path: &Path) -> Result<ClusterKey> {
 /// Reads one line of standard input, and leaves the rest for the command.
 pub(super) fn read_line() -> Result<String> {
     let mut line = String::new();
-    // A larger buffer would take bytes from whoever reads the descriptor next.
+    // A larger buffer would take bytes from the next reader of the descriptor.
     let read = io::stdin().as_fd().try_clone_to_owned().and_then(|stdin| {
         io::BufReader::with_capacity(1, File::from(stdin)).take(LINE_BYTES_MAX).read_line(&mut line)
     });
