@@ -215,9 +215,8 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
         if count == 0 {
             return Ok(());
         }
-        let keys = if count == 1 { "key" } else { "keys" };
         session.confirmation.destructive(&format!(
-            "delete {count} {keys} of collection '{collection}' that begin with '{}'",
+            "delete all keys (currently {count}) of collection '{collection}' that begin with '{}'",
             escape_bytes(prefix)
         ))?;
         args.restore_point.announce(session, &client, &collection).await;

@@ -99,7 +99,14 @@ async fn wait_for(
     let deadline = Instant::now() + wait;
     let mut last = "no answer".to_owned();
     loop {
-        match tokio::time::timeout_at(deadline, ask(session, options, args)).await {
+        let attempt = ask(session, options, args);
+        // `--wait 0` makes one attempt, which needs time to complete.
+        let result = if wait.is_zero() {
+            Ok(attempt.await)
+        } else {
+            tokio::time::timeout_at(deadline, attempt).await
+        };
+        match result {
             Ok(Ok(Answer::Yes)) => return Ok(Answer::Yes),
             Ok(Ok(Answer::No(reason))) => last = reason,
             Ok(Ok(Answer::Unexplained)) => UNEXPLAINED.clone_into(&mut last),

@@ -106,7 +106,15 @@ async fn show(session: &mut Session, args: &Args, readings: &mut Readings) -> Re
     let rows = match &args.command {
         Some(Command::Names(NamesArgs {})) => names(&exposition),
         None if args.watch.is_on() => {
-            readings.again(&exposition, args.pattern.as_ref(), Instant::now())
+            let previous = readings.process.clone();
+            let rows = readings.again(&exposition, args.pattern.as_ref(), Instant::now());
+            if previous.is_some() && previous != readings.process {
+                session.stderr.warning(
+                    "the node has restarted, or these metrics are from another node; \
+                     select one node with --node",
+                );
+            }
+            rows
         }
         None => samples(&exposition, args.pattern.as_ref()),
     };

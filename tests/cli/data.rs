@@ -135,9 +135,8 @@ fn delete_by_prefix_asks_and_sends_nothing_before() {
     let writes = node.state().changes;
     let refused = node.run("delete --prefix a:");
     assert_eq!(refused.code, 9);
-    assert!(
-        refused.stderr.contains("delete 2 keys") && refused.stderr.contains("hint: pass --yes")
-    );
+    assert!(refused.stderr.contains("delete all keys (currently 2)"));
+    assert!(refused.stderr.contains("hint: pass --yes"));
     let dry = node.run("delete --prefix a: --dry-run");
     assert_eq!(dry.text(), "KEY\tVERSION\tPARTITION\na:1\t0\t0\na:2\t1\t0\n");
     assert_eq!(node.state().changes, writes);

@@ -85,6 +85,16 @@ fn group_commits_only_records_whose_command_succeeded() {
 }
 
 #[test]
+fn hint_skips_the_failed_record_of_a_group_with_a_leading_dash() {
+    let (node, line) = (with_records(2), "consume c --group=-x --exit-at-end --exec");
+    let failed = node.run_script(line, "false");
+    let (_, hint) = failed.stderr.split_once("run: prkdb ").unwrap();
+    node.must(&format!("--yes {}", hint.trim()));
+    assert_eq!(node.run_script(line, NOTE).code, 0);
+    assert_eq!(node.words_in("seen"), ["1"]);
+}
+
+#[test]
 fn signal_lets_the_command_finish_and_a_kill_takes_it_along() {
     let (node, line) = (with_records(3), "consume c --group g --exit-at-end --exec");
     let mut stopped = node.spawn_script(

@@ -179,10 +179,11 @@ impl Handler<'_> {
         let hint = match &self.args.group {
             Some(group) if matches!(self.source, Source::Group(_)) => format!(
                 "the next run starts with this record; to skip it, wait until the group has no members, and \
-                 run: prkdb reset-offset {} \
-                 --topic {collection}:{partition} --to-offset {}",
-                prkdb_types::shell::quoted(group.as_ref()),
-                record.offset + 1
+                 run: prkdb reset-offset {}",
+                prkdb_types::shell::name_with(
+                    group,
+                    &format!("--topic {collection}:{partition} --to-offset {}", record.offset + 1)
+                )
             ),
             _ => "with --group, the next run would start with this record".to_owned(),
         };

@@ -32,6 +32,7 @@ impl Frames {
         let length = u64::from(u32::from_be_bytes(length));
         let got = self.scanner.take(length)?;
         if got < length {
+            raw.extend_from_slice(&self.scanner.raw);
             return Ok(Part::Truncated);
         }
         if self.scanner.is_too_long && length > 0 {

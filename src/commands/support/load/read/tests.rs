@@ -242,6 +242,7 @@ fn a_truncated_frame_is_named_by_its_byte() {
     let items = read(Frames::new(scanner(&bytes)));
     assert_eq!(items[0].content, Ok(Record::new(b"k".to_vec(), b"v".to_vec())));
     assert_eq!(items[1].content, Err("truncated frame at byte 10".into()));
+    assert_eq!(items[1].raw, bytes[10..], "the rejects file gets all remaining bytes");
     assert_eq!(items.len(), 2);
 }
 
