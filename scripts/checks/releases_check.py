@@ -1,16 +1,17 @@
 #!/usr/bin/env python3
-"""Opens the data directory and the backup of released commits, and compares what they hold with what each release read.
+"""Opens the data directory, the backup and the archive of released commits, and compares them with what each release read.
 
 usage: releases_check.py PRKDB-BINARY
        releases_check.py RELEASED-BINARY --record COMMIT
 
-The samples are in tests/golden/releases. Each new commit in the table of CHANGELOG.md needs one: the second form writes it.
+The samples are in tests/golden/releases. Each new commit in the table of CHANGELOG.md needs samples: use the second form.
 """
 
 import argparse
 import json
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -19,11 +20,14 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from lib.nodes import TIME_LIMIT_SECONDS, Node
+from lib.nodes import TIME_LIMIT_SECONDS, Node, free_addresses
 
 ROOT = Path(__file__).resolve().parents[2]
 SAMPLES = ROOT / "tests/golden/releases"
 SMALL = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB")
+ARCHIVE_FEATURE_LEVEL = 7
+# The cluster stores its URL, which must be absolute. This URL keeps the temporary directory out of the sample.
+ARCHIVE_URL = "file:///proc/self/cwd/archive"
 CODECS = ("none", "gzip", "lz4", "snappy", "zstd")
 READS = (
     "collection list --columns name,partitions --no-headers -o csv",
@@ -76,23 +80,71 @@ def write(node: Node) -> None:
         prkdb(node, line)
 
 
+def read_answers(node: Node) -> dict[str, str]:
+    """Returns the output of each read. If the release has consumer groups, a group first commits five more records."""
+    answers = {line: prkdb(node, line) for line in READS}
+    if "--group" in prkdb(node, "consume --help"):
+        last = int(prkdb(node, f"{GROUP_READ} -n 5").split()[-1])
+        answers[GROUP_READ] = prkdb(node, rf"consume bills --from {last + 1} --exit-at-end -f '%o\n'")
+    return answers
+
+
+def save_sample(name: str, home: str, *files: str) -> None:
+    """Compresses files of `home` into a sample."""
+    SAMPLES.mkdir(exist_ok=True)
+    with tarfile.open(SAMPLES / f"{name}.tar.xz", "w:xz") as sample:
+        for file in files:
+            sample.add(Path(home, file), file)
+
+
+def extract_sample(name: str, home: str) -> None:
+    """Extracts a sample into `home`."""
+    path = SAMPLES / f"{name}.tar.xz"
+    if not path.exists():
+        raise SystemExit(f"FAILED: the sample {path.name} is missing; run: releases_check.py RELEASED-BINARY --record COMMIT")
+    subprocess.run(["tar", "--extract", "--no-same-owner", "--file", path, "--directory", home], check=True)
+
+
 def record(binary: str, commit: str) -> None:
     """Stores the directory of a killed node, its backup, and what it has answered."""
     with tempfile.TemporaryDirectory() as home:
         with Node(binary, home, *SMALL) as node:
             write(node)
-            answers = {line: prkdb(node, line) for line in READS}
-            if "--group" in prkdb(node, "consume --help"):
-                prkdb(node, f"{GROUP_READ} -n 5")
-                answers[GROUP_READ] = prkdb(node, r"consume bills --from 5 --exit-at-end -f '%o\n'")
+            answers = read_answers(node)
+            has_archive = "--archive" in prkdb(node, "serve --help")
             prkdb(node, "backup create backup")
         # The reserve for a full disk is large, and has no content.
         (node.dir / "BALLAST").unlink(missing_ok=True)
         Path(home, "answers.json").write_text(json.dumps(answers, indent=1))
-        SAMPLES.mkdir(exist_ok=True)
-        with tarfile.open(SAMPLES / f"{commit}.tar.xz", "w:xz") as sample:
-            for name in ("answers.json", "backup", "data"):
-                sample.add(Path(home, name), name)
+        save_sample(commit, home, "answers.json", "backup", "data")
+    if has_archive:
+        record_archive(binary, commit)
+
+
+def record_archive(binary: str, commit: str) -> None:
+    """Stores two states of an archive: one restores the data from the log, the other from a base backup and later entries."""
+    with tempfile.TemporaryDirectory() as home:
+        answers = {}
+
+        def copy_archive(node: Node, name: str) -> None:
+            answers[name] = read_answers(node)
+            prkdb(node, "archive sync")
+            node.stop()
+            shutil.copytree(Path(home, "archive"), Path(home, name))
+
+        node = Node(binary, home, *SMALL, "--archive", ARCHIVE_URL)
+        with node:
+            prkdb(node, "archive sync")
+            write(node)
+            copy_archive(node, "from-log")
+        with node:
+            prkdb(node, "archive sync --base")
+            write_events(node, "after-base")
+            prkdb(node, "delete -c users user-9")
+            prkdb(node, "produce bills", "bill\n" * 4)
+            copy_archive(node, "from-base")
+        Path(home, "answers.json").write_text(json.dumps(answers, indent=1))
+        save_sample(f"{commit}-archive", home, "answers.json", *answers)
 
 
 def compare(node: Node, answers: dict[str, str]) -> None:
@@ -115,11 +167,8 @@ def compare(node: Node, answers: dict[str, str]) -> None:
 
 def check(binary: str, commit: str) -> None:
     """Opens the directory and the backup of one release."""
-    path = SAMPLES / f"{commit}.tar.xz"
-    if not path.exists():
-        raise SystemExit(f"FAILED: release {commit} has no sample: releases_check.py ITS-BINARY --record {commit}")
     with tempfile.TemporaryDirectory() as home:
-        subprocess.run(["tar", "--extract", "--no-same-owner", "--file", path, "--directory", home], check=True)
+        extract_sample(commit, home)
         answers = json.loads(Path(home, "answers.json").read_text())
         node = Node(binary, home, *SMALL)
         compare(node, answers)
@@ -130,6 +179,20 @@ def check(binary: str, commit: str) -> None:
     print(f"{commit}: its directory and its backup have all {lines} lines of {len(answers)} answers")
 
 
+def check_archive(binary: str, commit: str) -> None:
+    """Verifies and restores each state of the archive of one release."""
+    with tempfile.TemporaryDirectory() as home:
+        extract_sample(f"{commit}-archive", home)
+        for name, answers in json.loads(Path(home, "answers.json").read_text()).items():
+            node = Node(binary, home, *SMALL, name=f"restored-{name}", listen=free_addresses(1)[0])
+            url = Path(home, name).as_uri()
+            prkdb(node, f"archive verify {url}")
+            prkdb(node, f"archive restore {url} --data-dir {node.dir.name}")
+            compare(node, answers)
+            lines = sum(answer.count("\n") for answer in answers.values())
+            print(f"{commit}: its archive '{name}' has all {lines} lines of {len(answers)} answers")
+
+
 def main() -> None:
     """Records one release, or checks all."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -138,12 +201,14 @@ def main() -> None:
     args = parser.parse_args()
     if args.record:
         return record(args.binary, args.record)
-    rows = re.findall(r"^\| [\d.]+ \|(.*?)\|", (ROOT / "CHANGELOG.md").read_text(), re.M)
-    commits = re.findall(r"\b[0-9a-f]{7,}\b", " ".join(rows))
-    if not commits:
+    rows = re.findall(r"^\| [\d.]+ \|(.*?)\| (.*?) \|", (ROOT / "CHANGELOG.md").read_text(), re.M)
+    levels = {commit: level for commits, level in rows for commit in re.findall(r"\b[0-9a-f]{7,}\b", commits)}
+    if not levels:
         raise SystemExit("FAILED: the table of CHANGELOG.md names no released commit")
-    for commit in commits:
+    for commit, level in levels.items():
         check(args.binary, commit)
+        if level != "none" and int(level) >= ARCHIVE_FEATURE_LEVEL:
+            check_archive(args.binary, commit)
 
 
 if __name__ == "__main__":
