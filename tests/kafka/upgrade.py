@@ -1,5 +1,6 @@
 """Topics and groups that an earlier release has stored. It needs that release: PRKDB_OLD=BINARY run.sh BINARY upgrade.py."""
 
+import contextlib
 import os
 
 import nodes
@@ -36,10 +37,12 @@ def test_a_stored_topic_opens_whole_and_follows_the_new_rules(start, monkeypatch
 
 
 def test_new_settings_wait_for_the_last_node(start, monkeypatch):
-    """Needs the release of level 1: later ones know the setting."""
     monkeypatch.setattr(nodes, "PRKDB", OLD)
     cluster = start(3)
     both = {"cleanup.policy": "compact,delete"}
+    with contextlib.suppress(KafkaException):
+        cluster.create("probe", 1, both)
+        pytest.skip("the earlier release already supports this setting; the test needs a release of feature level 1")
     for node in (1, 2):
         restart(cluster, node, monkeypatch)
     nodes.until("an upgraded leader", lambda: cluster.prkdb("leader transfer --to 1 -o json", code=None))
