@@ -215,8 +215,12 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
         if count == 0 {
             return Ok(());
         }
+        let keys = match limit {
+            Some(limit) => format!("at most {limit} of the keys"),
+            None => format!("all keys (currently {count})"),
+        };
         session.confirmation.destructive(&format!(
-            "delete all keys (currently {count}) of collection '{collection}' that begin with '{}'",
+            "delete {keys} of collection '{collection}' that begin with '{}'",
             escape_bytes(prefix)
         ))?;
         args.restore_point.announce(session, &client, &collection).await;

@@ -42,7 +42,7 @@ pub struct Args {
     /// Address of the node to check, as HOST:PORT
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Retry for this long, and then exit with code 5
+    /// Retry for this long, and then exit with code 5; 0 makes one attempt
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     wait: Option<Duration>,
 }
@@ -115,7 +115,8 @@ async fn wait_for(
         }
         if Instant::now() + PAUSE >= deadline {
             let waited = humantime::format_duration(wait);
-            let message = format!("not ready after {waited}: {last}");
+            let after = if wait.is_zero() { String::new() } else { format!(" after {waited}") };
+            let message = format!("not ready{after}: {last}");
             return Err(Failure::of(ErrorCode::Deadline, message).into());
         }
         tokio::time::sleep(PAUSE).await;

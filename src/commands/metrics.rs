@@ -103,22 +103,25 @@ async fn show(session: &mut Session, args: &Args, readings: &mut Readings) -> Re
         }
         return session.output.bytes(exposition.as_bytes());
     }
+    let previous = readings.process.clone();
     let rows = match &args.command {
         Some(Command::Names(NamesArgs {})) => names(&exposition),
         None if args.watch.is_on() => {
-            let previous = readings.process.clone();
-            let rows = readings.again(&exposition, args.pattern.as_ref(), Instant::now());
-            if previous.is_some() && previous != readings.process {
-                session.stderr.warning(
-                    "the node has restarted, or these metrics are from another node; \
-                     select one node with --node",
-                );
-            }
-            rows
+            readings.again(&exposition, args.pattern.as_ref(), Instant::now())
         }
         None => samples(&exposition, args.pattern.as_ref()),
     };
-    session.output.list(listing, rows, &session.stderr)
+    session.output.list(listing, rows, &session.stderr)?;
+    if previous.is_some() && previous != readings.process {
+        // A long table would scroll an earlier warning off the screen.
+        session.output.flush()?;
+        session.stderr.warning(if args.node.is_some() {
+            "the node has restarted"
+        } else {
+            "the node has restarted, or these metrics are from another node; select one with --node"
+        });
+    }
+    Ok(())
 }
 
 fn pattern(text: &str) -> std::result::Result<Regex, String> {

@@ -62,6 +62,8 @@ pub(crate) async fn repeat(
         match show(session).await {
             Ok(()) | Err(Stop::Quiet(exit::UNHEALTHY | exit::DEGRADED)) => {}
             Err(Stop::Failed(failure)) if failure.is_transient() => {
+                // Clear the screen first, so that the warning stays visible.
+                session.output.flush()?;
                 session.stderr.warning(&failure.message());
             }
             Err(stop) => return Err(stop),

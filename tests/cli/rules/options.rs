@@ -30,6 +30,7 @@ fn options_of_lists_are_applied_refused_or_reported() {
     let node = Node::with_data();
     assert_eq!(node.done("get k2 --columns value,key"), "2\tk2\n");
     assert_eq!(node.done("delete --prefix k --limit 2 --dry-run --columns key"), "k\nk2\n");
+    assert!(node.run("delete --prefix k --limit 2").stderr.contains("at most 2 of the keys"));
     assert_eq!(node.done("delete --prefix k --limit 2 --yes"), "deleted 2\n");
     for line in ["delete k3 k4 --limit 1", "batch-put pairs --limit 1", "produce c lines --limit 1"]
     {

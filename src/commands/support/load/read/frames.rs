@@ -68,10 +68,16 @@ impl Reader for Frames {
             Part::Truncated => Part::Truncated,
             _ => self.part(&mut raw)?,
         };
+        let is_kept = u64::try_from(raw.len()) == Ok(self.scanner.place.offset - start.offset);
+        if !is_kept {
+            // A partial copy would make the later frames of the rejects file unreadable.
+            raw.clear();
+        }
         let content = match (key, value) {
             (Part::Bytes(key), Part::Bytes(value)) => Ok(Record::new(key, value)),
             (Part::TooLong, _) | (_, Part::TooLong) => Err(super::delimited::too_long()),
-            _ => Err(format!("truncated frame at byte {}", start.offset)),
+            _ if is_kept => Err(format!("truncated frame at byte {}", start.offset)),
+            _ => Err(format!("truncated frame at byte {}; too long to be kept", start.offset)),
         };
         // There are no lines: errors contain the number of the record.
         self.scanner.place.record += 1;

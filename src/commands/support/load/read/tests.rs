@@ -246,6 +246,17 @@ fn a_truncated_frame_is_named_by_its_byte() {
     assert_eq!(items.len(), 2);
 }
 
+#[test]
+fn frames_that_are_too_long_are_not_kept_in_part() {
+    let long = b"\0\0\0\x01k\0\0\0\x09123456789".as_slice();
+    let short = b"\0\0\0\x01k\0\0\0\0".as_slice();
+    let bytes = [long, short, &long[..long.len() - 1]].concat();
+    let items = read(Frames::new(scanner(&bytes).with_limit(6)));
+    assert!(items[0].raw.is_empty() && items[2].raw.is_empty());
+    assert_eq!(items[1].raw, short);
+    assert_eq!(items[2].content, Err("truncated frame at byte 27; too long to be kept".into()));
+}
+
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn any_pairs() -> impl Strategy<Value = Pairs> {
