@@ -31,10 +31,11 @@ clean=(env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin)
 inside() { "${clean[@]}" chroot "$root" "$@"; }
 
 start() {
+  local deadline=$((SECONDS + 300))
   "$@" > "$work/log" 2>&1 &
   node=$!
   until inside prkdb health --wait 2s > /dev/null 2>&1; do
-    if ! kill -0 $node || ((SECONDS > 300)); then fail "the node is not ready: $(tail "$work/log")"; fi
+    if ! kill -0 $node || ((SECONDS > deadline)); then fail "the node is not ready: $(tail "$work/log")"; fi
   done
 }
 
