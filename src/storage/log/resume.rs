@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    entry::LogId,
+    entry::{Control, LogId},
     header::Lsn,
     index::{LogPosition, Past},
     segment::HardState,
@@ -83,12 +83,19 @@ impl Log {
         if past.stretches.is_empty() {
             return None;
         }
+        let mut hard_state = HardState { committed: Some(applied.index), ..self.placed_state };
+        // The index forgets entries as soon as their purge is queued, and that purge may never be written. Without its
+        // mark, Raft would request those entries at the next start. Entries up to `applied` can always be purged.
+        if let Some(mark) = self.summary.hard_state.purged {
+            let covered = if mark.index < applied.index { mark } else { applied };
+            hard_state.adopt(Control::Purge(covered));
+        }
         Some(ResumePlan {
             log_id: self.log_id,
             applied,
             place,
             synced_lsn: self.synced_lsn,
-            hard_state: HardState { committed: Some(applied.index), ..self.placed_state },
+            hard_state,
             past,
             // Capture the segments now: a cleaning may replace some while the checkpoint is written.
             sealed: self.segments.sealed_before(u64::from(place.segment)),

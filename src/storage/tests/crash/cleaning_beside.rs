@@ -2,7 +2,7 @@
 
 use prkdb_storage::{
     CleanJob, CleanStep,
-    disk::sim::{Calls, Failure, Fault, Repeat, SimDisk},
+    disk::sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
 };
 
 use super::{
@@ -97,4 +97,37 @@ fn a_shard_at_rest_commits_a_cleaning_after_an_opening() {
     }
     assert!(cleanings > 0 && log_bytes() < before);
     check_shard(&shard, &load, (load.models.len(), load.models.len())).unwrap();
+}
+
+#[test]
+fn a_checkpoint_keeps_a_purge_that_was_never_written() {
+    for (seed, cleans) in [(4, false), (4, true), (6, false), (6, true)] {
+        let mut load = run_all(seed, 300, CHECKPOINT_BYTES, false);
+        commit(&load);
+        // A checkpoint needs new entries.
+        load.takes_checkpoints = false;
+        load.go_on(load.models.len() + 10);
+        load.shard.mark_synced();
+        load.drive();
+        let (shard, count) = (&load.shard, load.models.len());
+        let Some(CleanStep::Purge(up_to)) = shard.next_cleaning() else { panic!("no purge") };
+        // The log is not flushed from here on, as if its disk had stalled or failed.
+        shard.purge(up_to).unwrap();
+        if cleans {
+            let job = shard.next_cleaning_without_purge().unwrap();
+            let done = job.run(&mut |_| {}).unwrap();
+            shard.cleaned(job, done, &mut || {}).unwrap();
+        }
+        let (finished, result) = shard.checkpoint_now().unwrap().run();
+        shard.checkpointed(finished, &result);
+        result.unwrap();
+
+        let mut disk = load.disk.crash_image(Loss::All);
+        for _start in 0..2 {
+            let opened = open_with(&disk, CHECKPOINT_BYTES);
+            check_shard(&opened, &load, (count, count)).unwrap();
+            assert_eq!(opened.log_state().purged, Some(up_to));
+            disk = disk.crash_image(Loss::All);
+        }
+    }
 }
