@@ -47,6 +47,8 @@ pub enum Bug {
     SidecarNotCompared,
     /// A checkpoint covers an entry that is not synced yet.
     CheckpointAheadOfSync,
+    /// A checkpoint omits the mark of a purge that is only queued, as in version 0.1.5.
+    CheckpointOmitsQueuedPurge,
     /// A checkpoint takes the number, and the file name, of one whose commit failed.
     GenerationTriedTwice,
     /// A checkpoint has no windows of producers.

@@ -86,7 +86,9 @@ impl Log {
         let mut hard_state = HardState { committed: Some(applied.index), ..self.placed_state };
         // The index forgets entries as soon as their purge is queued, and that purge may never be written. Without its
         // mark, Raft would request those entries at the next start. Entries up to `applied` can always be purged.
-        if let Some(mark) = self.summary.hard_state.purged {
+        if let Some(mark) = self.summary.hard_state.purged
+            && !bug!(CheckpointOmitsQueuedPurge)
+        {
             let covered = if mark.index < applied.index { mark } else { applied };
             hard_state.adopt(Control::Purge(covered));
         }

@@ -172,6 +172,20 @@ impl LogSummary {
         }
     }
 
+    /// Moves the purge mark past the entries that are missing from the index of the checkpoint. Version 0.1.5 could write
+    /// a checkpoint without the mark of its last purge. The term of that mark is lost, so the next entry is purged too.
+    pub(super) fn restore_lost_purge(&mut self) {
+        // A log that was never purged begins at index 0 or 1.
+        let expected = self.hard_state.purged.map_or(1, |mark| mark.index + 1);
+        if let (Some(first), Some(covered)) = (self.index.first(), self.covered)
+            && expected < first.index
+            && first.index <= covered
+        {
+            self.hard_state.adopt(Control::Purge(first));
+            self.retire();
+        }
+    }
+
     /// Retires the entries up to the purge mark: Raft no longer needs them. Without a checkpoint,
     /// the state is rebuilt from them.
     fn retire(&mut self) {

@@ -132,7 +132,8 @@ impl Log {
         let survey = survey::survey(disk.as_ref(), dir, &options)?;
         let log_id = survey.log_id.unwrap_or_else(|| rng.next_u64());
         let chain = chain::walk(&survey, evidence.resume, dir)?;
-        let scanned = scan::scan(&survey, &chain, evidence, dir)?;
+        let mut scanned = scan::scan(&survey, &chain, evidence, dir)?;
+        scanned.summary.restore_lost_purge();
         let spared = evidence.resume.map_or(&[][..], |resume| resume.sealed.as_slice());
         let numbers = spared.iter().map(|(number, _)| *number).chain(chain.iter().copied());
         let used_bytes = survey.used_bytes(numbers);

@@ -2,6 +2,7 @@
 
 use prkdb_storage::{
     CleanJob, CleanStep,
+    bug::{self, Bug},
     disk::sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
 };
 
@@ -99,8 +100,20 @@ fn a_shard_at_rest_commits_a_cleaning_after_an_opening() {
     check_shard(&shard, &load, (load.models.len(), load.models.len())).unwrap();
 }
 
+// The index of the checkpoint began after its purge mark, so Raft could not read its first entry and did not start.
 #[test]
 fn a_checkpoint_keeps_a_purge_that_was_never_written() {
+    crash_before_a_purge_is_written(0);
+}
+
+#[test]
+fn a_start_restores_the_purge_mark_that_an_old_checkpoint_omits() {
+    let _old_version = bug::plant(Bug::CheckpointOmitsQueuedPurge);
+    crash_before_a_purge_is_written(1);
+}
+
+/// Checks that the shard then has all its data, and that its purge mark is `extra_entries` beyond the requested one.
+fn crash_before_a_purge_is_written(extra_entries: u64) {
     for (seed, cleans) in [(4, false), (4, true), (6, false), (6, true)] {
         let mut load = run_all(seed, 300, CHECKPOINT_BYTES, false);
         commit(&load);
@@ -126,7 +139,7 @@ fn a_checkpoint_keeps_a_purge_that_was_never_written() {
         for _start in 0..2 {
             let opened = open_with(&disk, CHECKPOINT_BYTES);
             check_shard(&opened, &load, (count, count)).unwrap();
-            assert_eq!(opened.log_state().purged, Some(up_to));
+            assert_eq!(opened.log_state().purged.unwrap().index, up_to.index + extra_entries);
             disk = disk.crash_image(Loss::All);
         }
     }
