@@ -194,11 +194,12 @@ impl Archived {
             let key = format!("{}{link}", chance::one_of(&LETTERS));
             // A put that meets a split has an unknown outcome. Its repeat has the same value.
             let put = || client.put(Put::new(COLLECTION, key.clone(), format!("{MARK}{link:06}")));
-            let sent_ms = now_ms();
+            // A disaster cancels this task, and the put in flight may still be applied.
+            self.times_ms.borrow_mut()[chain].push((now_ms(), i64::MAX));
             while put().await.inspect_err(refuse_internal).is_err() {
                 sleep(Duration::from_millis(50)).await;
             }
-            self.times_ms.borrow_mut()[chain].push((sent_ms, now_ms()));
+            self.times_ms.borrow_mut()[chain].last_mut().unwrap().1 = now_ms();
             let mut lengths = self.acknowledged.get();
             lengths[chain] += 1;
             self.acknowledged.set(lengths);
