@@ -69,6 +69,8 @@ pub(super) fn for_joins(
 pub(super) fn for_next_leader(replicas: &[Replica], id: u64, member: &Member) -> Option<Change> {
     match of_node(&Replica::one_per_node(replicas), member.node_id) {
         None => Some(Change::AddLearners([(id, member.clone())].into())),
+        // An interrupted promotion has reached the metadata shard, but not this one.
+        Some(here) if here.member.is_standby => for_promotion(replicas, member.node_id),
         Some(here) => (!here.is_voter).then(|| Change::AddVoters([here.id].into())),
     }
 }

@@ -62,6 +62,15 @@ fn the_next_leader_gets_a_replica_and_then_a_vote() {
     assert_eq!(next(&[10, 20], &[21]), None);
 }
 
+// After an interrupted promotion, the node got a vote but remained a standby in this shard.
+#[test]
+fn a_standby_that_becomes_the_next_leader_is_promoted() {
+    let members = BTreeMap::from([(90, member(9))]);
+    let next = |voters, learners| for_next_leader(&replicas(voters, learners), 90, &member(9));
+    assert_eq!(next(&[10, 90], &[]), Some(Change::Rename(members.clone())));
+    assert_eq!(next(&[10], &[90]), Some(Change::Promote { new: 90, members }));
+}
+
 #[test]
 fn a_promotion_renames_all_replicas_of_a_node_and_gives_one_a_vote() {
     let members = BTreeMap::from([(90, member(9)), (91, member(9))]);
