@@ -10,6 +10,7 @@ mod wire;
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -20,7 +21,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1::Fence;
-use prkdb_storage::{bug::bug, kv::catalog::Catalog, sequencer::WriteRequest};
+use prkdb_storage::{bug::bug, disk::Disk, kv::catalog::Catalog, sequencer::WriteRequest};
 use prkdb_types::{ErrorCode, crc::crc32c};
 use prost::Message as _;
 use tokio_util::sync::CancellationToken;
@@ -114,20 +115,29 @@ impl Fencing {
         if let Err(error) = off_runtime("fence", mark).await.flatten() {
             error!(%error, "cannot record that this node was declared lost: do not start it again with this data directory");
         }
-        declared_lost(node)
+        declared_lost(node.node_id(), &node.config().data_dir)
     }
 }
 
-fn declared_lost(node: &Node) -> NodeError {
+/// Returns the fence that a data directory stores, or the error that prevents its node from starting.
+pub(crate) fn read_stored(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    node_id: u64,
+) -> Result<Fence, NodeError> {
+    if file::is_fenced(disk, data_dir)? {
+        return Err(declared_lost(node_id, data_dir));
+    }
+    file::read(disk, data_dir)
+}
+
+fn declared_lost(node_id: u64, data_dir: &Path) -> NodeError {
     NodeError::Cluster {
         code: ErrorCode::IdentityMismatch,
-        reason: format!(
-            "node {} was declared lost: its cluster was recovered without it",
-            node.node_id()
-        ),
+        reason: format!("node {node_id} was declared lost: its cluster was recovered without it"),
         hint: format!(
             "to use this machine again, move {} away, and run prkdb serve --join HOST:PORT with a node of the recovered cluster. Keep the old directory, which may have writes that the cluster has lost",
-            node.config().data_dir.display()
+            data_dir.display()
         ),
     }
 }
@@ -154,12 +164,7 @@ impl Node {
     /// acknowledge writes whenever it cannot reach a survivor.
     pub(crate) async fn open_fence(self: &Arc<Self>) -> Result<(), NodeError> {
         let node = Arc::clone(self);
-        let read = move || {
-            if file::is_fenced(node.disk(), &node.config().data_dir)? {
-                return Err(declared_lost(&node));
-            }
-            file::read(node.disk(), &node.config().data_dir)
-        };
+        let read = move || read_stored(node.disk(), &node.config().data_dir, node.node_id());
         let stored = off_runtime("open", read).await??;
         let offered = lock(&self.fencing().offered).remove(self.cluster_id().as_slice());
         match offered.filter(|offered| offered.number > stored.number) {

@@ -219,6 +219,20 @@ fn an_identity_that_is_damaged_or_of_another_node_is_refused() {
 }
 
 #[test]
+fn a_check_and_a_start_refuse_a_damaged_fence_and_a_lost_node() {
+    for (file, code, message) in
+        [("FENCE", 12, "FENCE is damaged"), ("FENCED", 7, "node 1 was declared lost")]
+    {
+        let home = used();
+        fs::write(home.dir.path().join("d").join(file), "").unwrap();
+        for result in [check(&home, "d"), start(&home, "d")] {
+            assert_eq!(result.code, code, "{}", result.stderr);
+            assert!(result.stderr.contains(message), "{}", result.stderr);
+        }
+    }
+}
+
+#[test]
 fn a_missing_segment_in_the_middle_is_refused() {
     let home = used();
     let logs = segments(&home);

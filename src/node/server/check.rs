@@ -1,6 +1,6 @@
 //! Reading a data directory without changing anything.
 //!
-//! Checks identity and lock, and validates every log as a start does. Unlike a start, it also reads
+//! Checks identity, lock and fence, and validates every log as a start does. Unlike a start, it also reads
 //! the entries before the checkpoint.
 
 use std::{
@@ -20,7 +20,7 @@ use prkdb_storage::{
 };
 
 use super::directory;
-use crate::{Config, NodeError, shards::files};
+use crate::{Config, NodeError, fence, shards::files};
 
 /// The result of a check.
 #[derive(Debug)]
@@ -64,6 +64,7 @@ pub fn check(config: &Config) -> Result<Checked, NodeError> {
             Err(DirError::Locked { holder, .. }) => return Ok(Checked::InUse(holder)),
             Err(error) => return Err(error.into()),
         };
+    fence::read_stored(&RealDisk, &config.data_dir, identity.node_id)?;
     let disk = config.file_pool().disk(Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk))));
     let dirs = files::existing_shards(&RealDisk, &config.data_dir)?;
     let logs = dirs.iter().map(|dir| check_log(config, &disk, identity.cluster_id.0, dir));
