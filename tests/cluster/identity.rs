@@ -90,6 +90,23 @@ fn replication_wait_does_not_count_a_standby_that_has_lost_its_disk() {
     assert_eq!(cluster.must(1, "get k --consistency stale"), "v");
 }
 
+#[test]
+fn the_hint_for_replacing_a_standby_keeps_it_a_standby() {
+    let mut cluster = Cluster::new(3);
+    cluster.start_alone(0, &[]);
+    cluster.start_alone(1, &["--standby"]);
+    cluster.insist(0, &format!("replication add {} --wait", cluster.addresses[1]));
+    cluster.lose_disk(1);
+    cluster.addresses.swap(1, 2);
+    cluster.start_alone(1, &["--standby"]);
+    let add = format!("replication add {} --wait", cluster.addresses[1]);
+    let refusal = cluster.says(0, 7, &add);
+    assert!(refusal.contains("prkdb replication remove 2"), "{refusal}");
+    cluster.must(0, "replication remove 2 --yes");
+    cluster.insist(0, &add);
+    assert_eq!(cluster.rows(0, "replication list").len(), 1);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_stays_in_the_cluster_of_its_first_answer() {
     let mut cluster = Cluster::start(1);

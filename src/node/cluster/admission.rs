@@ -219,7 +219,8 @@ impl Cluster<'_> {
                 return Ok(id);
             }
             let message = format!("the cluster knows node {id} with another data directory");
-            return Err(mismatch(message).with_hint(format!("prkdb member replace {id}")));
+            let hint = duplicates::replacement_hint(&self.members(), id);
+            return Err(mismatch(message).with_hint(hint));
         }
         if !is_member && asks.was_member {
             let message = format!("node {id} was removed from the cluster");

@@ -312,8 +312,8 @@ impl<'a> Cluster<'a> {
             None if *from.cluster_id != self.node.cluster_id()
                 && self.replicas_of(wanted).is_ok() =>
             {
-                Err(refused(format!("the cluster already has a node {wanted}"))
-                    .with_hint(format!("prkdb member replace {wanted}")))
+                let hint = duplicates::replacement_hint(&members, wanted);
+                Err(refused(format!("the cluster already has a node {wanted}")).with_hint(hint))
             }
             None => Ok(wanted),
         }

@@ -20,6 +20,18 @@ pub(crate) fn removal_command(member: &v1::Member) -> String {
     format!("prkdb {subject} remove {}", member.node_id)
 }
 
+/// Returns how to give the ID of a member to a node with a new disk. `member replace` could turn a standby into a voter.
+pub(super) fn replacement_hint(members: &[v1::Member], id: u64) -> String {
+    if members.iter().any(|member| member.node_id == id && member.is_standby) {
+        format!(
+            "to replace this standby, run: prkdb replication remove {id}; then start the new node with --standby, \
+             and add it with prkdb replication add"
+        )
+    } else {
+        format!("prkdb member replace {id}")
+    }
+}
+
 /// Returns why a node cannot join at the address of a member, and the hint.
 pub(super) fn taken_address(member: &v1::Member) -> (String, String) {
     let (id, address) = (member.node_id, &member.address);
