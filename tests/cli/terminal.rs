@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use rexpect::session::{PtySession, spawn_command};
 
-use crate::{fake::Fake, serve::Node};
+use crate::{fake::Fake, serve::Node, support::NOBODY};
 
 const TIMEOUT_MS: u64 = prkdb_testkit::TIME_LIMIT.as_secs() * 1000;
 
@@ -48,6 +48,16 @@ fn put_does_not_wait_for_a_terminal() {
         let (_, status) = end(start(&node, args));
         assert!(status.contains(", 2)"), "{status}");
     }
+}
+
+#[test]
+fn watch_clears_the_screen_before_it_warns_of_an_unreachable_node() {
+    let home = tempfile::tempdir().unwrap();
+    let mut session = start_in(home.path(), NOBODY, &["status", "--watch", "1h", "--retries", "0"]);
+    let before = session.exp_string("warning").unwrap();
+    assert!(before.contains("\x1b[2J"), "{before:?}");
+    session.send_control('c').unwrap();
+    end(session);
 }
 
 #[test]
