@@ -6,7 +6,10 @@ set -euo pipefail
 budget=$1
 shift
 (($#)) || set -- seeds twice planted
-world() { cargo test --profile simulation --locked --workspace --test world -- --nocapture --test-threads 1 --include-ignored "$1"; }
+# CI reuses the build of its other steps, because a second build takes longer than the seeds.
+build=(--profile simulation)
+[ -z "${PRKDB_CARGO_CONFIG:-}" ] || build=(--config "$PRKDB_CARGO_CONFIG")
+world() { cargo test "${build[@]}" --locked --workspace --test world -- --nocapture --test-threads 1 --include-ignored "$1"; }
 for part; do
   case $part in
     seeds) PRKDB_SECONDS=$budget world new_seeds ;;
