@@ -14,6 +14,7 @@ use prkdb_storage::{
 use prkdb_types::ErrorCode;
 
 use super::{
+    duplicates::replacement_hint,
     introduction::{PROTOCOL, data_shards_everywhere},
     joining::{find_cluster, wait_for_adoption},
 };
@@ -324,7 +325,7 @@ fn check(this: &Own, (id, address, reply): &Met) -> Result<(), NodeError> {
         && !this.is_repaired_by(reply)
     {
         let reason = format!("the cluster knows node {} with another data directory", own.node_id);
-        let hint = format!("prkdb member replace {}", own.node_id);
+        let hint = replacement_hint(&reply.members, own.node_id);
         return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
     }
     Ok(())

@@ -25,7 +25,7 @@ pub(super) fn replacement_hint(members: &[v1::Member], id: u64) -> String {
     if members.iter().any(|member| member.node_id == id && member.is_standby) {
         format!(
             "to replace this standby, run: prkdb replication remove {id}; then start the new node with --standby, \
-             and add it with prkdb replication add"
+             without --join or --peers, and add it with prkdb replication add"
         )
     } else {
         format!("prkdb member replace {id}")
