@@ -86,7 +86,7 @@ pub use raft::log_filter;
 pub use raft::simulation;
 pub use server::{
     Checked, CheckedLog, HttpApi, HttpBody, HttpResponse, Listener, Listeners, Port, Process,
-    Ready, Services, Stopped, check, owner, run, serve_grpc, serve_http,
+    Ready, Services, Stopped, check, check_fence, owner, run, serve_grpc, serve_http,
 };
 
 /// The version of this program.

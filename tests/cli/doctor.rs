@@ -56,6 +56,14 @@ fn the_exit_code_is_the_worst_of_the_checks() {
 }
 
 #[test]
+fn the_logs_of_a_lost_node_are_checked() {
+    let home = used();
+    fs::write(home.dir.path().join("d/FENCED"), "").unwrap();
+    let found = doctor(&home);
+    assert_eq!(status(&found, "logs"), "OK", "{}", found.text());
+}
+
+#[test]
 fn a_directory_that_is_not_there_yet_is_no_problem() {
     let home = Home::new();
     let found = doctor(&home);

@@ -49,7 +49,7 @@ pub struct CheckedLog {
 /// Checks configuration and data directory.
 ///
 /// # Errors
-/// The errors of a start, except for a directory in use and damaged logs.
+/// The errors of a start, except for a directory in use, damaged logs, and those of [`check_fence`].
 pub fn check(config: &Config) -> Result<Checked, NodeError> {
     config.check()?;
     config.security.check_files()?;
@@ -64,11 +64,19 @@ pub fn check(config: &Config) -> Result<Checked, NodeError> {
             Err(DirError::Locked { holder, .. }) => return Ok(Checked::InUse(holder)),
             Err(error) => return Err(error.into()),
         };
-    fence::read_stored(&RealDisk, &config.data_dir, identity.node_id)?;
     let disk = config.file_pool().disk(Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk))));
     let dirs = files::existing_shards(&RealDisk, &config.data_dir)?;
     let logs = dirs.iter().map(|dir| check_log(config, &disk, identity.cluster_id.0, dir));
     Ok(Checked::Read(logs.collect::<Result<_, _>>()?))
+}
+
+/// Checks the fence files of a data directory, even if a node is using it.
+///
+/// # Errors
+/// The errors of a start if the fence is damaged, or if a recovery has declared the node lost.
+pub fn check_fence(data_dir: &Path) -> Result<(), NodeError> {
+    let Some(node_id) = directory::owner(data_dir) else { return Ok(()) };
+    fence::read_stored(&RealDisk, data_dir, node_id).map(drop)
 }
 
 fn check_log(

@@ -21,7 +21,7 @@ mod signals;
 mod sync_time;
 mod truncated;
 
-pub use check::{Checked, CheckedLog, check};
+pub use check::{Checked, CheckedLog, check, check_fence};
 pub use directory::owner;
 pub use grpc::{Services, serve as serve_grpc};
 pub use http::{HttpApi, HttpBody, HttpResponse};

@@ -7,7 +7,7 @@ use prkdb_commands::support::{
     output::{Format, Object, Output, OutputOptions, readable_size},
 };
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_node::{Checked, CheckedLog, Config, check};
+use prkdb_node::{Checked, CheckedLog, Config, check, check_fence};
 use prkdb_types::ErrorCode;
 
 use super::config;
@@ -27,6 +27,7 @@ pub(super) fn run(node: &Config, global: &Global) -> Result {
         }
         Checked::Read(logs) => ("checked", logs.iter().map(lines).collect(), logs),
     };
+    check_fence(&node.data_dir).map_err(|error| config::failure(&error))?;
     let format = global.output.unwrap_or(Format::Plain);
     let has_int_strings = global.json_int_strings;
     let mut output =
