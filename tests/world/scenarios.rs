@@ -81,6 +81,7 @@ scenarios! {
     a_new_disk_with_many_shards_is_one_repair: 19, 4, members::new_disk_with_many_shards;
     a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
     a_second_drain_is_refused_and_changes_nothing: 21, 3, members::second_drain;
+    an_interrupted_promotion_reaches_every_shard: 22, 3, members::interrupted_promotion;
 }
 
 /// Starts the nodes, waits until the cluster is healthy, and creates the collections of the workloads.

@@ -85,6 +85,15 @@ fn is_member(node: &Node, node_id: u64) -> bool {
     })
 }
 
+/// Returns whether the committed membership of the metadata shard lists a candidate, and not as a standby.
+fn is_full_member(node: &Node, candidate: &Candidate) -> bool {
+    // A replica never becomes a standby again, so an outdated membership cannot promote one.
+    let is_listed = |it: &Replica| it.id == candidate.replica && !it.member.is_standby;
+    node.shard(0).is_ok_and(|metadata| {
+        metadata.replicas().iter().any(is_listed) && metadata.group.is_membership_applied()
+    })
+}
+
 /// Returns the candidates that lack their final role in some shard.
 fn missing(node: &Node) -> Vec<Candidate> {
     let term = node.shard(0).map_or(0, |metadata| metadata.current_term());
@@ -94,10 +103,11 @@ fn missing(node: &Node) -> Vec<Candidate> {
             let replicas = handle.replicas();
             let voters = replicas.iter().filter(|replica| replica.is_voter).count();
             of_node(&replicas, candidate.member.node_id).is_some_and(|replica| {
+                let stays_standby = replica.member.is_standby && !is_full_member(node, candidate);
                 // A replica with another id is being replaced, and passes its role on.
                 replica.id != candidate.id_in(handle.number)
                     || (replica.member.address == candidate.member.address
-                        && (replica.is_voter || replica.member.is_standby || voters >= VOTERS_MAX))
+                        && (replica.is_voter || stays_standby || voters >= VOTERS_MAX))
             })
         };
         !node.shards().are_all(is_done)
@@ -153,12 +163,14 @@ async fn take_in(
 ) -> Result<(), ChangeError> {
     let shard = handle.number;
     let nodes = reached.iter().map(|it| it.member.node_id);
+    let full_members = reached.iter().filter(|it| is_full_member(node, it));
     let joins = Joins {
         running: reached.iter().map(|it| (it.id_in(shard), it.member.clone())).collect(),
         own: (handle.group.replica(), node.cluster().own_member()),
         is_metadata: shard == 0,
         // A node that a data shard names, and the metadata shard does not, would take that for its removal.
         admitted: nodes.filter(|id| shard == 0 || is_member(node, *id)).collect(),
+        full_members: full_members.map(|it| it.member.node_id).collect(),
         caught_up: caught_up.clone(),
     };
     let decide = |replicas: &[Replica]| {
@@ -182,7 +194,9 @@ async fn take_in(
             let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
             info!(shard, ?nodes, "replicas are added");
         }
-        Change::Rename(moved) => info!(shard, replicas = ?moved, "replicas have another address"),
+        Change::Rename(moved) => {
+            info!(shard, replicas = ?moved, "replicas have another address or role")
+        }
         _ if bug!(VoteInOneShard) && shard != 0 => return Ok(()),
         _ => {}
     }

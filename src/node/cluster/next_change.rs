@@ -24,17 +24,28 @@ pub(super) struct Joins {
     pub(super) is_metadata: bool,
     /// The nodes that may become learners.
     pub(super) admitted: BTreeSet<u64>,
+    /// The nodes that are not standbys in the metadata shard.
+    pub(super) full_members: BTreeSet<u64>,
     /// The nodes that have caught up in every such shard.
     pub(super) caught_up: BTreeSet<u64>,
 }
 
-/// Returns the next change for joining nodes: learners first, then addresses, then votes. `choose` selects among the
+/// Returns the next change for joining nodes: roles first, then learners, addresses and votes. `choose` selects among the
 /// nodes that could get a vote.
 pub(super) fn for_joins(
     replicas: &[Replica],
     joins: &Joins,
     choose: impl FnOnce(BTreeSet<u64>) -> BTreeSet<u64>,
 ) -> Option<Change> {
+    // An interrupted promotion has reached the metadata shard, but not this one.
+    let promoted: BTreeMap<u64, Member> = replicas
+        .iter()
+        .filter(|it| it.member.is_standby && joins.full_members.contains(&it.member.node_id))
+        .map(|it| (it.id, Member { is_standby: false, ..it.member.clone() }))
+        .collect();
+    if !promoted.is_empty() {
+        return Some(Change::Rename(promoted));
+    }
     let replicas = Replica::one_per_node(replicas);
     let mut new = joins.running.clone();
     new.retain(|id, member| {

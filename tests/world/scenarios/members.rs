@@ -91,6 +91,28 @@ pub(super) async fn standby_with_a_new_disk(run: &Run) {
     assert_eq!(roles, [(1, true, false), (2, false, true)]);
 }
 
+/// The client of `member promote` disconnects when the standby has a vote only in the metadata shard.
+pub(super) async fn interrupted_promotion(run: &Run) {
+    let client = start_with_shards(run, 4).await;
+    let standby = run.hosts.add_standby();
+    sleep(Duration::from_secs(1)).await;
+    client.start_replication(&hosts::address(standby), false).await.unwrap();
+    operator::await_healthy(run).await;
+
+    let mut tail = log::Tail::new();
+    tokio::select! {
+        result = client.promote_member(standby.into(), false) => panic!("not interrupted: {result:?}"),
+        _ = tail.next(&["a node is promoted shard=1"]) => {}
+    }
+    // This line comes from the background task, not from the command.
+    tail.next(&["replicas get a vote shard=4"]).await;
+    run.hosts.note_promotion(standby);
+    operator::await_healthy(run).await;
+    for shard in client.latest().list_shards().await.unwrap().shards {
+        assert_eq!(shard.replicas.iter().filter(|it| it.is_voter).count(), 4, "{shard:?}");
+    }
+}
+
 /// A node notices the missing replicas of its new disk one by one. Together they count once towards `--repairs-per-day`.
 pub(super) async fn new_disk_with_many_shards(run: &Run) {
     run.hosts.configure(|_, config| config.repairs_per_day = 1);

@@ -33,6 +33,13 @@ fn a_joining_node_is_a_learner_until_it_has_caught_up_everywhere() {
 }
 
 #[test]
+fn all_replicas_of_a_promoted_node_stop_being_standbys() {
+    let joins = Joins { own: (10, member(1)), full_members: [9].into(), ..Joins::default() };
+    let next = for_joins(&replicas(&[10], &[90, 91]), &joins, |all| all);
+    assert_eq!(next, Some(Change::Rename([(90, member(9)), (91, member(9))].into())));
+}
+
+#[test]
 fn a_join_gives_no_vote_beyond_the_limit_and_none_to_a_second_replica() {
     let joins = Joins { own: (10, member(1)), caught_up: [2, 99].into(), ..Joins::default() };
     let next = |voters, learners| for_joins(&replicas(voters, learners), &joins, |all| all);
