@@ -195,7 +195,7 @@ async fn take_in(
             info!(shard, ?nodes, "replicas are added");
         }
         Change::Rename(moved) => {
-            info!(shard, replicas = ?moved, "replicas have another address or role")
+            info!(shard, replicas = ?moved, "replicas have another address or role");
         }
         _ if bug!(VoteInOneShard) && shard != 0 => return Ok(()),
         _ => {}
