@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     backups::Backups,
-    faults,
+    faults, groups,
     hosts::{self, Hosts},
     log, network, operator,
     run::Run,
@@ -82,6 +82,7 @@ scenarios! {
     a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
     a_second_drain_is_refused_and_changes_nothing: 21, 3, members::second_drain;
     an_interrupted_promotion_reaches_every_shard: 22, 3, members::interrupted_promotion;
+    two_coordinators_assign_different_member_ids: 23, 3, member_ids_of_two_coordinators;
 }
 
 /// Starts the nodes, waits until the cluster is healthy, and creates the collections of the workloads.
@@ -96,6 +97,20 @@ async fn start_with_shards(run: &Run, shards: u32) -> Client {
     run.hosts
         .configure(|_, config| (config.replace_after, config.shards) = (REPLACE_AFTER, shards));
     start(run).await
+}
+
+/// Two nodes can read the same time from their clocks, so the IDs must also differ without their first part, the time.
+async fn member_ids_of_two_coordinators(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    let mut suffixes = Vec::new();
+    for (node, group) in [(1, "first"), (2, "second")] {
+        client.transfer_leader(Some(node)).await.unwrap();
+        let _member = groups::join(&client, group, "default").await;
+        let described = client.describe_groups(vec![group.to_owned()]).await.unwrap().remove(0);
+        assert_eq!(described.group.unwrap().coordinator, node);
+        suffixes.push(described.members[0].id.split_once('-').unwrap().1.to_owned());
+    }
+    assert_ne!(suffixes[0], suffixes[1]);
 }
 
 /// Clients that know only the old leader commit at the next one, and soon as fast as before.
