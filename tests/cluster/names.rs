@@ -6,7 +6,7 @@ use prkdb_testkit::{Rng, wait_until};
 
 use crate::{
     balance::{leaders, spread},
-    nodes::Cluster,
+    nodes::{Cluster, LONG_TIMEOUTS},
     shell::{Follower, WITH_USERS, text},
 };
 
@@ -68,7 +68,7 @@ fn await_leaders(cluster: &Cluster) -> BTreeMap<u32, usize> {
 
 /// Runs a seeded history on three nodes that all lead; returns the first answer that a single copy could not give.
 async fn history(planted_bug: Option<&'static str>) -> Result<(), String> {
-    let mut cluster = Cluster::new(3).with(&WITH_USERS);
+    let mut cluster = Cluster::new(3).with(&WITH_USERS).with(&LONG_TIMEOUTS);
     cluster.planted_bug = planted_bug;
     cluster.must(0, "auth init");
     let cluster = cluster.start_with_wires().await;
@@ -93,6 +93,8 @@ async fn history(planted_bug: Option<&'static str>) -> Result<(), String> {
         let value = format!("round-{round}");
         let reads =
             [format!("get -c {name} k"), format!("scan -c {name} --columns value --no-headers")];
+        // The node that is cut off needs longer to give up than a client waits by default.
+        let reads = reads.map(|line| format!("{line} --timeout 2m"));
         let reads = reads.map(|line| (cluster.line(late, &line).spawn().unwrap(), line));
         if !is_broken {
             tokio::time::sleep(DELAY).await;

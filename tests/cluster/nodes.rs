@@ -14,7 +14,8 @@ use tempfile::TempDir;
 use crate::{clients::client_of, wires::Wires};
 
 /// With these options, a machine that stalls for a few seconds causes no election.
-const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout", "4s..5s", "--heartbeat", "500ms"];
+pub(crate) const LONG_TIMEOUTS: [&str; 4] =
+    ["--election-timeout", "4s..5s", "--heartbeat", "500ms"];
 
 /// Nodes that know each other, and their processes while they run. Node `n` is at index `n - 1`.
 pub(crate) struct Cluster {
