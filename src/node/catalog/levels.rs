@@ -3,7 +3,7 @@
 use prkdb_storage::kv::catalog::Catalog;
 
 /// The level of this release.
-pub(crate) const LEVEL: u32 = 8;
+pub(crate) const LEVEL: u32 = 9;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.
