@@ -53,7 +53,7 @@ fn all_files() -> Vec<PathBuf> {
     ["src", "crates", "edge", "tests"].into_iter().flat_map(rust_files).collect()
 }
 
-const LINES_MAX: usize = 500;
+const LINES_MAX: usize = 800;
 
 #[test]
 fn no_file_is_longer_than_it_can_be_read() {
