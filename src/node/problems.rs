@@ -93,6 +93,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("certificate_expiring", "Renew the certificate that `prkdb status` reports."),
     degraded("certificate_refused", "Clients would reject the certificate chain of `serve --tls-cert`. `prkdb status` reports why."),
     degraded("insecure_callers", "Give every client a token and every node the cluster key, and then remove `allow_insecure`."),
+    degraded("users_without_key", "The node serves all data without authentication. Restart it with `--cluster-key`, or with `--allow-insecure` if this is intended."),
     degraded("audit_lines_lost", "Check the file of `serve --audit-log` and its disk."),
 ];
 
@@ -353,7 +354,8 @@ fn report_node(node: &Node, space: Option<(u64, u64)>, reasons: &mut Vec<v1::Rea
         let hint = "free space on it: writes are refused once it is full";
         reasons.push(node.reason(Degraded, "disk_low", None, message, hint));
     }
-    for warning in node.security().warnings() {
+    let without_key = crate::security::users_without_key(node);
+    for warning in node.security().warnings().into_iter().chain(without_key) {
         reasons.push(node.reason(Degraded, warning.code, None, warning.message, warning.hint));
     }
 }

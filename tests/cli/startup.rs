@@ -167,6 +167,32 @@ fn listening_for_others_must_be_allowed() {
     );
 }
 
+// A restart without the option used to serve all data without authentication.
+#[test]
+fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
+    let is_reported = |node: &Node| node.run("status -o json").text().contains("users_without_key");
+    let node = Node::secured();
+    let marker = node.home.dir.path().join("d/SECURED");
+    node.must("user create ann --role admin");
+    let node = Node::start_with(node.killed(), &["--allow-insecure"]);
+    assert!(!is_reported(&node));
+    let home = node.killed();
+    for line in ["--listen 127.0.0.1:0 --data-dir d", "--check --data-dir d"] {
+        refused(&home, line, 2, &["--cluster-key", "--allow-insecure"]);
+    }
+
+    // A restored backup has the users, but not the file.
+    fs::remove_file(&marker).unwrap();
+    let node = Node::start_in(home);
+    assert!(is_reported(&node) && node.log().contains("users but no cluster key"));
+    node.done("health --wait 100s");
+
+    let node = Node::start_with(node.killed(), &["--cluster-key", "cluster.key"]);
+    assert!(marker.exists());
+    node.must("user drop ann --yes");
+    assert!(!marker.exists());
+}
+
 #[test]
 fn too_few_files_end_the_start() {
     let home = Home::new();

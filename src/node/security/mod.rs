@@ -6,6 +6,7 @@
 mod audit;
 mod identify;
 mod keys;
+mod marker;
 mod password;
 mod policy;
 mod principal;
@@ -32,6 +33,7 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 pub use keys::Keys;
+pub use marker::check_key;
 pub use password::{Passwords, Verifier};
 pub use policy::{Action, AllowAll, DenyAll, MaySee, Policy, Resource};
 pub use principal::{Caller, Credential, Login, Origin, Principal, Proof};
@@ -43,6 +45,7 @@ pub use scram::{Scram, ScramHash, ScramProof};
 pub use store::{COLLECTION, TokenRow, User, UserRow, Users};
 use tokio::sync::watch;
 pub use warnings::Warning;
+pub(crate) use warnings::users_without_key;
 
 pub use super::config::SecurityConfig;
 use super::{Config, outcome::Failure};
@@ -61,6 +64,7 @@ pub struct Security {
     keys_changed: watch::Sender<()>,
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
+    marker: Arc<tokio::sync::Mutex<marker::Marker>>,
     rights_changed: watch::Sender<()>,
     /// Hashes passwords.
     pub passwords: Passwords,
@@ -85,6 +89,7 @@ impl Security {
             keys_changed: watch::Sender::default(),
             users: ArcSwap::default(),
             users_read: Mutex::default(),
+            marker: Arc::default(),
             rights_changed: watch::Sender::default(),
             passwords: Passwords::default(),
             audit_log: audit::AuditLog::default(),

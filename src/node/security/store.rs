@@ -17,7 +17,7 @@ use prkdb_types::{
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{Verifier, lock};
+use super::{Verifier, lock, marker};
 use crate::{
     Node,
     catalog::{self, Turn},
@@ -215,6 +215,16 @@ impl Users {
         Ok(security.users.load_full())
     }
 
+    /// Returns whether this node's replica has a user. Unlike [`Users::refresh`], it does not put quotas into effect.
+    pub(super) fn are_stored(node: &Node) -> bool {
+        let (Ok(handle), Ok(route)) = (node.shard(0), node.route(COLLECTION)) else { return false };
+        let snapshot = handle.shard.snapshot();
+        let prefix = USER_PREFIX.as_bytes();
+        let mut rows =
+            snapshot.range(route.collection.id, Bound::Included(prefix), Bound::Unbounded);
+        rows.next().is_some_and(|(key, _)| key.starts_with(prefix))
+    }
+
     /// Refuses roles that some node of the cluster would not understand.
     ///
     /// # Errors
@@ -298,7 +308,9 @@ impl Users {
                 changes.values.extend(version.map(|_| (quotas::rate_key(name), None)));
             }
             if attempts.is_applied(changes.write(node, COLLECTION, name, deadline).await)? {
-                return Self::refresh(node).map(|_| result);
+                Self::refresh(node)?;
+                Box::pin(marker::update(node)).await;
+                return Ok(result);
             }
         }
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{SecurityConfig, Users};
+use super::{SecurityConfig, Users, marker, users_without_key};
 use crate::Node;
 
 const USERS_EVERY: Duration = Duration::from_millis(100);
@@ -20,6 +20,13 @@ pub(crate) async fn run(node: Arc<Node>) {
             sleep(USERS_EVERY).await;
         }
     };
+    // This loop can wait for a quorum, which must not delay revocations.
+    let marking = async {
+        loop {
+            sleep(USERS_EVERY).await;
+            marker::update(&node).await;
+        }
+    };
     let audit = async {
         loop {
             sleep(AUDIT_EVERY).await;
@@ -32,13 +39,22 @@ pub(crate) async fn run(node: Arc<Node>) {
             reload(&node, None).await;
         }
     };
-    tokio::join!(users, audit, files);
+    tokio::join!(users, marking, audit, files);
 }
 
 /// Reads the users and quotas before a node starts to serve. The last periodic read may have seen a partly replayed log.
-pub(crate) fn read_users(node: &Node) {
-    if node.security().keys().is_some() {
-        let _the_periodic_read_retries = Users::refresh(node);
+pub(crate) async fn read_users(node: &Arc<Node>) {
+    if let Some(warning) = users_without_key(node) {
+        tracing::warn!(hint = warning.hint, "{}", warning.message);
+    }
+    mark_if_secured(node).await;
+}
+
+/// Reads the users of a node that has a key, and marks its data directory if there are any.
+pub(crate) async fn mark_if_secured(node: &Arc<Node>) {
+    let has_key = node.security().keys().is_some();
+    if has_key && Users::refresh(node).is_ok_and(|users| !users.by_name.is_empty()) {
+        marker::update(node).await;
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use super::{Security, audit::shortened, date, lock};
+use super::{Security, Users, audit::shortened, date, lock};
+use crate::Node;
 
 /// `status` warns this long before a certificate expires: 14 days.
 const EXPIRY_WARNING_MS: i64 = 14 * 24 * 60 * 60 * 1000;
@@ -96,6 +97,16 @@ impl Security {
         }
         warnings
     }
+}
+
+/// Returns a warning if the node has users but cannot authenticate them, as after the restore of a backup.
+pub(crate) fn users_without_key(node: &Node) -> Option<Warning> {
+    let is_open = node.security().keys().is_none() && !node.config().security.allow_insecure;
+    (is_open && Users::are_stored(node)).then(|| Warning {
+        code: "users_without_key",
+        message: "the node has users but no cluster key, so it serves all data without authentication".to_owned(),
+        hint: "restart the node with --cluster-key FILE, or with --allow-insecure if this is intended",
+    })
 }
 
 fn forget_old(callers: &mut InsecureCallers, now: Duration) {

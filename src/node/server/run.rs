@@ -24,7 +24,7 @@ use crate::{
     cluster::{self, Role},
     core::{Node, Phase},
     fatal::Fatal,
-    security::{SecurityConfig, upkeep},
+    security::{SecurityConfig, check_key, upkeep},
 };
 
 /// The announcement of a ready node.
@@ -145,6 +145,7 @@ async fn live(
     let Process { on_ready, on_stopping, on_reload, machine } = process;
     let mut signals = Signals::listen()?;
     let (dump, hangup) = (listen(SignalKind::user_defined1())?, listen(SignalKind::hangup())?);
+    check_key(machine.disk.as_ref(), &config)?;
     let sockets = Sockets::bind(&config).await?;
     machine::check(&config, machine.clock.as_ref())?;
     let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc.1.to_string());
@@ -182,7 +183,7 @@ async fn live(
             }
         }
     };
-    upkeep::read_users(&node);
+    upkeep::read_users(&node).await;
     node.enter(Phase::Serving);
     announce(&node, (grpc, http, kafka), on_ready)?;
     let signal = tokio::select! {
@@ -305,6 +306,7 @@ async fn stop(
     if is_alone {
         crate::archive::take_last_point(node).await;
     }
+    let _late = tokio::time::timeout(limit, upkeep::mark_if_secured(node)).await;
     let _late = tokio::time::timeout(limit, upkeep::write_audit_log(node)).await;
     if tokio::time::timeout(limit.max(Duration::from_secs(1)), booted.stop()).await.is_err() {
         return Err(NodeError::ShutdownTimeout { limit });

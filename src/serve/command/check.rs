@@ -7,7 +7,8 @@ use prkdb_commands::support::{
     output::{Format, Object, Output, OutputOptions, readable_size},
 };
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_node::{Checked, CheckedLog, Config, check, check_fence};
+use prkdb_node::{Checked, CheckedLog, Config, check, check_fence, security::check_key};
+use prkdb_storage::disk::RealDisk;
 use prkdb_types::ErrorCode;
 
 use super::config;
@@ -17,6 +18,7 @@ use super::config;
 /// # Errors
 /// Errors of a start; 12 if a log is damaged.
 pub(super) fn run(node: &Config, global: &Global) -> Result {
+    check_key(&RealDisk, node).map_err(|error| config::failure(&error))?;
     let dir = node.data_dir.display();
     let (state, text, logs) = match check(node).map_err(|error| config::failure(&error))? {
         Checked::New => ("new", format!("{dir}: no data yet\n"), Vec::new()),

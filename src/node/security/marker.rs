@@ -1,0 +1,89 @@
+//! The empty file `SECURED`, which keeps a node that has users from starting without its cluster key.
+//!
+//! The users themselves cannot serve this purpose: they are known only after the log was replayed, and a restored backup
+//! has users but may start without a key.
+
+use std::{io, path::Path, sync::Arc};
+
+use prkdb_storage::disk::Disk;
+use tokio::task::spawn_blocking;
+
+use super::Users;
+use crate::{Config, Node, NodeError};
+
+const NAME: &str = "SECURED";
+
+/// What a running node knows about its file.
+#[derive(Debug, Default)]
+pub(super) struct Marker {
+    /// `None` until the node has durably created or removed the file.
+    is_present: Option<bool>,
+    has_failed: bool,
+}
+
+/// Refuses to serve a secured data directory without a cluster key.
+///
+/// # Errors
+/// [`NodeError::Config`], unless the configuration allows callers without credentials.
+pub fn check_key(disk: &dyn Disk, config: &Config) -> Result<(), NodeError> {
+    if config.security.cluster_key.is_some() || config.security.allow_insecure {
+        return Ok(());
+    }
+    let path = config.data_dir.join(NAME);
+    match disk.exists(&path) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(NodeError::Config {
+            problems: vec![format!(
+                "refusing to start without a cluster key: {} has users, and was secured with a key",
+                config.data_dir.display()
+            )],
+            hint: "pass --cluster-key FILE; or --allow-insecure, which gives full access without credentials",
+        }),
+        // Opening the data directory fails too, with a better explanation.
+        Err(_) if disk.list(&config.data_dir).is_err() => Ok(()),
+        Err(source) => Err(NodeError::Io { action: "look for", path, source }),
+    }
+}
+
+/// Creates the file if the node has a key and users, and removes it if the node has a key and no users. After a failure, the
+/// next call tries again.
+pub(super) async fn update(node: &Arc<Node>) {
+    let security = node.security();
+    let has_users = || !security.users().by_name.is_empty();
+    let is_needed = has_users();
+    if security.keys().is_none() || security.marker.lock().await.is_present == Some(is_needed) {
+        return;
+    }
+    // A replica that is replaying its log, or is being rebuilt, may not have the users yet.
+    if !is_needed && Users::latest(node).await.is_err() {
+        return;
+    }
+    let mut marker = Arc::clone(&security.marker).lock_owned().await;
+    if has_users() != is_needed {
+        return;
+    }
+    let node = Arc::clone(node);
+    let _stopped = spawn_blocking(move || {
+        let data_dir = &node.config().data_dir;
+        let stored = store(node.disk(), data_dir, is_needed);
+        if let (Err(error), false) = (&stored, marker.has_failed) {
+            let path = data_dir.join(NAME);
+            tracing::error!(%error, path = %path.display(), "cannot record whether this node needs its cluster key; will retry");
+        }
+        marker.has_failed = stored.is_err();
+        marker.is_present = stored.is_ok().then_some(is_needed);
+    })
+    .await;
+}
+
+fn store(disk: &dyn Disk, data_dir: &Path, is_needed: bool) -> io::Result<()> {
+    let path = data_dir.join(NAME);
+    match (disk.exists(&path)?, is_needed) {
+        (false, false) => return Ok(()),
+        (false, true) => disk.create(&path)?.sync_all()?,
+        (true, false) => disk.remove(&path)?,
+        // The process that created the file may have been killed before its sync.
+        (true, true) => {}
+    }
+    disk.sync_dir(data_dir)
+}
