@@ -78,7 +78,7 @@ fn group_commits_only_records_whose_command_succeeded() {
     let failed = node.run_script(line, &format!("{NOTE}; [ $value != 2 ]"));
     assert!(failed.code == 1 && failed.stderr.contains("offset 2 of c/0"), "{}", failed.stderr);
     let slow = node.run_script("consume c --processing-timeout 10ms --exec", "sleep 1000");
-    assert!(slow.code == 1 && slow.stderr.contains("was killed"), "{}", slow.stderr);
+    assert!(slow.code == 1 && slow.stderr.contains("timed out"), "{}", slow.stderr);
     assert_eq!(node.run_script(line, NOTE).code, 0);
     assert_eq!(node.run_script(line, NOTE).code, 0);
     assert_eq!(node.words_in("seen"), ["0", "1", "2", "2", "3", "4"]);

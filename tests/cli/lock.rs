@@ -1,6 +1,8 @@
 //! `prkdb lock`.
 
-use prkdb_testkit::wait_until;
+use std::{fs, iter::successors, process::Command};
+
+use prkdb_testkit::{Process, wait_until};
 
 use crate::{
     serve::Node,
@@ -37,13 +39,119 @@ fn input_arguments_signals_and_exit_code_pass_through() {
     assert_eq!(node.run("get l").code, 3);
 }
 
-#[test]
-fn lock_is_held_until_the_children_of_a_command_that_was_killed_have_exited() {
+/// Runs a job under each wrapper, and checks that the next holder of the lock does not overlap with its worker.
+///
+/// The worker holds a file lock, and needs some time to exit after SIGTERM. The job fails when the file `NAME.fail` appears.
+fn check_ending(end: impl Fn(&Node, &str, &mut Process)) {
+    const JOB: &str = r#"
+        exec 9> $1.file
+        flock 9
+        (trap "trap '' TERM; sleep 0.5; exit" TERM; echo $$ > $1.pid; while [ -e job ]; do sleep 0.2; done) &
+        while [ -e job ] && [ ! -e $1.fail ]; do sleep 0.2; done
+        exit 3"#;
     let node = Node::start();
-    let script =
-        "(while kill -0 $$; do sleep 0.1; done; sleep 1; : > cleaned) >log 2>&1 & kill -KILL $$";
-    assert_eq!(node.run_script("lock l -- sh -c", script).code, 137);
-    assert!(node.home.dir.path().join("cleaned").exists());
+    node.write("job", JOB);
+    node.write("wrapper", "\"$@\"; exit $?");
+    let wrappers = ["sh wrapper", "timeout 1000", "env -i timeout 1000", "setsid --wait"];
+    let mut holders = Vec::new();
+    for (number, wrapper) in wrappers.into_iter().enumerate() {
+        let name = format!("l{number}");
+        let mut holder =
+            node.spawn_script(&format!("lock {name} --ttl 10s -- {wrapper} sh job"), &name);
+        let _has_exited = node.process_in(&format!("{name}.pid"));
+        end(&node, &name, &mut holder);
+        let next =
+            node.spawn_script(&format!("lock {name} -- flock --nonblock {name}.file"), "true");
+        holders.push((wrapper, holder, next));
+    }
+    for (wrapper, _holder, mut next) in holders {
+        assert_eq!(next.wait(), Some(0), "the worker under '{wrapper}' is still running");
+    }
+}
+
+#[test]
+fn job_is_gone_before_the_next_holder_if_its_command_fails() {
+    check_ending(|node, name, _| node.write(&format!("{name}.fail"), ""));
+}
+
+#[test]
+fn job_is_gone_before_the_next_holder_after_a_signal() {
+    check_ending(|_, _, holder| holder.signal("TERM"));
+}
+
+#[test]
+fn job_is_gone_when_its_holder_reports_the_loss_of_the_lock() {
+    check_ending(|node, name, holder| {
+        node.done(&format!("delete {name}"));
+        assert_eq!(holder.wait(), Some(5));
+    });
+}
+
+#[test]
+fn job_is_gone_before_the_next_holder_if_its_holder_is_killed() {
+    check_ending(|_, _, holder| _ = holder.kill());
+}
+
+#[test]
+fn job_is_gone_before_the_next_holder_if_its_supervisor_is_killed() {
+    check_ending(|node, name, holder| {
+        let parent_of = |id: &String| {
+            let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+            Some(status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().to_owned())
+        };
+        let mut ancestors = successors(node.words_in(&format!("{name}.pid")).pop(), parent_of);
+        let supervisor = ancestors.find(|id| parent_of(id) == Some(holder.id().to_string()));
+        let kill = format!("kill -KILL {}", supervisor.unwrap());
+        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+        assert_eq!(holder.wait(), Some(13));
+    });
+}
+
+// `su` waits for a job in another session, as `setsid --fork --wait` does.
+#[test]
+fn job_in_another_session_is_stopped_although_its_parent_exits_first() {
+    let node = Node::start();
+    let script = "(sleep 1000 & echo $! > orphan); echo $$ > pid; exec sleep 1000";
+    let mut holder = node.spawn_script("lock l --ttl 5m -- setsid --fork --wait sh -c", script);
+    let processes = ["orphan", "pid"].map(|name| node.process_in(name));
+    holder.signal("TERM");
+    assert_eq!(holder.wait(), Some(143));
+    assert!(processes.iter().all(|has_exited| has_exited()));
+}
+
+#[test]
+fn daemons_and_the_processes_of_a_successful_command_keep_running() {
+    let node = Node::start();
+    node.write("worker", "echo $$ > $1; while [ -e worker ]; do sleep 0.1; done");
+    let cases = [("plain", "", 0, ""), ("daemon", "setsid", 1, "run as daemons")];
+    let workers = cases.map(|(name, wrapper, code, warning)| {
+        let script = format!(
+            "{wrapper} sh worker {name} > log 2>&1 & until [ -s {name} ]; do sleep 0.05; done; exit {code}"
+        );
+        let held = node.run_script("lock l --ttl 5m -- sh -c", &script);
+        assert!(held.code == code && held.stderr.contains(warning), "{}", held.stderr);
+        node.process_in(name)
+    });
+    assert!(!workers.iter().any(|has_exited| has_exited()));
+    fs::remove_file(node.home.dir.path().join("worker")).unwrap();
+    wait_until("the workers exit", || workers.iter().all(|has_exited| has_exited()));
+}
+
+#[test]
+fn remaining_processes_of_a_killed_command_are_listed_once() {
+    let node = Node::start();
+    let held = node.run_script("lock l --ttl 5m -- sh -c", "sleep 1000 & echo $!; kill -KILL $$");
+    let listed = held.stderr.matches(&format!("SIGTERM: {} (", held.text().trim())).count();
+    assert_eq!((held.code, listed), (137, 1), "{}", held.stderr);
+}
+
+#[test]
+fn command_inherits_descriptors_and_ignored_signals_but_not_the_process_group() {
+    let node = Node::start();
+    let inner = "kill -HUP $$; echo inherited >&7; kill 0";
+    let binary = env!("CARGO_BIN_EXE_prkdb");
+    let script = format!("trap '' HUP; {binary} lock inner -- sh -c '{inner}' 7>&1; echo $?");
+    assert_eq!(node.run_script("lock outer -- sh -c", &script).text(), "inherited\n143\n");
 }
 
 #[test]

@@ -5,9 +5,11 @@ use std::{
     ffi::OsStr,
     fs::File,
     io::{self, Write},
-    os::unix::{ffi::OsStrExt as _, fs::FileExt as _},
+    os::{
+        fd::AsFd as _,
+        unix::{ffi::OsStrExt as _, fs::FileExt as _},
+    },
     pin::pin,
-    process::Command,
     rc::Rc,
 };
 
@@ -25,8 +27,8 @@ use super::{
     source::{Outages, PAUSE, Source, open},
 };
 use crate::support::{
+    job::{Command, Event, Job},
     output::{Format, Output, OutputOptions},
-    process_group::{self, ProcessGroup},
     runtime::{Signals, runtime},
     session::{self, Session},
     stderr::Stderr,
@@ -57,16 +59,15 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
         let (outages, stderr) = (Outages::new(args, session.stderr), session.stderr);
-        let processes = ProcessGroup::start()?;
-        let mut handler =
-            Handler { args, command, input, source, processes, signals, outages, stderr };
+        let job = Job::start(stderr).await?;
+        let mut handler = Handler { args, command, input, source, job, signals, outages, stderr };
         let ended = Box::pin(handler.handle_all(limit.unwrap_or(u64::MAX))).await;
-        let Handler { source, processes, .. } = handler;
+        let Handler { source, job, .. } = handler;
         // Kill what is left of a failed command before another member can get its record.
         if ended.is_ok() {
-            processes.release();
-        } else {
-            drop(processes);
+            job.release().await;
+        } else if let Err(survivors) = job.kill().await {
+            stderr.warning(&survivors);
         }
         let is_member = matches!(source, Source::Group(_));
         let left = source.leave().await;
@@ -86,7 +87,7 @@ struct Handler<'a> {
     command: &'a OsStr,
     input: Input,
     source: Source,
-    processes: ProcessGroup,
+    job: Job,
     signals: Signals,
     outages: Outages,
     stderr: Stderr,
@@ -133,7 +134,7 @@ impl Handler<'_> {
     async fn handle(&mut self, record: &ConsumedRecord) -> Result<Option<u8>> {
         let (collection, partition) = (record.collection(), record.partition);
         let place = format!("offset {} of {collection}/{partition}", record.offset);
-        let mut exited = pin!(process_group::wait(self.spawn(record)?));
+        self.spawn(record)?;
         let limit = self.args.processing_timeout();
         let mut overdue = pin!(sleep(limit));
         let mut signal = None;
@@ -145,10 +146,17 @@ impl Handler<'_> {
                 if is_signalled { signals.second(signalled).await } else { signals.next().await }
             };
             tokio::select! {
-                status = &mut exited => break process_group::exit_code(status?),
+                event = self.job.next_event() => match event {
+                    Ok(Event::Exited(code)) => break code,
+                    Ok(Event::Gone) => {}
+                    Ok(Event::NotStarted(why)) => {
+                        return Err(Failure::of(ErrorCode::Io, format!("start the command of --exec: {why}")).into());
+                    }
+                    Err(failure) => return Err(failure.context(format!("--exec at {place}")).into()),
+                },
                 () = &mut overdue => {
                     let limit = humantime::format_duration(limit);
-                    let message = format!("--exec: the command was killed after {limit} at {place}");
+                    let message = format!("--exec: the command timed out after {limit} at {place}");
                     return Err(Failure::command_failed(message).hint("raise --processing-timeout").into());
                 }
                 code = next_signal => {
@@ -190,25 +198,25 @@ impl Handler<'_> {
         Err(Failure::command_failed(message).hint(hint).into())
     }
 
-    fn spawn(&self, record: &ConsumedRecord) -> Result<std::process::Child> {
-        let input = self.input.of_record(self.args, record)?;
-        let mut command = Command::new("/bin/sh");
-        command.arg("-c").arg(self.command);
-        command.env_remove("PRKDB_RECORD_KEY").envs([
-            ("PRKDB_RECORD_COLLECTION", record.collection().to_owned()),
-            ("PRKDB_RECORD_PARTITION", record.partition.to_string()),
-            ("PRKDB_RECORD_OFFSET", record.offset.to_string()),
-            ("PRKDB_RECORD_TIMESTAMP", record.timestamp_ms.to_string()),
-            ("PRKDB_RECORD_DELIVERY", "1".to_owned()),
-        ]);
-        if let Some(key) =
-            record.key.as_ref().filter(|it| it.len() <= KEY_BYTES_MAX && !it.contains(&0))
-        {
-            command.env("PRKDB_RECORD_KEY", OsStr::from_bytes(key));
-        }
-        let failed = |error: io::Error| Failure::io("start the command of --exec", &error);
-        command.stdin(file_in_memory(&input).map_err(failed)?);
-        Ok(self.processes.spawn(&mut command).map_err(failed)?)
+    fn spawn(&self, record: &ConsumedRecord) -> Result {
+        let input = file_in_memory(&self.input.of_record(self.args, record)?)
+            .map_err(|error| Failure::io("start the command of --exec", &error))?;
+        let key = record.key.as_ref().filter(|it| it.len() <= KEY_BYTES_MAX && !it.contains(&0));
+        let variables = [
+            ("PRKDB_RECORD_COLLECTION", Some(record.collection().into())),
+            ("PRKDB_RECORD_PARTITION", Some(record.partition.to_string().into())),
+            ("PRKDB_RECORD_OFFSET", Some(record.offset.to_string().into())),
+            ("PRKDB_RECORD_TIMESTAMP", Some(record.timestamp_ms.to_string().into())),
+            ("PRKDB_RECORD_DELIVERY", Some("1".into())),
+            ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
+        ];
+        let command = Command {
+            program: "/bin/sh".into(),
+            arguments: vec!["-c".into(), self.command.to_owned()],
+            variables: variables.map(|(name, value)| (name.to_owned(), value)).into(),
+        };
+        self.job.run(command, input.as_fd());
+        Ok(())
     }
 
     /// Commits the records so far. During an outage it retries, because the next command must not run before that.

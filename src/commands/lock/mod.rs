@@ -2,9 +2,7 @@
 
 mod lease;
 
-use std::{
-    ffi::OsString, os::unix::process::ExitStatusExt, pin::pin, process::Command, time::Duration,
-};
+use std::{ffi::OsString, io, os::fd::AsFd as _, time::Duration};
 
 use prkdb_documents::{
     exit,
@@ -19,11 +17,11 @@ use self::lease::{Attempt, Lease};
 use crate::support::{
     complete,
     input::{self, Encoding},
+    job::{Command, Event, Job, Received, is_stop_request},
     output::escape_bytes,
-    process_group::{self, ProcessGroup, Received},
     runtime::runtime,
     session::Session,
-    stderr::stderr_is_terminal,
+    stderr::{Stderr, stderr_is_terminal},
 };
 
 const EXAMPLES: &str = "\
@@ -32,12 +30,22 @@ Examples:
   prkdb lock deploy --wait 5m -- printenv PRKDB_LOCK_TOKEN
   prkdb lock cleanup --wait 0 --conflict-exit-code 0 -- echo started
 
-The exit code is that of COMMAND. It is 7 if the lock is still held after --wait, and 5 if the lock could not be renewed; \
-COMMAND and its child processes are then stopped before the lock expires. PRKDB_LOCK_TOKEN is a number that is higher for each \
-new holder of the lock.";
+The exit code is that of COMMAND. It is 2 if COMMAND cannot be started, 7 if the lock is still held after --wait, and 5 if the \
+lock is lost. PRKDB_LOCK_TOKEN is a number that is higher for each new holder of the lock.
 
-/// How often `lock` looks whether the processes of a stopped command have exited.
-const CHECK_PROCESSES: Duration = Duration::from_millis(50);
+The lock is a key whose value has the host and process ID of the holder. It is renewed after each fifth of --ttl. If that fails, \
+COMMAND and all its descendants get SIGTERM after 80 % of --ttl, and SIGKILL after 90 %. They are killed immediately if a \
+renewal finds the key deleted or replaced, or if lock itself is killed.
+
+If COMMAND fails, its remaining processes get SIGTERM after one second, and the lock is held until they have exited. The lock is \
+also held for them after lock has forwarded SIGTERM or SIGINT. Daemons, which have their own session and whose parent has exited, \
+are never stopped.
+
+On a terminal, Ctrl-C stops COMMAND, but not a script that has started lock. Ctrl-Z has no effect, and COMMAND cannot read from \
+the terminal if its output goes into a pipe.";
+
+/// How long the processes of a failed command have before SIGTERM, so that `tee` can write its last lines.
+const EXIT_GRACE: Duration = Duration::from_secs(1);
 /// When the lock is renewed, in percent of its time to live.
 const RENEW_PERCENT: u32 = 20;
 /// When the command gets SIGTERM, if the lock is still not renewed.
@@ -87,20 +95,32 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     let name = escape_bytes(&key);
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
-        let mut signals = Received::from_user()?;
+        let mut signals =
+            Received::from_user().map_err(|error| Failure::io("listen for signals", &error))?;
         let client = tokio::select! {
             client = session.streaming_client() => client?,
             signal = signals.next() => return Err(interrupted(signal)),
         };
         let mut lease = Lease::new(client, args.collection.clone(), key, args.ttl)?;
-        let group = ProcessGroup::start()?;
+        let job = Job::start(session.stderr).await?;
         let taken = tokio::select! {
             taken = take(session, args, &name, &mut lease) => Ok(taken?),
             signal = signals.next() => Err(interrupted(signal)),
         };
         let ended = match taken {
             Ok(token) => {
-                Box::pin(hold(args, (&name, token), &mut lease, group, &mut signals)).await
+                let holder = Holder {
+                    args,
+                    name: &name,
+                    job,
+                    signals,
+                    stderr: session.stderr,
+                    exit_code: None,
+                    grace_ends: None,
+                    must_stop: false,
+                    is_terminated: false,
+                };
+                Box::pin(holder.run(command(args, token), &mut lease)).await
             }
             // The signal may have interrupted a write.
             Err(stop) => Err(stop),
@@ -165,83 +185,144 @@ async fn take(session: &Session, args: &Args, name: &str, lease: &mut Lease) -> 
     }
 }
 
-/// Runs the command, and renews the lock until the command has exited. After an error, all its processes are killed.
-async fn hold(
-    args: &Args,
-    (name, token): (&str, u64),
-    lease: &mut Lease,
-    mut group: ProcessGroup,
-    signals: &mut Received,
-) -> Result {
-    let lost = |why: &str| {
-        let message = format!("lock '{name}': {why}, so the command was stopped");
-        let hint = "check the cluster with: prkdb status; a longer --ttl tolerates longer outages";
-        Stop::from(Failure::of(ErrorCode::Deadline, message).hint(hint))
-    };
-    let unrenewed = || lost("it could not be renewed in time");
-    if Instant::now() >= lease.after(TERMINATE_PERCENT) {
-        return Err(unrenewed());
-    }
-    group.kill_at(lease.after(KILL_PERCENT));
-    group.take_terminal();
-    let (child, mark) = (spawn(&group, &args.command, token)?, group.mark());
-    let is_stopping = std::cell::Cell::new(false);
-    let mut exited = pin!(async {
-        let status = process_group::wait(child).await;
-        // The signal may have reached only the command, as Ctrl-C does.
-        if status.as_ref().ok().and_then(ExitStatusExt::signal).is_some() {
-            is_stopping.set(true);
-        }
-        // A shell exits at a signal, while its children may still be shutting down.
-        while is_stopping.get() && mark.has_processes() {
-            tokio::time::sleep(CHECK_PROCESSES).await;
-        }
-        status
-    });
-    loop {
-        let [renew_at, terminate_at, kill_at] =
-            [RENEW_PERCENT, TERMINATE_PERCENT, KILL_PERCENT].map(|percent| lease.after(percent));
-        let mut renewed = pin!(async {
-            sleep_until(renew_at).await;
-            lease.renew().await.then(|| lease.after(KILL_PERCENT))
-        });
-        let next_kill = loop {
-            tokio::select! {
-                biased;
-                () = sleep_until(terminate_at) => {
-                    is_stopping.set(true);
-                    group.signal(Signal::TERM);
-                    let _ended = tokio::time::timeout_at(kill_at, &mut exited).await;
-                    return Err(unrenewed());
-                }
-                status = &mut exited => {
-                    let code = process_group::exit_code(status?);
-                    // The supervisor has killed the command while this process was stopped.
-                    if Instant::now() >= kill_at {
-                        return Err(unrenewed());
-                    }
-                    group.release();
-                    return if code == exit::OK { Ok(()) } else { Err(Stop::Quiet(code)) };
-                }
-                signal = signals.next() => {
-                    is_stopping.set(is_stopping.get() || [Signal::TERM, Signal::INT].contains(&signal));
-                    group.signal(signal);
-                }
-                next_kill = &mut renewed => break next_kill,
-            }
-        };
-        group.kill_at(next_kill.ok_or_else(|| lost("its key was deleted or replaced"))?);
+fn command(args: &Args, token: u64) -> Command {
+    let mut words = args.command.iter().cloned();
+    Command {
+        program: words.next().unwrap_or_default(),
+        arguments: words.collect(),
+        variables: vec![("PRKDB_LOCK_TOKEN".to_owned(), Some(token.to_string().into()))],
     }
 }
 
-fn spawn(group: &ProcessGroup, words: &[OsString], token: u64) -> Result<std::process::Child> {
-    let (program, arguments) =
-        words.split_first().ok_or_else(|| Failure::usage("lock: no COMMAND"))?;
-    let mut command = Command::new(program);
-    command.args(arguments).env("PRKDB_LOCK_TOKEN", token.to_string());
-    group.spawn(&mut command).map_err(|error| {
-        let (program, why) = (program.display(), prkdb_documents::failure::reason(&error));
-        let hint = "COMMAND is run without a shell; for a pipeline, write: -- sh -c '...'";
-        Failure::usage(format!("cannot run {program}: {why}")).hint(hint).into()
-    })
+/// A job under its lock.
+struct Holder<'a> {
+    args: &'a Args,
+    name: &'a str,
+    job: Job,
+    signals: Received,
+    stderr: Stderr,
+    /// The exit code of the command, once it has exited.
+    exit_code: Option<u8>,
+    /// When the remaining processes get SIGTERM.
+    grace_ends: Option<Instant>,
+    /// SIGTERM or SIGINT was sent, so the whole job must exit even if the command succeeds.
+    must_stop: bool,
+    /// SIGTERM was sent. Many programs skip their clean shutdown at a second one.
+    is_terminated: bool,
+}
+
+impl Holder<'_> {
+    /// Runs the command, and returns when the lock may be released.
+    async fn run(mut self, command: Command, lease: &mut Lease) -> Result {
+        match self.hold(command, lease).await {
+            Ok(ended) => {
+                self.job.release().await;
+                ended
+            }
+            Err(failure) => {
+                let survivors = self.job.kill().await.err();
+                let outcome = survivors.as_deref().unwrap_or("the command was stopped");
+                Err(failure.context(format!("lock '{}'", self.name)).after(outcome).into())
+            }
+        }
+    }
+
+    /// Renews the lock until the job has ended, and returns the result of the command.
+    ///
+    /// # Errors
+    /// The lock or the supervisor is lost, so the job must be killed.
+    async fn hold(
+        &mut self,
+        command: Command,
+        lease: &mut Lease,
+    ) -> std::result::Result<Result, Failure> {
+        let lost = |why: &str| {
+            let hint =
+                "check the cluster with: prkdb status; a longer --ttl tolerates longer outages";
+            Failure::of(ErrorCode::Deadline, why).hint(hint)
+        };
+        let unrenewed = || lost("it could not be renewed in time");
+        if Instant::now() >= lease.after(TERMINATE_PERCENT) {
+            return Err(unrenewed());
+        }
+        self.job.kill_at(lease.after(KILL_PERCENT));
+        self.job.take_terminal();
+        self.job.run(command, io::stdin().as_fd());
+        loop {
+            let [renew_at, terminate_at, kill_at] =
+                [RENEW_PERCENT, TERMINATE_PERCENT, KILL_PERCENT]
+                    .map(|percent| lease.after(percent));
+            let renewing = async {
+                sleep_until(renew_at).await;
+                lease.renew().await
+            };
+            let is_renewed = tokio::select! {
+                biased;
+                () = sleep_until(terminate_at) => {
+                    self.signal(Signal::TERM);
+                    let _ended = tokio::time::timeout_at(kill_at, self.ended()).await;
+                    return Err(unrenewed());
+                }
+                // After that time, the supervisor has killed the job while this process was stopped.
+                ended = self.ended() => return if Instant::now() < kill_at { ended } else { Err(unrenewed()) },
+                is_renewed = renewing => is_renewed,
+            };
+            if !is_renewed {
+                return Err(lost("its key was deleted or replaced"));
+            }
+            self.job.kill_at(lease.after(KILL_PERCENT));
+        }
+    }
+
+    /// Forwards signals until the command has succeeded or the whole job is gone, and returns the result of the command.
+    ///
+    /// Cancel safety: a later call continues where this one was dropped.
+    async fn ended(&mut self) -> std::result::Result<Result, Failure> {
+        loop {
+            let grace = sleep_until(self.grace_ends.unwrap_or_else(Instant::now));
+            tokio::select! {
+                biased;
+                signal = self.signals.next() => self.signal(signal),
+                event = self.job.next_event() => match event? {
+                    Event::NotStarted(why) => return Ok(Err(not_started(self.args, &why).into())),
+                    Event::Exited(exit::OK) if !self.must_stop => return Ok(Ok(())),
+                    Event::Exited(code) => {
+                        self.exit_code = Some(code);
+                        self.grace_ends = Some(Instant::now() + EXIT_GRACE);
+                    }
+                    Event::Gone => {
+                        let failed = self.exit_code.filter(|code| *code != exit::OK);
+                        return Ok(failed.map_or(Ok(()), |code| Err(Stop::Quiet(code))));
+                    }
+                },
+                () = grace, if self.grace_ends.is_some() => self.terminate_rest(),
+            }
+        }
+    }
+
+    fn signal(&mut self, signal: Signal) {
+        self.must_stop |= is_stop_request(signal);
+        self.is_terminated |= signal == Signal::TERM;
+        self.job.signal(signal);
+    }
+
+    fn terminate_rest(&mut self) {
+        self.grace_ends = None;
+        let running = self.job.running();
+        if !self.is_terminated {
+            self.signal(Signal::TERM);
+        }
+        if let Some(list) = running {
+            self.stderr.warning(&format!(
+                "the command has exited; holding lock '{}' until its remaining processes exit after SIGTERM: {list}",
+                self.name
+            ));
+        }
+    }
+}
+
+fn not_started(args: &Args, why: &str) -> Failure {
+    let program = args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
+    let hint = "COMMAND is run without a shell; for a pipeline, write: -- sh -c '...'";
+    Failure::usage(format!("cannot run {program}: {why}")).hint(hint)
 }

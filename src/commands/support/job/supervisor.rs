@@ -1,0 +1,165 @@
+//! The process that starts the commands of a job, adopts their orphans, and kills them unless its parent releases them.
+
+use std::{
+    io,
+    os::{fd::OwnedFd, unix::process::CommandExt as _},
+    time::Duration,
+};
+
+use prkdb_documents::{exit, failure::reason};
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, kill_process_group,
+    set_child_subreaper, wait,
+};
+
+use super::{
+    Command, Event, Report, Request,
+    channel::Channel,
+    leader::{self, Notice},
+    signals::{Received, is_stop_request},
+    system_time,
+    tree::Tree,
+};
+
+/// The first argument of the process.
+pub(super) const ARGUMENT: &str = "--supervise-job";
+
+struct Supervisor {
+    parent: Channel<Report, Request>,
+    /// `None` if the leader was killed.
+    leader: Option<Channel<(), Notice>>,
+    group: Pid,
+    tree: Tree,
+    /// The command, until it has exited.
+    running: Option<Pid>,
+    deadline: Duration,
+}
+
+/// Supervises a job until the parent releases it, or the job is killed.
+pub(super) async fn run(caller_group: Pid) -> io::Result<()> {
+    let parent = Channel::to_parent()?;
+    set_child_subreaper(Some(getpid()))?;
+    let signals = Received::from_user()?;
+    let exits = Received::of([Signal::CHILD])?;
+    let (process, mut leader) = Channel::to_helper(leader::ARGUMENT, caller_group)?;
+    leader.receive().await.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let group = Pid::from_child(&process);
+    let mut supervisor = Supervisor {
+        parent,
+        leader: Some(leader),
+        group,
+        tree: Tree::new(getpid(), [group.as_raw_nonzero().get()].into()),
+        running: None,
+        deadline: Duration::MAX,
+    };
+    let is_released = supervisor.serve(signals, exits).await;
+    if !is_released {
+        supervisor.begin_stopping();
+    }
+    if supervisor.leader.take().is_some() {
+        leader::wait(group);
+    }
+    if !is_released {
+        supervisor.tree.kill().await;
+    }
+    Ok(())
+}
+
+impl Supervisor {
+    /// Returns `true` if the parent releases the job, and `false` if the parent is gone or its deadline has passed.
+    async fn serve(&mut self, mut signals: Received, mut exits: Received) -> bool {
+        let parent = getppid();
+        self.parent.send(&Report::Ready(self.group.as_raw_nonzero().get()));
+        loop {
+            let has_leader = self.leader.is_some();
+            tokio::select! {
+                biased;
+                request = self.parent.receive() => match request {
+                    Some((Request::Run(command), Some(input))) if system_time() < self.deadline => {
+                        self.start(command, input);
+                    }
+                    Some((Request::Signal(number), _)) => self.signal(number),
+                    Some((Request::KillAt(deadline), _)) => self.deadline = deadline,
+                    Some((Request::Release, _)) => return true,
+                    Some((Request::Run(_), _)) | None => return false,
+                },
+                () = tokio::time::sleep(self.deadline.saturating_sub(system_time())) => return false,
+                // A command uses `kill $PPID` to signal the program that runs it.
+                signal = signals.next() => if let Some(parent) = parent.filter(|_| getppid() == parent) {
+                    let _has_exited = kill_process(parent, signal);
+                },
+                notice = async { self.leader.as_mut()?.receive().await }, if has_leader => match notice {
+                    Some((Notice::Signal(number), _)) => if let Some(signal) = Signal::from_named_raw(number) {
+                        self.tree.list().signal(signal, Some(self.group));
+                    },
+                    Some((Notice::Ready, _)) => {}
+                    None => self.leader = None,
+                },
+                _ = exits.next() => self.reap(),
+            }
+        }
+    }
+
+    fn start(&mut self, Command { program, arguments, variables }: Command, input: OwnedFd) {
+        let mut command = std::process::Command::new(program);
+        command.args(arguments).stdin(input).process_group(self.group.as_raw_nonzero().get());
+        for (name, value) in variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        match command.spawn().map(|child| Pid::from_child(&child)) {
+            Ok(id) => {
+                self.running = Some(id);
+                self.tree.command = Some(id.as_raw_nonzero().get());
+                self.parent.send(&Report::Started(id.as_raw_nonzero().get()));
+            }
+            Err(error) => self.parent.send(&Report::Event(Event::NotStarted(reason(&error)))),
+        }
+    }
+
+    fn signal(&mut self, number: i32) {
+        let Some(signal) = Signal::from_named_raw(number) else { return };
+        if is_stop_request(signal) {
+            self.begin_stopping();
+        }
+        if self.leader.is_some() {
+            // The processes outside of the group get the signal when the leader reports it.
+            let _is_empty = kill_process_group(self.group, signal);
+        } else {
+            self.tree.list().signal(signal, None);
+        }
+        // The command may have succeeded just before this request.
+        self.reap();
+    }
+
+    fn begin_stopping(&mut self) {
+        if self.tree.daemons.is_none() {
+            self.parent.send(&Report::Stopping(self.tree.record_daemons()));
+        }
+    }
+
+    /// Collects the children that have exited, and reports the end of the command and of a stopping job.
+    fn reap(&mut self) {
+        while let Ok(Some((child, status))) = wait(WaitOptions::NOHANG) {
+            self.tree.unrelated.remove(&child.as_raw_nonzero().get());
+            if self.running.take_if(|command| *command == child).is_some() {
+                let code = exit_code(status);
+                if code != exit::OK {
+                    self.begin_stopping();
+                }
+                self.parent.send(&Report::Event(Event::Exited(code)));
+            }
+        }
+        let is_stopping = self.tree.daemons.is_some();
+        if is_stopping && self.running.is_none() && self.tree.list().members.is_empty() {
+            self.parent.send(&Report::Event(Event::Gone));
+        }
+    }
+}
+
+fn exit_code(status: WaitStatus) -> u8 {
+    let code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILURE)
+}
