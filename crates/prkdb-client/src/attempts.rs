@@ -308,8 +308,12 @@ impl Attempts {
     /// look for the new partition; the node that is asked may not know it yet.
     pub(crate) async fn follow_split(&mut self) -> bool {
         self.in_doubt = false;
-        !std::mem::replace(&mut self.has_met_split, true)
-            || (self.is_patient() && self.rest().await.is_ok())
+        !std::mem::replace(&mut self.has_met_split, true) || self.wait_for_route().await
+    }
+
+    /// Pauses before a route is looked up again. Returns `false` if the operation has no time left for that.
+    pub(crate) async fn wait_for_route(&mut self) -> bool {
+        self.is_patient() && self.rest().await.is_ok()
     }
 
     /// Returns whether the operation still waits for an unavailable server.

@@ -99,7 +99,7 @@ struct Course {
     place: Option<(Arc<Partitions>, u32)>,
     /// The leader that the last answer named.
     leader: Option<String>,
-    /// The cache of the collection was already refreshed once; a second refusal is final.
+    /// The cache of the collection was already refreshed once without a pause.
     asked_again: bool,
     /// The cluster had forgotten the lane's producer.
     renewed: bool,
@@ -143,6 +143,18 @@ impl Shared {
             }
             if !attempts.is_in_doubt() && self.mend(&mut course, &fault)? {
                 continue;
+            }
+            // The collection was created again, and the node that was asked may still report the old ID.
+            if !attempts.is_in_doubt()
+                && fault.refused_with() == Some(ErrorCode::CollectionNotFound)
+                && let Some((partitions, _)) = &course.place
+            {
+                self.routes.forget(partitions);
+                course.lane.iter_mut().for_each(|lane| lane.set_in_flight(false));
+                if Box::pin(attempts.wait_for_route()).await {
+                    course.place = None;
+                    continue;
+                }
             }
             Box::pin(self.step(&mut course, &mut attempts, fault)).await?;
         }

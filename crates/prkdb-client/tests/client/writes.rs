@@ -186,6 +186,16 @@ async fn a_moved_partition_is_looked_up_again() {
     assert_eq!(client.partitions("default").await.unwrap().count(), 1);
 }
 
+// A stalled node can report the ID of a dropped collection more than once.
+#[tokio::test]
+async fn write_is_retried_while_its_collection_id_is_outdated() {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let outdated = || Step::Refuse(refusal(ErrorCode::CollectionNotFound, v1::Outcome::NotApplied));
+    fake.script([outdated(), outdated(), outdated()]);
+    client.put(put("k")).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_new_leader_is_followed_to_its_address() {
     let (old, new) = (Fake::start().await, Fake::start().await);
