@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 
-use prkdb_client::{ClientError, ErrorCode};
+use prkdb_client::{Attempt, ClientError, ErrorCode};
 
 use super::failure::{Failure, Outcome};
 
@@ -51,6 +51,9 @@ pub fn code_of(code: tonic::Code) -> ErrorCode {
 
 pub fn hint(error: &ClientError) -> Option<String> {
     match error {
+        ClientError::Unreachable { attempts } if attempts.iter().any(Attempt::was_accepted) => {
+            Some("check that the address has the node's gRPC port (serve --listen), and not its HTTP or Kafka port".to_owned())
+        }
         ClientError::Unreachable { .. } => {
             Some("start a node with: prkdb serve, or specify one with: --server HOST:PORT; to wait for a node that is starting: prkdb health --ready --wait 30s".to_owned())
         }

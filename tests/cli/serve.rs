@@ -128,6 +128,15 @@ fn nobody_serving_is_exit_4() {
 }
 
 #[test]
+fn port_of_another_protocol_is_reported_as_such() {
+    let address = prkdb_testkit::free_addresses(1)[0].to_string();
+    let node = Node::start_with(Home::new(), &["--kafka", &address]);
+    let said =
+        said(node.prepare(&format!("get k -s {address}")).env("PRKDB_CONNECT_TIMEOUT", "100s"));
+    assert!(said.code == 4 && said.stderr.contains("gRPC port"), "{}", said.stderr);
+}
+
+#[test]
 fn a_stopped_node_starts_again_on_its_data_and_a_killed_one_too() {
     let node = Node::start().restart("-TERM", Some(0));
     let node = node.restart("-KILL", None);

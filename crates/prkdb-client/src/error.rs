@@ -42,6 +42,21 @@ pub struct Attempt {
     pub reason: String,
 }
 
+impl Attempt {
+    /// The mark is part of the reason, because a new field would break programs that build this type.
+    const ACCEPTED: &str = "it accepted the connection, but did not respond with gRPC";
+
+    pub(crate) fn mark_accepted(&mut self) {
+        self.reason = format!("{}: {}", Self::ACCEPTED, self.reason);
+    }
+
+    /// Returns whether something listens at the address.
+    #[doc(hidden)]
+    pub fn was_accepted(&self) -> bool {
+        self.reason.starts_with(Self::ACCEPTED)
+    }
+}
+
 /// A server's refusal of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
