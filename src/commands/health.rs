@@ -137,7 +137,7 @@ async fn ask(
     match probe.latest().readiness().await? {
         Some(true) => return Ok(Answer::Yes),
         // A secured node would refuse the read, and write that to its audit log.
-        Some(false) if matches!(session.credentials, Source::None) => {
+        Some(false) if matches!(session.settings.credentials.value, Source::None) => {
             return Ok(Answer::Unexplained);
         }
         _ => {}

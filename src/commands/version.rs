@@ -43,7 +43,7 @@ pub struct Args {}
 /// 4 if a server is named and none answers.
 pub async fn run(session: &mut Session, _: Args) -> Result {
     session.output.refuse_special_formats()?;
-    let server = if session.is_server_named {
+    let server = if session.settings.servers.is_option() {
         let client = session.client().await?;
         let reply = client.version().await.map_err(|error| session::failure(&error))?;
         Some((client.server(), reply))

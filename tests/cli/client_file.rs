@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs};
 use crate::{
     generated::root,
     serve::Node,
-    support::{Home, said},
+    support::{Home, NOBODY, said},
 };
 
 #[test]
@@ -67,17 +67,90 @@ fn options_are_not_silently_overridden_by_the_environment() {
     let node = Node::start();
     node.done("put k v");
     node.write("p.toml", "[profiles.p]\nservers = ['127.0.0.1:1']\n");
+    node.write("json.toml", "defaults.output = 'json'");
     for (variable, line, code, printed, warning) in [
         ("PRKDB_OUTPUT=json", "get --raw k", 0, "v", ""),
         ("PRKDB_OUTPUT=json", "consume default -n 1 -f %v", 0, "v", ""),
         ("COMPLETE=bash", "get --raw k", 0, "v", ""),
         ("PRKDB_COLLECTION=other", "lock k --wait 0 -- /bin/true", 7, "", "is not a lock"),
         ("PRKDB_YES=0\r", "delete --prefix k", 9, "", ""),
-        ("PRKDB_YES=maybe", "get --raw k", 0, "v", "confirms all prompts"),
+        ("PRKDB_YES=maybe", "get --raw k", 0, "v", ""),
+        ("PRKDB_YES=maybe", "delete --prefix k", 2, "", "'maybe' for PRKDB_YES"),
+        ("PRKDB_NO_INPUT=maybe", "delete --prefix k", 9, "", "--no-input"),
+        (
+            "PRKDB_ALLOW_INSECURE=1",
+            "serve --check --listen 192.0.2.1:1 --data-dir e",
+            0,
+            "e: no data yet\n",
+            "",
+        ),
+        ("PRKDB_CLUSTER_KEY=missing.key", "serve --check --data-dir e", 13, "", "missing.key"),
+        ("PRKDB_TIMEOUT=1M", "get --raw k", 0, "v", "means months"),
+        ("PRKDB_TIMEOUT=9223372036854775807s", "get --raw k --connect-timeout 0", 0, "v", ""),
+        ("PRKDB_COLLECTION=other", "get", 2, "", "usage: prkdb get <KEY>"),
+        ("PRKDB_SERVER=,", "completions bash", 2, "", "PRKDB_SERVER has no address"),
+        ("", "completions bash --server=", 2, "", "--server has no address"),
+        ("", "put k other --tls-ca ca.pem", 2, "", "TLS requires"),
+        ("PRKDB_CONFIG=/dev/zero", "get k", 2, "", "too large"),
+        ("PRKDB_CONFIG=json.toml", "scan -c missing", 3, "", "prkdb.error/1"),
         ("PRKDB_CONFIG=p.toml", "--profile p get --raw k", 0, "v", "PRKDB_SERVER overrides"),
     ] {
         let run = said(node.prepare(line).envs(variable.split_once('=')));
         assert_eq!((run.code, run.text().as_str()), (code, printed), "{line}: {}", run.stderr);
         assert!(run.stderr.contains(warning), "{line}: {}", run.stderr);
+    }
+}
+
+#[test]
+fn child_command_keeps_the_profile_of_its_parent_or_warns() {
+    let node = Node::with_data();
+    let binary = env!("CARGO_BIN_EXE_prkdb");
+    let run = |line: &str, script: &str| said(node.home.command(line.split(' ')).arg(script));
+    node.done(&format!("profile create other -s {NOBODY}"));
+    node.done("profile create own");
+    for parent in ["lock l -- /bin/sh -c", "consume c -n 1 --exec"] {
+        node.done("profile use own");
+        let kept = run(parent, &format!("{binary} profile use other && {binary} put k v"));
+        assert_eq!((kept.code, kept.stderr.as_str()), (0, ""), "{parent}");
+        let warned = run(&format!("--profile own {parent}"), &format!("{binary} put k v")).stderr;
+        let warning = warned.lines().next().unwrap();
+        assert!(warning.contains(NOBODY) && warning.contains(&node.address), "{warned}");
+    }
+}
+
+#[test]
+fn profile_commands_store_every_accepted_change() {
+    let home = Home::new();
+    std::thread::scope(|scope| {
+        for number in 0..8 {
+            let line =
+                format!("profile create p{number} -s http://{NOBODY} --timeout 90s --retries 2");
+            let home = &home;
+            scope.spawn(move || assert_eq!(home.run(&line).code, 0));
+        }
+    });
+    assert_eq!(home.run(&format!("profile create tls -s https://{NOBODY}")).code, 2);
+    let stored = fs::read_to_string(home.dir.path().join("config/prkdb/config.toml")).unwrap();
+    let profile = format!("servers = [\"http://{NOBODY}\"]\ntimeout = \"1m 30s\"\nretries = 2\n");
+    assert_eq!(stored.matches(&profile).count(), 8, "{stored}");
+
+    home.run("profile use p0");
+    let variables = [("PRKDB_PROFILE", "p1"), ("PRKDB_SERVER", "db9"), ("PRKDB_TOKEN", "hidden")];
+    let shown = said(home.command(["profile", "show", "-o", "ndjson"]).envs(variables));
+    assert!(shown.text().contains(r#""profile":"p1","current":true"#), "{}", shown.text());
+    assert!(shown.stderr.contains("PRKDB_SERVER=db9 ") && shown.stderr.contains("PRKDB_TOKEN "));
+}
+
+#[test]
+fn profile_delete_keeps_a_token_that_another_profile_uses() {
+    let home = Home::new();
+    let token = home.dir.path().join("a.token");
+    fs::write(&token, "").unwrap();
+    for (other, is_kept) in [("./a.token", true), ("b.token", false)] {
+        let file =
+            format!("[profiles.a]\ntoken_file = 'a.token'\n[profiles.b]\ntoken_file = '{other}'");
+        fs::write(home.dir.path().join("f"), file).unwrap();
+        assert_eq!(home.run("--config f profile delete a").code, 0);
+        assert_eq!(token.exists(), is_kept);
     }
 }

@@ -71,7 +71,7 @@ fn a_file_that_is_no_configuration_is_refused_and_an_empty_one_is_read() {
     let large = vec![b'#'; 10_000_000];
     for (content, code, part) in [
         (&b"\xff\xfe"[..], 2, "not UTF-8 at byte 0"),
-        (&large, 2, "10000000 bytes, limit 1048576"),
+        (&large, 2, "limit 1048576"),
         (b"", 0, ""),
         (b"\xef\xbb\xbfnode_id = 3\n", 0, ""),
     ] {

@@ -118,8 +118,19 @@ impl Endpoint {
         self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
 
+    /// Returns `http://` or `https://` if the address was written with a scheme, and otherwise an empty text.
+    #[doc(hidden)]
+    pub fn scheme_prefix(&self) -> &'static str {
+        match self.scheme {
+            Some(Scheme::Http) => "http://",
+            Some(Scheme::Https) => "https://",
+            None => "",
+        }
+    }
+
     /// Refuses a scheme that contradicts the credentials.
-    pub(crate) fn check_scheme(&self) -> Result<(), ClientError> {
+    #[doc(hidden)]
+    pub fn check_scheme(&self) -> Result<(), ClientError> {
         let (scheme, reason) = match (self.scheme, &self.credentials) {
             (Some(Scheme::Https), None) => (
                 "https",

@@ -88,7 +88,7 @@ fn init(session: &mut Session, file: &Path, renew: bool) -> Result {
 }
 
 async fn authority(session: &mut Session) -> Result {
-    let pem = match &session.credentials {
+    let pem = match &session.settings.credentials.value {
         Source::ClusterKey(path) => files::read_key(path)?.certificates_pem(),
         // Anybody on the network could answer an unencrypted question.
         Source::None => String::new(),

@@ -1,8 +1,7 @@
-//! Finds the credentials of a command: in an option, a variable or the profile; last of all, the cluster key.
+//! Reads the credentials of a command from the source that its settings select.
 
 use std::{
     env,
-    ffi::OsString,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -12,12 +11,11 @@ use prkdb_documents::failure::{Failure, Result};
 use prkdb_tls::{Holder, Identity, Invalid, Token};
 
 use super::files;
-use crate::support::{config::Config, global::Global, session};
+use crate::support::{session, settings::Variable};
 
-const TOKEN: &str = "PRKDB_TOKEN";
-const TOKEN_FILE: &str = "PRKDB_TOKEN_FILE";
+const TOKEN: &str = Variable::Token.name();
 /// The variable with the path of the cluster key.
-pub const CLUSTER_KEY: &str = "PRKDB_CLUSTER_KEY";
+pub const CLUSTER_KEY: &str = Variable::ClusterKey.name();
 
 /// Where the credentials of a command come from.
 #[derive(Debug)]
@@ -36,32 +34,12 @@ pub enum Source {
     ClusterKey(PathBuf),
 }
 
-fn variable(name: &str) -> Option<OsString> {
-    env::var_os(name).filter(|value| !value.is_empty())
-}
-
 pub(super) fn parse_token(text: &str, source: impl std::fmt::Display) -> Result<Token> {
     let invalid = |why| Failure::of(ErrorCode::Unauthenticated, format!("{source}: {why}"));
     Ok(Token::parse(text).map_err(invalid)?)
 }
 
 impl Source {
-    /// Chooses the source. Reads no file.
-    pub fn of(global: &Global, config: &Config) -> Self {
-        let authority = global.tls_ca.clone().or_else(|| config.get(|layer| layer.tls_ca.clone()));
-        let either = |token: &Option<PathBuf>, certificate: &Option<PathBuf>| {
-            let certificate =
-                certificate.clone().map(|path| Self::Certificate(path, authority.clone()));
-            token.clone().map(Self::TokenFile).or(certificate)
-        };
-        either(&global.token_file, &global.tls_cert)
-            .or_else(|| variable(TOKEN).map(|_| Self::TokenVariable))
-            .or_else(|| variable(TOKEN_FILE).map(|path| Self::TokenFile(path.into())))
-            .or_else(|| config.get(|layer| either(&layer.token_file, &layer.tls_cert)))
-            .or_else(|| variable(CLUSTER_KEY).map(|path| Self::ClusterKey(path.into())))
-            .unwrap_or(Self::None)
-    }
-
     /// Reads the credentials.
     ///
     /// # Errors

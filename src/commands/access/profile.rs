@@ -1,22 +1,28 @@
 //! `prkdb profile`: edits the connection profiles of the client's configuration file, and keeps its comments.
 
 use std::{
-    fs,
-    os::unix::fs::DirBuilderExt as _,
+    fs, io,
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
 use dialoguer::Password;
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_tls::Token;
 use prkdb_types::ErrorCode;
+use rustix::fs::OFlags;
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, value};
 
-use super::{credentials, files};
+use super::{
+    credentials::{self, Source},
+    files,
+};
 use crate::support::{
-    config::{self, File, Layer},
+    config::{self, Config, File, Layer},
     global::Global,
     output::{Cell, Column, Kind, Listing, Object},
-    session::Session,
+    session::{self, Session},
+    settings::{self, Environment, Settings, Variable},
 };
 
 const PROFILES: Listing = Listing {
@@ -45,7 +51,8 @@ enum Command {
     /// Save the --server addresses and a token as a profile, and select it
     ///
     /// The command prompts for the token, or reads one line from standard input. Enter an empty line for a profile
-    /// without a token. There is no prompt with --token-file or --tls-cert.
+    /// without a token. There is no prompt with --token-file or --tls-cert. The profile also stores the options --tls-ca,
+    /// --timeout, --connect-timeout and --retries.
     #[command(after_help = "Examples:\n  prkdb profile create prod --server db1.lan,db2.lan")]
     Create {
         /// Name of the profile
@@ -67,7 +74,7 @@ enum Command {
         /// Name of the profile [default: the selected one]
         name: Option<String>,
     },
-    /// Remove a profile and its stored token
+    /// Remove a profile, and its stored token unless another profile uses it
     #[command(after_help = "Examples:\n  prkdb profile delete prod --yes")]
     Delete {
         /// Name of the profile
@@ -95,34 +102,50 @@ struct Profiles {
 ///
 /// # Errors
 /// 2 if the profile does not exist, 7 if a new one does, 13 if the file cannot be written.
-pub fn run(global: &Global, args: Args) -> Result {
+pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Result {
     // The file may be missing, or select a profile that it does not have.
-    let without_file = Global { config: Some("none".into()), profile: None, ..global.clone() };
-    let mut session = Session::new(&without_file, |_| false)?;
+    let mut session = Session::new(global, Settings::of(global, environment, &Config::default())?)?;
     session.output.refuse_special_formats()?;
-    let mut profiles = Profiles::read(global)?;
+    let path = config::own_file(settings::config_file(global, environment).as_deref());
+    let path = path.ok_or_else(|| {
+        Failure::usage("profiles need a configuration file").hint("--config FILE")
+    })?;
+    let profiles = Profiles::read(&path)?;
+    let in_use =
+        settings::named_profile(global, environment)?.or_else(|| profiles.file.current.clone());
     let (verb, done, name) = match args.command {
-        Command::List => return profiles.print(&mut session, None),
+        Command::List => return profiles.print(&mut session, in_use.as_ref(), None),
         Command::Show { name } => {
-            let name =
-                name.or_else(|| global.profile.clone()).or_else(|| profiles.file.current.clone());
-            let name = name.ok_or_else(|| {
+            if name.is_none() {
+                report_overrides(&session, environment);
+            }
+            let name = name.or_else(|| in_use.clone()).ok_or_else(|| {
                 Failure::usage("no profile is selected").hint("prkdb profile list")
             })?;
             profiles.find(&name)?;
-            return profiles.print(&mut session, Some(&name));
+            return profiles.print(&mut session, in_use.as_ref(), Some(&name));
         }
         Command::Create { name } => {
-            profiles.create(&session, global, &name)?;
+            profiles.check_new(&name)?;
+            let profile = new_profile(&session, global)?;
+            let token = read_token(&session, global)?;
+            check_tls(&mut session, token.as_ref())?;
+            Profiles::edit(&path, |profiles| profiles.create(&name, profile, token))?;
             ("create", "created and selected", name)
         }
         Command::Use { name } => {
             profiles.find(&name)?;
-            profiles.select(&name)?;
+            Profiles::edit(&path, |profiles| {
+                profiles.find(&name)?;
+                profiles.select(&name)
+            })?;
             ("use", "selected", name)
         }
         Command::Delete { name } => {
-            profiles.delete(&session, &name)?;
+            if profiles.own_token(&name)?.is_some() {
+                session.confirmation.reversible(&format!("delete profile {name} and its token"))?;
+            }
+            Profiles::edit(&path, |profiles| profiles.delete(&name))?;
             ("delete", "deleted", name)
         }
     };
@@ -132,21 +155,94 @@ pub fn run(global: &Global, args: Args) -> Result {
     session.output.flush()
 }
 
+fn report_overrides(session: &Session, environment: &Environment) {
+    for variable in session.settings.overriding_variables() {
+        let value = environment.get(variable).filter(|_| variable != Variable::Token);
+        let value = value.map(|value| format!("={}", value.display())).unwrap_or_default();
+        let message = format!("{}{value} overrides the profile", variable.name());
+        session.stderr.warning(&prkdb_tls::hide_tokens(&message));
+    }
+}
+
+/// Returns the entries of a new profile, except for its token.
+fn new_profile(session: &Session, global: &Global) -> Result<Table> {
+    let mut profile = Table::new();
+    let servers = session.options.servers.iter().map(|it| format!("{}{it}", it.scheme_prefix()));
+    profile.insert("servers", value(servers.collect::<Array>()));
+    for (key, path) in [("tls_cert", &global.tls_cert), ("tls_ca", &global.tls_ca)] {
+        let Some(path) = path else { continue };
+        files::read(path)?;
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        profile.insert(key, value(path.display().to_string()));
+    }
+    for (key, limit) in [("timeout", global.timeout), ("connect_timeout", global.connect_timeout)] {
+        let Some(limit) = limit else { continue };
+        profile.insert(key, value(humantime::format_duration(limit).to_string()));
+    }
+    if let Some(retries) = global.retries {
+        profile.insert("retries", value(i64::from(retries)));
+    }
+    Ok(profile)
+}
+
+fn read_token(session: &Session, global: &Global) -> Result<Option<Token>> {
+    match &global.token_file {
+        Some(path) => credentials::read_token(path).map(Some),
+        None if global.tls_cert.is_some() => Ok(None),
+        None => {
+            let prompt = Password::new().with_prompt("Token (empty for none)");
+            let text = files::ask(session, prompt.allow_empty_password(true))?;
+            (!text.is_empty()).then(|| credentials::parse_token(&text, "the token")).transpose()
+        }
+    }
+}
+
+/// Refuses a new profile whose addresses or `--tls-ca` contradict its credentials, as other commands do.
+fn check_tls(session: &mut Session, token: Option<&Token>) -> Result {
+    if let Some(token) = token {
+        session.settings.credentials.value = Source::Token(token.clone());
+    }
+    session.settings.check_tls_ca()?;
+    if session.options.servers.iter().any(|server| !server.scheme_prefix().is_empty()) {
+        session.read_credentials()?;
+    }
+    for server in &session.options.servers {
+        server.check_scheme().map_err(|error| session::failure(&error))?;
+    }
+    Ok(())
+}
+
+/// Waits for the lock of a configuration file. The file itself cannot be locked, because a change replaces it.
+fn lock(path: &Path) -> io::Result<fs::File> {
+    if let Some(dir) = path.parent() {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    }
+    // Read access is enough, so a lock file that was created under `sudo` does not lock out the file's owner.
+    let mut options = fs::OpenOptions::new();
+    options.read(true).custom_flags(OFlags::CREATE.bits().cast_signed());
+    let file = options.open(resolved(path.to_owned()).with_added_extension("lock"))?;
+    file.lock().map(|()| file)
+}
+
+/// Returns a path without symbolic links, if it exists.
+fn resolved(path: PathBuf) -> PathBuf {
+    fs::canonicalize(&path).unwrap_or(path)
+}
+
 impl Profiles {
-    fn read(global: &Global) -> Result<Self> {
-        let path = global
-            .config
-            .clone()
-            .or_else(config::user_file)
-            .filter(|path| path != Path::new("none"));
-        let path = path.ok_or_else(|| {
-            Failure::usage("profiles need a configuration file").hint("--config FILE")
-        })?;
-        let text = if path.exists() { config::read_text(&path)? } else { String::new() };
+    fn read(path: &Path) -> Result<Self> {
+        let text = if path.exists() { config::read_text(path)? } else { String::new() };
         let file = config::parse_toml(&text, path.display())?;
         let document =
             text.parse().map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
-        Ok(Self { path, file, document })
+        Ok(Self { path: path.to_owned(), file, document })
+    }
+
+    /// Reads and changes the file under its lock. `change` must not prompt, because other commands would wait for the answer.
+    fn edit(path: &Path, change: impl FnOnce(&mut Self) -> Result) -> Result {
+        let _lock = lock(path)
+            .map_err(|error| Failure::io(format_args!("lock {}", path.display()), &error))?;
+        change(&mut Self::read(path)?)
     }
 
     fn find(&self, name: &str) -> Result<&Layer> {
@@ -154,14 +250,14 @@ impl Profiles {
         Ok(self.file.profiles.get(name).ok_or_else(unknown)?)
     }
 
-    fn print(&self, session: &mut Session, only: Option<&str>) -> Result {
+    fn print(&self, session: &mut Session, in_use: Option<&String>, only: Option<&str>) -> Result {
         let shown =
             self.file.profiles.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
         let rows = shown.map(|(name, layer)| {
             let file = layer.token_file.as_ref().or(layer.tls_cert.as_ref());
             vec![
                 Cell::Text(name.clone()),
-                Cell::Flag(self.file.current.as_ref() == Some(name)),
+                Cell::Flag(in_use == Some(name)),
                 Cell::List(layer.servers.clone().unwrap_or_default()),
                 file.map_or(Cell::Absent, |file| {
                     Cell::Text(self.path.with_file_name(file).display().to_string())
@@ -183,44 +279,18 @@ impl Profiles {
         files::replace(&self.path, &self.document.to_string())
     }
 
-    fn create(&mut self, session: &Session, global: &Global, name: &str) -> Result {
+    fn check_new(&self, name: &str) -> Result {
         if self.file.profiles.contains_key(name) {
             let failure = Failure::of(ErrorCode::AlreadyExists, format!("profile '{name}' exists"));
             return Err(failure
                 .hint(format!("prkdb profile delete {}", prkdb_types::shell::name_with(name, "")))
                 .into());
         }
-        if let Some(dir) = self.path.parent() {
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-            created
-                .map_err(|error| Failure::io(format_args!("create {}", dir.display()), &error))?;
-        }
-        let mut profile = Table::new();
-        let servers: Array = session.options.servers.iter().map(ToString::to_string).collect();
-        profile.insert("servers", value(servers));
-        for (key, path) in [("tls_cert", &global.tls_cert), ("tls_ca", &global.tls_ca)] {
-            let Some(path) = path else { continue };
-            files::read(path)?;
-            let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-            profile.insert(key, value(path.display().to_string()));
-        }
-        let token = match &global.token_file {
-            Some(path) => Some(credentials::read_token(path)?),
-            None if global.tls_cert.is_some() => None,
-            None => {
-                let prompt = Password::new().with_prompt("Token (empty for none)");
-                let text = files::ask(session, prompt.allow_empty_password(true))?;
-                (!text.is_empty())
-                    .then(|| credentials::parse_token(&text, "the token"))
-                    .transpose()?
-            }
-        };
-        let wants_tls = global.servers.iter().any(|server| server.starts_with("https://"));
-        if wants_tls && token.is_none() && global.tls_cert.is_none() {
-            session.stderr.warning(
-                "the profile has no token or certificate, so it does not use TLS despite https://",
-            );
-        }
+        Ok(())
+    }
+
+    fn create(&mut self, name: &str, mut profile: Table, token: Option<Token>) -> Result {
+        self.check_new(name)?;
         if let Some(token) = token {
             files::create(&self.path.with_file_name(token_file(name)), &(token.expose() + "\n"))?;
             profile.insert("token_file", value(token_file(name)));
@@ -231,12 +301,21 @@ impl Profiles {
         self.select(name)
     }
 
-    fn delete(&mut self, session: &Session, name: &str) -> Result {
-        // A file that the user has named is not ours to remove.
-        let has_token = self.find(name)?.token_file == Some(token_file(name).into());
-        if has_token {
-            session.confirmation.reversible(&format!("delete profile {name} and its token"))?;
+    /// Returns the token file that `create` has written for a profile, unless another entry uses it too.
+    fn own_token(&self, name: &str) -> Result<Option<PathBuf>> {
+        if self.find(name)?.token_file != Some(token_file(name).into()) {
+            return Ok(None);
         }
+        let own = self.path.with_file_name(token_file(name));
+        let layers = self.file.profiles.values().chain([&self.file.defaults]);
+        let used = layers
+            .filter_map(|it| Some(resolved(self.path.with_file_name(it.token_file.as_ref()?))));
+        let target = resolved(own.clone());
+        Ok((used.filter(|path| *path == target).count() == 1).then_some(own))
+    }
+
+    fn delete(&mut self, name: &str) -> Result {
+        let token = self.own_token(name)?;
         if let Some(table) = self.table() {
             table.remove(name);
         }
@@ -244,8 +323,7 @@ impl Profiles {
             self.document.remove("current");
         }
         files::replace(&self.path, &self.document.to_string())?;
-        let token = self.path.with_file_name(token_file(name));
-        if has_token && token.exists() {
+        if let Some(token) = token.filter(|token| token.exists()) {
             fs::remove_file(&token)
                 .map_err(|error| Failure::io(format_args!("remove {}", token.display()), &error))?;
         }

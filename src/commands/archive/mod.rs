@@ -136,7 +136,11 @@ impl Source {
 }
 
 fn patience(session: &Session) -> Patience {
-    let limit = if session.is_timeout_given { session.timeout } else { Some(STORE_WAIT_DEFAULT) };
+    let limit = if session.settings.timeout.is_given() {
+        session.timeout
+    } else {
+        Some(STORE_WAIT_DEFAULT)
+    };
     let how_long = limit.map_or("without a time limit".to_owned(), |limit| {
         format!("for up to {}", humantime::format_duration(limit))
     });

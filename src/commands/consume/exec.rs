@@ -31,6 +31,7 @@ use crate::support::{
     output::{Format, Output, OutputOptions},
     runtime::{Signals, runtime},
     session::{self, Session},
+    settings::Settings,
     stderr::Stderr,
 };
 
@@ -60,7 +61,17 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
         };
         let (outages, stderr) = (Outages::new(args, session.stderr), session.stderr);
         let job = Job::start(stderr).await?;
-        let mut handler = Handler { args, command, input, source, job, signals, outages, stderr };
+        let mut handler = Handler {
+            args,
+            settings: &session.settings,
+            command,
+            input,
+            source,
+            job,
+            signals,
+            outages,
+            stderr,
+        };
         let ended = Box::pin(handler.handle_all(limit.unwrap_or(u64::MAX))).await;
         let Handler { source, job, .. } = handler;
         // Kill what is left of a failed command before another member can get its record.
@@ -84,6 +95,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
 
 struct Handler<'a> {
     args: &'a Args,
+    settings: &'a Settings,
     command: &'a OsStr,
     input: Input,
     source: Source,
@@ -209,6 +221,7 @@ impl Handler<'_> {
             ("PRKDB_RECORD_TIMESTAMP", Some(record.timestamp_ms.to_string().into())),
             ("PRKDB_RECORD_DELIVERY", Some("1".into())),
             ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
+            self.settings.for_children(),
         ];
         let command = Command {
             program: "/bin/sh".into(),

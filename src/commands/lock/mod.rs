@@ -120,7 +120,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
                     must_stop: false,
                     is_terminated: false,
                 };
-                Box::pin(holder.run(command(args, token), &mut lease)).await
+                Box::pin(holder.run(command(session, args, token), &mut lease)).await
             }
             // The signal may have interrupted a write.
             Err(stop) => Err(stop),
@@ -185,12 +185,14 @@ async fn take(session: &Session, args: &Args, name: &str, lease: &mut Lease) -> 
     }
 }
 
-fn command(args: &Args, token: u64) -> Command {
+fn command(session: &Session, args: &Args, token: u64) -> Command {
+    let variables =
+        [("PRKDB_LOCK_TOKEN", Some(token.to_string().into())), session.settings.for_children()];
     let mut words = args.command.iter().cloned();
     Command {
         program: words.next().unwrap_or_default(),
         arguments: words.collect(),
-        variables: vec![("PRKDB_LOCK_TOKEN".to_owned(), Some(token.to_string().into()))],
+        variables: variables.map(|(name, value)| (name.to_owned(), value)).into(),
     }
 }
 

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 pub use archive::{ArchiveArgs, ArchiveUrl};
 pub use args::{Args, LogFormat};
-use clap::{ArgMatches, parser::ValueSource};
 use prkdb_documents::failure::Result;
 pub use security::SecurityArgs;
 
@@ -34,11 +33,8 @@ const CONFIG_VARIABLE: &str = "PRKDB_SERVER_CONFIG";
 /// Returns the path of the node's configuration file: `--config` on the command line, or the variable.
 ///
 /// `--config` is a global option. Its variable and default paths are for the client's file, and are ignored here.
-pub fn config_file(matches: &ArgMatches) -> Option<PathBuf> {
-    if matches.value_source("config") == Some(ValueSource::CommandLine) {
-        return matches.get_one::<PathBuf>("config").cloned();
-    }
-    named_config_file()
+pub fn config_file(global: &Global) -> Option<PathBuf> {
+    global.config.clone().or_else(named_config_file)
 }
 
 /// Returns the path from the environment.

@@ -2,9 +2,6 @@
 
 use crate::support::{complete, session::Session};
 
-/// Collection of these commands, unless an option or the configuration names one.
-const DEFAULT_COLLECTION: &str = "default";
-
 /// The option `-c`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct CollectionArg {
@@ -22,9 +19,8 @@ pub struct CollectionArg {
 }
 
 impl CollectionArg {
-    /// Returns the collection: the named one, else that of the configuration, else `default`.
+    /// Returns the collection of the option, or else that of the settings.
     pub fn name(&self, session: &Session) -> String {
-        let configured = || session.configured_collection.clone();
-        self.collection.clone().or_else(configured).unwrap_or_else(|| DEFAULT_COLLECTION.into())
+        self.collection.as_ref().unwrap_or(&session.settings.collection.value).clone()
     }
 }

@@ -19,7 +19,7 @@ use prkdb_client::{Client, ClientOptions, Listing};
 use prkdb_documents::exit;
 use prkdb_types::crc32c;
 
-use crate::support::{global::Global, runtime::runtime, session::Session};
+use crate::support::{global::Global, runtime::runtime, session::Session, settings::Environment};
 
 /// Time limit for asking a server.
 const BUDGET: Duration = Duration::from_millis(300);
@@ -118,9 +118,12 @@ fn options() -> Option<ClientOptions> {
     // The arguments before `--` are for the hook itself.
     let line: Vec<OsString> = std::env::args_os().skip_while(|word| word != "--").skip(1).collect();
     let cli = TREE.get()?;
-    let matches = cli().ignore_errors(true).try_get_matches_from(line).ok();
+    let matches = crate::tree::without_resolved_variables(cli())
+        .ignore_errors(true)
+        .try_get_matches_from(line)
+        .ok();
     let global = matches.and_then(|matches| Global::from_arg_matches(&matches).ok())?;
-    let mut session = Session::new(&global, |_| false).ok()?;
+    let mut session = Session::open(&global, &Environment::of_process()).ok()?;
     // Completion must not wait for standard input.
     if global.token_file.is_none_or(|file| file.as_os_str() != "-") {
         session.read_credentials().ok()?;

@@ -7,7 +7,8 @@
 use std::{
     collections::BTreeMap,
     fmt::Display,
-    fs, io,
+    fs,
+    io::Read as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -86,7 +87,7 @@ pub(crate) struct File {
     #[serde(default)]
     pub(crate) current: Option<String>,
     #[serde(default)]
-    defaults: Layer,
+    pub(crate) defaults: Layer,
     #[serde(default)]
     pub(crate) profiles: BTreeMap<String, Layer>,
 }
@@ -99,47 +100,60 @@ pub struct Config {
     layers: Vec<Layer>,
 }
 
-impl Config {
+/// The configuration files of a command.
+#[derive(Debug, Default)]
+pub(crate) struct Files {
+    /// The absolute path of the named file, or else of the user's file, which need not exist.
+    pub(crate) path: Option<PathBuf>,
+    /// The file with the highest precedence comes first.
+    pub(crate) contents: Vec<File>,
+}
+
+impl Files {
     /// Reads the named file, or else the user's and the system's. `none` reads no file.
     ///
     /// # Errors
     /// Exit 13 if a named file cannot be read, exit 2 if a file is invalid.
-    pub fn load(named: Option<&Path>, profile: Option<&str>) -> Result<Self> {
-        let files = match named {
-            Some(path) if path == Path::new("none") => Vec::new(),
-            Some(path) => vec![read(path)?],
-            None => {
-                let mut files = Vec::new();
-                for path in user_file().into_iter().chain([PathBuf::from(SYSTEM_FILE)]) {
-                    // Skip a default file that does not exist or is not accessible.
-                    if fs::metadata(&path).is_ok() {
-                        files.push(read(&path)?);
-                    }
-                }
-                files
-            }
-        };
-        Self::of(files, profile)
+    pub(crate) fn read(named: Option<&Path>) -> Result<Self> {
+        let own = own_file(named);
+        let mut paths: Vec<&Path> = own.as_deref().into_iter().collect();
+        if named.is_none() {
+            paths.push(Path::new(SYSTEM_FILE));
+            // Skip a default file that does not exist or is not accessible.
+            paths.retain(|path| path.exists());
+        }
+        let contents = paths.into_iter().map(read).collect::<Result<_>>()?;
+        Ok(Self { path: own.map(|path| std::path::absolute(&path).unwrap_or(path)), contents })
     }
 
+    /// Returns the profile that the files select.
+    pub(crate) fn current(&self) -> Option<String> {
+        self.contents.iter().find_map(|file| file.current.clone())
+    }
+
+    /// Returns the layers for a profile.
+    ///
+    /// # Errors
+    /// Exit 2 if no file has the profile.
+    pub(crate) fn select(&self, profile: Option<&str>) -> Result<Config> {
+        let mut layers = Vec::new();
+        if let Some(name) = profile {
+            let found = self.contents.iter().find_map(|file| file.profiles.get(name));
+            layers.push(found.cloned().ok_or_else(|| unknown_profile(name, &self.contents))?);
+        }
+        layers.extend(self.contents.iter().map(|file| file.defaults.clone()));
+        Ok(Config { profile: profile.map(str::to_owned), layers })
+    }
+}
+
+impl Config {
     /// Reads the text of one file.
     ///
     /// # Errors
     /// Exit 2.
     pub(crate) fn parse(text: &str, shown: &str) -> Result<Self> {
-        Self::of(vec![parse_toml(text, shown)?], None)
-    }
-
-    fn of(files: Vec<File>, profile: Option<&str>) -> Result<Self> {
-        let current = files.iter().find_map(|file| file.current.clone());
-        let selected = profile.map(str::to_owned).or(current);
-        let mut layers = Vec::new();
-        if let Some(name) = &selected {
-            let found = files.iter().find_map(|file| file.profiles.get(name));
-            layers.push(found.cloned().ok_or_else(|| unknown_profile(name, &files))?);
-        }
-        layers.extend(files.into_iter().map(|file| file.defaults));
-        Ok(Self { profile: selected, layers })
+        let files = Files { path: None, contents: vec![parse_toml(text, shown)?] };
+        files.select(files.current().as_deref())
     }
 
     /// Returns the setting from the highest layer that has it.
@@ -171,8 +185,12 @@ pub(crate) fn unknown_profile(name: &str, files: &[File]) -> Failure {
     }
 }
 
-pub(crate) fn user_file() -> Option<PathBuf> {
-    Xdg::new().ok().map(|xdg| xdg.config_dir().join("prkdb/config.toml"))
+/// Returns the named file, or else the user's file; `None` for `none`.
+pub(crate) fn own_file(named: Option<&Path>) -> Option<PathBuf> {
+    match named {
+        Some(path) => (path != Path::new("none")).then(|| path.to_owned()),
+        None => Xdg::new().ok().map(|xdg| xdg.config_dir().join("prkdb/config.toml")),
+    }
 }
 
 fn read(path: &Path) -> Result<File> {
@@ -193,13 +211,15 @@ fn read(path: &Path) -> Result<File> {
 /// 13 if it cannot be read; 2 if it is too large or not UTF-8.
 pub fn read_text(path: &Path) -> Result<String> {
     let shown = path.display();
-    let failed = |error: &io::Error| Failure::io(format_args!("read {shown}"), error);
-    let metadata = fs::metadata(path).map_err(|error| failed(&error))?;
-    if metadata.len() > FILE_BYTES_MAX {
-        let message = format!("{shown}: {} bytes, limit {FILE_BYTES_MAX}", metadata.len());
+    let mut bytes = Vec::new();
+    fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| Failure::io(format_args!("read {shown}"), &error))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        let message =
+            format!("{shown}: too large for a configuration file, limit {FILE_BYTES_MAX} bytes");
         return Err(Failure::usage(message).into());
     }
-    let bytes = fs::read(path).map_err(|error| failed(&error))?;
     let text = std::str::from_utf8(&bytes).map_err(|error| {
         Failure::usage(format!("{shown}: not UTF-8 at byte {}", error.valid_up_to()))
     })?;
@@ -263,7 +283,8 @@ mod tests {
              [profiles.prod]\ntimeout = \"1s\"\nprotected = true\n",
         );
         let system = file("[defaults]\nretries = 9\noutput = \"csv\"\n");
-        let config = Config::of(vec![user, system], None).unwrap();
+        let files = Files { path: None, contents: vec![user, system] };
+        let config = files.select(files.current().as_deref()).unwrap();
         assert_eq!(config.get(|layer| layer.timeout), Some(Duration::from_secs(1)));
         assert_eq!(config.get(|layer| layer.retries), Some(1));
         assert_eq!(config.get(|layer| layer.output.clone()).as_deref(), Some("csv"));
@@ -292,7 +313,7 @@ mod tests {
     #[test]
     fn an_unknown_profile_names_the_known_ones() {
         let Err(Stop::Failed(failure)) =
-            Config::of(vec![file("[profiles.a]\n[profiles.b]\n")], Some("c"))
+            Config::parse("current = 'c'\n[profiles.a]\n[profiles.b]\n", "config.toml")
         else {
             panic!("accepted")
         };

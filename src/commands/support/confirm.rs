@@ -14,8 +14,8 @@ use crate::support::config::ConfirmPolicy;
 /// How questions are answered.
 #[derive(Clone, Debug)]
 pub struct Confirmation {
-    /// `--yes`.
-    pub is_yes: bool,
+    /// `--yes`. An invalid `PRKDB_YES` is an error only when a confirmation is needed.
+    pub is_yes: std::result::Result<bool, Failure>,
     /// `--no-input`.
     pub is_silent: bool,
     /// When commands whose effect can be undone ask.
@@ -47,9 +47,9 @@ impl Confirmation {
     /// Asks before a destructive change, such as deleting many keys.
     ///
     /// # Errors
-    /// Exit 9 if the answer is no, or without a terminal and `--yes`.
+    /// Exit 9 if the answer is no, or without a terminal and `--yes`; exit 2 if `PRKDB_YES` is invalid.
     pub fn destructive(&self, what: &str) -> Result {
-        if self.is_yes {
+        if self.is_yes.clone().map_err(|failure| failure.context(format!("refusing to {what}")))? {
             return Ok(());
         }
         if !self.can_ask() {
@@ -134,7 +134,7 @@ mod tests {
 
     fn silent(is_yes: bool) -> Confirmation {
         Confirmation {
-            is_yes,
+            is_yes: Ok(is_yes),
             is_silent: true,
             policy: ConfirmPolicy::Tty,
             protected_profile: None,

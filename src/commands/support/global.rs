@@ -1,4 +1,4 @@
-//! Options of all commands.
+//! Options of all commands. Their variables are declared here for the help, but only `settings.rs` reads them.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -107,16 +107,9 @@ pub struct Global {
     /// Units of sizes and durations
     #[arg(long, global = true, default_value = "auto", hide_short_help = true)]
     pub units: Units,
-    /// Format of timestamps
-    #[arg(
-        long,
-        global = true,
-        env = "PRKDB_TIME",
-        default_value = "utc",
-        hide_env_values = true,
-        hide_short_help = true
-    )]
-    pub time: TimeStyle,
+    /// Format of timestamps [default: utc]
+    #[arg(long, global = true, env = "PRKDB_TIME", hide_env_values = true, hide_short_help = true)]
+    pub time: Option<TimeStyle>,
     /// When to use colours.
     #[arg(
         long,
@@ -149,7 +142,7 @@ pub struct Global {
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub timeout: Option<Duration>,
     /// Timeout for connecting to one address. If given on the command line, a refused connection is also retried for
-    /// this long [default: 2s]
+    /// this long; 0 = no limit [default: 2s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_CONNECT_TIMEOUT",
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub connect_timeout: Option<Duration>,

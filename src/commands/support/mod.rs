@@ -18,6 +18,7 @@ pub mod panic;
 pub(crate) mod repeat;
 pub mod runtime;
 pub mod session;
+pub(crate) mod settings;
 pub mod stderr;
 pub(crate) mod usage;
 pub(crate) mod zone;

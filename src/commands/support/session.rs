@@ -1,26 +1,20 @@
-//! Settings, output and connection of a client command.
-//!
-//! It combines global options, environment variables and configuration files into settings, and turns errors of the
-//! client into those of commands.
+//! The output and the connection of a client command, built from its settings.
 
 use std::{cell::Cell, io::IsTerminal as _, rc::Rc, str::FromStr as _, time::Duration};
 
-use clap::ValueEnum as _;
-use prkdb_client::{Client, ClientOptions, Endpoint};
+use prkdb_client::{Client, ClientOptions};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
-use crate::{
-    access::credentials::Source,
-    support::{
-        config::Config,
-        confirm::Confirmation,
-        global::{Global, Units},
-        output::{Format, Output, OutputOptions, TimeStyle, UnitStyle},
-        stderr::{self, Stderr},
-        zone,
-    },
+use crate::support::{
+    config::Files,
+    confirm::Confirmation,
+    global::{Global, Units},
+    output::{Format, Output, OutputOptions, TimeStyle, UnitStyle},
+    settings::{self, Environment, Origin, Settings},
+    stderr::{self, Stderr},
+    zone,
 };
 pub(crate) use prkdb_documents::client_error::failure;
 
@@ -49,95 +43,72 @@ pub struct Session {
     pub confirmation: Confirmation,
     /// Connection options.
     pub options: ClientOptions,
-    /// Where [`Session::read_credentials`] finds them.
-    pub credentials: Source,
     /// Time limit of the whole command.
     pub timeout: Option<Duration>,
-    /// Whether `--timeout` or its environment variable is set.
-    pub is_timeout_given: bool,
     /// Set while a write is in progress, so that an interrupt can report it.
     pub is_writing: Rc<Cell<bool>>,
-    /// Whether an option names a server.
-    pub is_server_named: bool,
     /// Whether an option on the command line selects the output format.
     pub is_format_named: bool,
-    /// Collection that the configuration names.
-    pub configured_collection: Option<String>,
+    pub(crate) settings: Settings,
     patience: Patience,
 }
 
 impl Session {
-    /// Creates the context from options, environment and configuration files. `is_option` returns whether a field of
-    /// `global` comes from the command line.
+    /// Reads the configuration files, and creates the context.
     ///
     /// # Errors
-    /// Exit 2 for an invalid configuration or address.
-    pub fn new(global: &Global, is_option: impl Fn(&str) -> bool) -> Result<Self> {
-        let is_server_named = is_option("servers");
-        let config = Config::load(global.config.as_deref(), global.profile.as_deref())?;
-        let output = Output::stdout(output_options(global, &config)?);
+    /// Exit 2 for an invalid setting, 13 if a file cannot be read.
+    pub(crate) fn open(global: &Global, environment: &Environment) -> Result<Self> {
+        let files = Files::read(settings::config_file(global, environment).as_deref())?;
+        Self::new(global, settings::resolve(global, environment, &files)?)
+    }
+
+    /// Creates the context.
+    ///
+    /// # Errors
+    /// Exit 2 for an invalid option of the output.
+    pub(crate) fn new(global: &Global, settings: Settings) -> Result<Self> {
+        let output = Output::stdout(output_options(global, &settings)?);
         let stderr = Stderr {
             is_quiet: global.quiet,
             is_json: output.options.format.is_json(),
             is_coloured: stderr::is_coloured(global.color, stderr::stderr_is_terminal()),
             has_progress: has_progress(global),
         };
-        let other_servers = replaced_servers(global, &config);
-        if let Some(servers) =
-            other_servers.as_ref().filter(|_| is_option("profile") && !is_server_named)
-        {
-            stderr.warning(&format!(
-                "PRKDB_SERVER overrides the servers of --profile: using {servers}"
-            ));
-        }
-        let confirmation = Confirmation {
-            is_yes: global.yes && (is_option("yes") || is_yes_variable(stderr)),
-            is_silent: global.no_input,
-            policy: config.confirm_policy(),
-            protected_profile: other_servers
-                .or_else(|| config.profile.clone())
-                .filter(|_| config.is_protected()),
-        };
-        let timeout = global.timeout.or_else(|| config.get(|layer| layer.timeout));
-        let patience = Patience {
-            retries: global.retries.filter(|_| is_option("retries")).unwrap_or(0),
-            time: global
-                .connect_timeout
-                .filter(|_| is_option("connect_timeout"))
-                .unwrap_or_default(),
-            limit: timeout.filter(|timeout| !timeout.is_zero()),
-        };
-        let timeout = timeout.unwrap_or(Duration::from_secs(10));
-        let timeout = (!timeout.is_zero()).then_some(timeout);
         if output.options.limit == Some(u64::MAX) {
             stderr.notice("--limit is too large, so all rows are printed");
         }
-        let options = client_options(global, &config, timeout)?;
-        if is_server_named && global.servers.iter().all(|address| address.trim().is_empty()) {
-            stderr.warning("--server is empty, so the default address is used");
-        }
+        let timeout = settings.timeout.value;
         Ok(Self {
-            patience,
+            patience: Patience {
+                retries: settings.retries.option().unwrap_or(0),
+                time: settings.connect_timeout.option().unwrap_or_default(),
+                limit: timeout.filter(|_| settings.timeout.origin != Origin::Default),
+            },
             output,
             stderr,
-            confirmation,
-            options,
-            credentials: Source::of(global, &config),
+            confirmation: settings.confirmation.clone(),
+            options: ClientOptions {
+                servers: settings.servers.value.clone(),
+                timeout,
+                connect_timeout: settings.connect_timeout.value,
+                retries: settings.retries.value,
+                ..ClientOptions::default()
+            },
             timeout,
-            is_timeout_given: global.timeout.is_some(),
             is_writing: Rc::default(),
-            is_server_named,
-            is_format_named: is_option("output"),
-            configured_collection: config.get(|layer| layer.collection.clone()),
+            is_format_named: settings.output.is_option(),
+            settings,
         })
     }
 
     /// Adds the credentials to the connection options.
     ///
     /// # Errors
-    /// As [`Source::read`].
+    /// 13 if a file cannot be read, 2 or 6 if its content is invalid.
     pub fn read_credentials(&mut self) -> Result {
-        self.options = self.options.clone().with_credentials(self.credentials.read()?);
+        self.options =
+            self.options.clone().with_credentials(self.settings.credentials.value.read()?);
         Ok(())
     }
 
@@ -216,20 +187,14 @@ impl Session {
     }
 }
 
-fn output_options(global: &Global, config: &Config) -> Result<OutputOptions> {
-    if global.time == TimeStyle::Local {
+fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions> {
+    if settings.time.value == TimeStyle::Local {
         zone::check_local()
             .map_err(|why| Failure::usage(format!("--time local: {why}")).hint("--time utc"))?;
     }
     let is_terminal = std::io::stdout().is_terminal();
-    let format = match (global.output, config.get(|layer| layer.output.clone())) {
-        (Some(format), _) => format,
-        (None, Some(name)) => Format::from_str(&name, true).map_err(|_| {
-            Failure::usage(format!("configuration: unknown output format '{name}'"))
-        })?,
-        (None, None) if is_terminal => Format::Table,
-        (None, None) => Format::Plain,
-    };
+    let format =
+        settings.output.value.unwrap_or(if is_terminal { Format::Table } else { Format::Plain });
     let units = match (global.units, format) {
         (Units::Auto, Format::Table) => UnitStyle::Readable,
         _ => UnitStyle::Raw,
@@ -241,7 +206,7 @@ fn output_options(global: &Global, config: &Config) -> Result<OutputOptions> {
         sort: global.sort.as_deref().map(sort_key).transpose()?,
         limit: global.limit,
         units,
-        time: global.time,
+        time: settings.time.value,
         is_coloured: stderr::is_coloured(global.color, is_terminal),
         is_quiet: global.quiet,
         has_int_strings: global.json_int_strings,
@@ -267,63 +232,10 @@ fn terminal_width() -> Option<u16> {
     columns.or_else(|| terminal_size::terminal_size().map(|(width, _)| width.0))
 }
 
-/// Returns the servers of the option or variable, if they are not among those of the configuration.
-fn replaced_servers(global: &Global, config: &Config) -> Option<String> {
-    let configured = config.get(|layer| layer.servers.clone())?;
-    let is_replaced = global.servers.iter().any(|server| !configured.contains(server));
-    is_replaced.then(|| global.servers.join(","))
-}
-
-/// Reads `PRKDB_YES`, which may have kept the quotes or the line ending of an environment file.
-fn is_yes_variable(stderr: Stderr) -> bool {
-    let text = std::env::var("PRKDB_YES").unwrap_or_else(|_| "1".to_owned()).to_lowercase();
-    match text.trim().trim_matches(['"', '\'']) {
-        "" | "0" | "f" | "false" | "n" | "no" | "off" | "never" => false,
-        "1" | "t" | "true" | "y" | "yes" | "on" => true,
-        other => {
-            stderr.warning(&format!("PRKDB_YES={other} confirms all prompts; write 1 or 0"));
-            true
-        }
-    }
-}
-
 fn has_progress(global: &Global) -> bool {
     !global.quiet
         && !global.no_progress
         && stderr::stderr_is_terminal()
         && std::env::var_os("CI").is_none()
         && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
-}
-
-fn client_options(
-    global: &Global,
-    config: &Config,
-    timeout: Option<Duration>,
-) -> Result<ClientOptions> {
-    let named = if global.servers.is_empty() {
-        config.get(|layer| layer.servers.clone()).unwrap_or_default()
-    } else {
-        global.servers.clone()
-    };
-    let mut servers = Vec::new();
-    // Lists written by people or scripts can contain spaces, and a comma at the end.
-    for address in named.iter().map(|address| address.trim()).filter(|address| !address.is_empty())
-    {
-        servers.push(Endpoint::parse(address).map_err(|error| failure(&error))?);
-    }
-    let defaults = ClientOptions::default();
-    let connect_timeout =
-        global.connect_timeout.or_else(|| config.get(|layer| layer.connect_timeout));
-    Ok(ClientOptions {
-        servers: if servers.is_empty() { defaults.servers } else { servers },
-        timeout,
-        connect_timeout: connect_timeout.unwrap_or(defaults.connect_timeout),
-        retries: global
-            .retries
-            .or_else(|| config.get(|layer| layer.retries))
-            .unwrap_or(defaults.retries),
-        connections: defaults.connections,
-        transport: defaults.transport,
-        clock: defaults.clock,
-    })
 }

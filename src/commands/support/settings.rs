@@ -1,0 +1,397 @@
+//! Resolves the settings of a command, without any I/O.
+//!
+//! The order is: option, variable, profile, `[defaults]`, built-in default. An invalid value is refused, and never replaced by
+//! a default.
+
+mod environment;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    ffi::{OsStr, OsString},
+    fmt::Display,
+    path::PathBuf,
+    time::Duration,
+};
+
+use clap::ValueEnum as _;
+use prkdb_client::{ClientOptions, Endpoint};
+use prkdb_documents::{
+    client_error::failure,
+    failure::{Failure, Result},
+    values,
+};
+use prkdb_types::shell::quoted;
+use serde::{Deserialize, Serialize};
+
+use self::environment::choice;
+pub(crate) use self::environment::{Environment, Variable, boolean};
+use super::{
+    config::{Config, Files},
+    confirm::Confirmation,
+    global::Global,
+    output::{Format, TimeStyle},
+};
+use crate::access::credentials::Source;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_COLLECTION: &str = "default";
+/// A timeout of 30 years or more means no limit. Every clock can add this much.
+const UNLIMITED: Duration = Duration::from_hours(30 * 365 * 24);
+
+/// Where the value of a setting comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Option,
+    Variable(Variable),
+    File,
+    Default,
+}
+
+/// A value and its origin.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Setting<T> {
+    pub(crate) value: T,
+    pub(crate) origin: Origin,
+}
+
+impl<T> Setting<T> {
+    /// Returns the value if it is on the command line.
+    pub(crate) fn option(self) -> Option<T> {
+        self.is_option().then_some(self.value)
+    }
+
+    pub(crate) fn is_option(&self) -> bool {
+        self.origin == Origin::Option
+    }
+
+    /// Returns whether an option or a variable has set it.
+    pub(crate) fn is_given(&self) -> bool {
+        matches!(self.origin, Origin::Option | Origin::Variable(_))
+    }
+
+    fn first_of(given: Option<Self>, configured: Option<T>, default: T) -> Self {
+        given
+            .or(configured.map(|value| Self { value, origin: Origin::File }))
+            .unwrap_or(Self { value: default, origin: Origin::Default })
+    }
+
+    fn map<U>(self, change: impl FnOnce(T) -> U) -> Setting<U> {
+        Setting { value: change(self.value), origin: self.origin }
+    }
+}
+
+/// The content of `PRKDB_PARENT`, which `lock` and `consume --exec` set for their commands. It never contains a secret.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct Parent {
+    servers: Vec<String>,
+    /// The absolute path of the configuration file.
+    config: Option<String>,
+    /// The `current` profile of that file when the parent started.
+    current: Option<String>,
+}
+
+/// The settings of a command.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) servers: Setting<Vec<Endpoint>>,
+    pub(crate) credentials: Setting<Source>,
+    /// `None` if it depends on whether the output is a terminal.
+    pub(crate) output: Setting<Option<Format>>,
+    pub(crate) time: Setting<TimeStyle>,
+    /// `None` means no limit.
+    pub(crate) timeout: Setting<Option<Duration>>,
+    pub(crate) connect_timeout: Setting<Duration>,
+    pub(crate) retries: Setting<u32>,
+    /// The collection of commands that have no `-c`.
+    pub(crate) collection: Setting<String>,
+    pub(crate) confirmation: Confirmation,
+    pub(crate) warnings: Vec<String>,
+    has_tls_ca_option: bool,
+    /// The options of the command line that select the cluster, quoted for a shell.
+    selection: Vec<String>,
+    as_parent: Parent,
+}
+
+/// Returns the configuration file that an option or a variable selects.
+pub(crate) fn config_file(options: &Global, environment: &Environment) -> Option<PathBuf> {
+    options.config.clone().or_else(|| environment.get(Variable::Config).map(PathBuf::from))
+}
+
+/// Returns the profile that an option or a variable selects.
+pub(crate) fn named_profile(options: &Global, environment: &Environment) -> Result<Option<String>> {
+    Ok(environment
+        .given(options.profile.clone(), Variable::Profile, str::parse)?
+        .map(|it| it.value))
+}
+
+/// Resolves the output format alone: for `serve`, and for an error in another setting.
+pub(crate) fn output(
+    options: &Global,
+    environment: &Environment,
+    config: &Config,
+) -> Result<Setting<Option<Format>>> {
+    if let Some(given) = environment.given(options.output, Variable::Output, choice)? {
+        return Ok(given.map(Some));
+    }
+    let parse = |name: String| {
+        Format::from_str(&name, true)
+            .map_err(|_| Failure::usage(format!("configuration: unknown output format '{name}'")))
+    };
+    let configured = config.get(|layer| layer.output.clone()).map(parse).transpose()?;
+    Ok(Setting::first_of(None, configured.map(Some), None))
+}
+
+/// Resolves the settings of a command.
+///
+/// # Errors
+/// Exit 2 for an invalid value or an unknown profile.
+pub(crate) fn resolve(
+    options: &Global,
+    environment: &Environment,
+    files: &Files,
+) -> Result<Settings> {
+    let profile = named_profile(options, environment)?;
+    let selects_cluster = profile.is_some()
+        || options.config.is_some()
+        || !options.servers.is_empty()
+        || environment.get(Variable::Server).is_some();
+    let parent = if selects_cluster {
+        None
+    } else {
+        environment.parse(Variable::Parent, |text| serde_json::from_str::<Parent>(text))?
+    };
+    let path = files.path.as_ref().map(|path| path.to_string_lossy().into_owned());
+    // `profile use` must not redirect the commands of a job that is already running.
+    let current = match &parent {
+        Some(parent) if parent.config == path => parent.current.clone(),
+        _ => files.current(),
+    };
+    let config = files.select(profile.as_deref().or(current.as_deref()))?;
+    let mut settings = Settings::of(options, environment, &config)?;
+    let servers = addresses(&settings.servers.value);
+    if let Some(parent) = parent.filter(|it| !it.servers.iter().any(|one| servers.contains(one))) {
+        settings.warnings.push(format!(
+            "this command uses {}, but the prkdb command that runs it uses {}; set PRKDB_PROFILE or PRKDB_SERVER for \
+             both commands, or give this command its own --server",
+            servers.join(","),
+            parent.servers.join(",")
+        ));
+    }
+    settings.as_parent = Parent { servers, config: path, current };
+    Ok(settings)
+}
+
+impl Settings {
+    /// Resolves the settings for a profile that is already selected.
+    ///
+    /// # Errors
+    /// Exit 2 for an invalid value.
+    pub(crate) fn of(options: &Global, environment: &Environment, config: &Config) -> Result<Self> {
+        let defaults = ClientOptions::default();
+        let servers = servers(options, environment, config)?;
+        let mut warnings = Vec::new();
+        let mut duration = |option, variable, configured, default| -> Result<_> {
+            let parse = |text: &str| {
+                warnings.extend(values::duration_warning(text));
+                values::duration(text)
+            };
+            let setting =
+                Setting::first_of(environment.given(option, variable, parse)?, configured, default);
+            Ok(setting.map(|limit| Some(limit).filter(|it| !it.is_zero() && *it < UNLIMITED)))
+        };
+        let timeout = duration(
+            options.timeout,
+            Variable::Timeout,
+            config.get(|layer| layer.timeout),
+            DEFAULT_TIMEOUT,
+        )?;
+        let connect_timeout = duration(
+            options.connect_timeout,
+            Variable::ConnectTimeout,
+            config.get(|layer| layer.connect_timeout),
+            defaults.connect_timeout,
+        )?;
+        let leaves_profile = config.get(|layer| layer.servers.clone()).is_some_and(|configured| {
+            let configured = endpoints(&configured).unwrap_or_default();
+            servers.value.iter().any(|server| !configured.contains(server))
+        });
+        let other_servers = leaves_profile.then(|| addresses(&servers.value).join(","));
+        if let (Some(other), Some(_), false) =
+            (&other_servers, &options.profile, servers.is_option())
+        {
+            warnings
+                .push(format!("PRKDB_SERVER overrides the servers of --profile: using {other}"));
+        }
+        let time = environment.given(options.time, Variable::Time, choice)?;
+        let retries = environment.given(options.retries, Variable::Retries, str::parse)?;
+        let collection = environment.given(None, Variable::Collection, str::parse)?;
+        Ok(Self {
+            servers,
+            credentials: credentials(options, environment, config),
+            output: output(options, environment, config)?,
+            time: Setting::first_of(time, None, TimeStyle::Utc),
+            timeout,
+            connect_timeout: connect_timeout.map(|limit| limit.unwrap_or(UNLIMITED)),
+            retries: Setting::first_of(retries, config.get(|it| it.retries), defaults.retries),
+            collection: Setting::first_of(
+                collection,
+                config.get(|layer| layer.collection.clone()),
+                DEFAULT_COLLECTION.to_owned(),
+            ),
+            confirmation: confirmation(options, environment, config, other_servers),
+            warnings,
+            has_tls_ca_option: options.tls_ca.is_some(),
+            selection: selection(options),
+            as_parent: Parent::default(),
+        })
+    }
+
+    /// Refuses `--tls-ca` if the connections would not use TLS.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) fn check_tls_ca(&self) -> Result {
+        if !self.has_tls_ca_option {
+            return Ok(());
+        }
+        if matches!(self.credentials.value, Source::None) {
+            let message =
+                "--tls-ca: TLS requires a token or a certificate, but this command has neither";
+            return Err(Failure::usage(message).hint("pass --tls-cert or --token-file").into());
+        }
+        match self.servers.value.iter().find(|server| server.scheme_prefix() == "http://") {
+            Some(server) => {
+                Err(Failure::usage(format!("--tls-ca: http://{server} does not use TLS"))
+                    .hint("remove 'http://' from the address")
+                    .into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a command for the user to paste, which reaches the same cluster as this command.
+    pub(crate) fn command(&self, arguments: impl Display) -> String {
+        match self.selection.as_slice() {
+            [] => format!("prkdb {arguments}"),
+            options => format!("prkdb {} {arguments}", options.join(" ")),
+        }
+    }
+
+    /// Returns the variable that tells a child command which cluster this command uses.
+    pub(crate) fn for_children(&self) -> (&'static str, Option<OsString>) {
+        (Variable::Parent.name(), serde_json::to_string(&self.as_parent).ok().map(OsString::from))
+    }
+
+    /// Returns the variables that take precedence over a profile.
+    pub(crate) fn overriding_variables(&self) -> impl Iterator<Item = Variable> {
+        let origins = [
+            self.servers.origin,
+            self.credentials.origin,
+            self.output.origin,
+            self.timeout.origin,
+            self.connect_timeout.origin,
+            self.retries.origin,
+            self.collection.origin,
+        ];
+        origins.into_iter().filter_map(|origin| match origin {
+            Origin::Variable(variable) if variable != Variable::ClusterKey => Some(variable),
+            _ => None,
+        })
+    }
+}
+
+fn addresses(servers: &[Endpoint]) -> Vec<String> {
+    servers.iter().map(ToString::to_string).collect()
+}
+
+/// Lists written by people or scripts can contain spaces, and a comma at the end.
+fn endpoints(addresses: &[String]) -> Result<Vec<Endpoint>> {
+    let addresses = addresses.iter().map(|address| address.trim()).filter(|it| !it.is_empty());
+    addresses
+        .map(|address| Ok(Endpoint::parse(address).map_err(|error| failure(&error))?))
+        .collect()
+}
+
+fn servers(
+    options: &Global,
+    environment: &Environment,
+    config: &Config,
+) -> Result<Setting<Vec<Endpoint>>> {
+    let option = Some(options.servers.clone()).filter(|list| !list.is_empty());
+    let given = environment.given(option, Variable::Server, |text| {
+        text.split(',').map(str::parse::<String>).collect()
+    })?;
+    let default = vec![Endpoint::default().to_string()];
+    let Setting { value, origin } =
+        Setting::first_of(given, config.get(|layer| layer.servers.clone()), default);
+    let value = endpoints(&value)?;
+    if value.is_empty() {
+        let source = match origin {
+            Origin::Option => "--server",
+            Origin::Variable(variable) => variable.name(),
+            Origin::File | Origin::Default => "configuration: 'servers'",
+        };
+        let failure = Failure::usage(format!("{source} has no address"));
+        return Err(failure.hint("write HOST or HOST:PORT, or omit the setting").into());
+    }
+    Ok(Setting { value, origin })
+}
+
+/// The cluster key comes last, because it is often exported for `serve`.
+fn credentials(options: &Global, environment: &Environment, config: &Config) -> Setting<Source> {
+    let authority = options.tls_ca.clone().or_else(|| config.get(|layer| layer.tls_ca.clone()));
+    let of_files = |token: &Option<PathBuf>, certificate: &Option<PathBuf>, origin| {
+        let certificate =
+            certificate.clone().map(|path| Source::Certificate(path, authority.clone()));
+        Some(Setting { value: token.clone().map(Source::TokenFile).or(certificate)?, origin })
+    };
+    let of_variable = |variable, source: fn(&OsStr) -> Source| {
+        Some(Setting {
+            value: source(environment.get(variable)?),
+            origin: Origin::Variable(variable),
+        })
+    };
+    of_files(&options.token_file, &options.tls_cert, Origin::Option)
+        .or_else(|| of_variable(Variable::Token, |_| Source::TokenVariable))
+        .or_else(|| of_variable(Variable::TokenFile, |path| Source::TokenFile(path.into())))
+        .or_else(|| config.get(|layer| of_files(&layer.token_file, &layer.tls_cert, Origin::File)))
+        .or_else(|| of_variable(Variable::ClusterKey, |path| Source::ClusterKey(path.into())))
+        .unwrap_or(Setting { value: Source::None, origin: Origin::Default })
+}
+
+/// `other_servers` are the servers of the command, if they are not those of its profile.
+fn confirmation(
+    options: &Global,
+    environment: &Environment,
+    config: &Config,
+    other_servers: Option<String>,
+) -> Confirmation {
+    let flag = |is_option, variable| {
+        if is_option {
+            Ok(true)
+        } else {
+            environment.parse(variable, boolean).map(|it| it == Some(true))
+        }
+    };
+    Confirmation {
+        is_yes: flag(options.yes, Variable::Yes),
+        is_silent: flag(options.no_input, Variable::NoInput).unwrap_or(true),
+        policy: config.confirm_policy(),
+        protected_profile: other_servers
+            .or_else(|| config.profile.clone())
+            .filter(|_| config.is_protected()),
+    }
+}
+
+fn selection(options: &Global) -> Vec<String> {
+    let given: [(&str, Option<OsString>); 3] = [
+        ("server", (!options.servers.is_empty()).then(|| options.servers.join(",").into())),
+        ("profile", options.profile.as_ref().map(OsString::from)),
+        ("config", options.config.as_ref().map(OsString::from)),
+    ];
+    given
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("--{name}={}", quoted(&value?))))
+        .collect()
+}
