@@ -156,9 +156,8 @@ async fn carry_out(session: &Session, client: &Client, steps: &[Step]) -> Result
     let done = steps.get(..done).unwrap_or(steps);
     for step in done.iter().filter(|step| matches!(step.request, Request::CreateUser(_))) {
         let name = &step.name;
-        session
-            .stderr
-            .notice(&format!("user {name} has no token yet: prkdb token create --user={name}"));
+        let create = session.settings.command(format!("token create --user={name}"));
+        session.stderr.notice(&format!("user {name} has no token yet: {create}"));
     }
     match ended {
         Ok(()) => {

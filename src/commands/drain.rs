@@ -56,7 +56,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let text = if undo {
         format!("node {node} may lead again")
     } else {
-        format!("node {node} leads no shard until it restarts, or until: prkdb drain {node} --undo")
+        let undo = session.settings.command(format!("drain {node} --undo"));
+        format!("node {node} leads no shard until it restarts, or until: {undo}")
     };
     session.output.done(&document, &text)
 }

@@ -154,3 +154,14 @@ fn profile_delete_keeps_a_token_that_another_profile_uses() {
         assert_eq!(token.exists(), is_kept);
     }
 }
+
+// Without the option, the pasted command changed the group of the default cluster.
+#[test]
+fn printed_commands_select_the_same_cluster() {
+    let node = Node::with_data();
+    let server = format!("--server={}", node.address);
+    for line in ["consume c --group g --exec exit\t1", "reset-offset g --topic c --to-earliest"] {
+        let printed = said(node.home.command(line.split(' ')).arg(&server)).stderr;
+        assert!(printed.contains(&format!("prkdb {server} reset-offset g ")), "{printed}");
+    }
+}

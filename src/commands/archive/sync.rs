@@ -82,9 +82,9 @@ impl PointBefore {
     /// Says how the change can be undone, and returns the time of the point.
     pub(crate) fn announce(&self, session: &Session, collection: &str) -> String {
         let (time, name) = (time_text(session, self.0), quoted(collection.as_ref()));
-        session.stderr.notice(&format!(
-            "the archive has the earlier state: prkdb archive restore --collection {name} --as NAME --at {time}"
-        ));
+        let restore = format!("archive restore --collection {name} --as NAME --at {time}");
+        let restore = session.settings.command(restore);
+        session.stderr.notice(&format!("the archive has the earlier state: {restore}"));
         time
     }
 }

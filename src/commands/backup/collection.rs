@@ -86,7 +86,8 @@ pub(crate) async fn restore(
             _ => "run the command again, or ",
         };
         failed(error).hint(format!(
-            "the copy is incomplete; {again}remove it with: prkdb collection drop {partial}"
+            "the copy is incomplete; {again}remove it with: {}",
+            session.settings.command(format!("collection drop {partial}"))
         ))
     };
     let (reading, writing) = (backup.with_deadline(None), cluster.with_deadline(None));
@@ -96,7 +97,8 @@ pub(crate) async fn restore(
     if partial != target {
         session.writing(timely().rename_collection(&partial, target)).await.map_err(|error| {
             failed(error).hint(format!(
-                "the records were restored, but not renamed; run: prkdb collection rename {partial} {target}"
+                "the records were restored, but not renamed; run: {}",
+                session.settings.command(format!("collection rename {partial} {target}"))
             ))
         })?;
     }
@@ -184,7 +186,8 @@ async fn create_partial(
     };
     create(target).await.map_err(failed)?;
     session.stderr.warning(&format!(
-        "{obstacle}, so {target} is incomplete until the command ends. If the command is interrupted, run: prkdb collection drop {target}"
+        "{obstacle}, so {target} is incomplete until the command ends. If the command is interrupted, run: {}",
+        session.settings.command(format!("collection drop {target}"))
     ));
     Ok(target.to_owned())
 }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use prkdb_client::{ConsumedRecord, ErrorCode};
 use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_types::shell::name_with;
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::time::{Instant, sleep};
 
@@ -197,14 +198,15 @@ impl Handler<'_> {
         }
         let message = format!("--exec: the command exited with code {code} at {place}");
         let hint = match &self.args.group {
-            Some(group) if matches!(self.source, Source::Group(_)) => format!(
-                "the next run starts with this record; to skip it, wait until the group has no members, and \
-                 run: prkdb reset-offset {}",
-                prkdb_types::shell::name_with(
-                    group,
-                    &format!("--topic {collection}:{partition} --to-offset {}", record.offset + 1)
+            Some(group) if matches!(self.source, Source::Group(_)) => {
+                let options =
+                    format!("--topic {collection}:{partition} --to-offset {}", record.offset + 1);
+                let skip =
+                    self.settings.command(format!("reset-offset {}", name_with(group, &options)));
+                format!(
+                    "the next run starts with this record; to skip it, wait until the group has no members, and run: {skip}"
                 )
-            ),
+            }
             _ => "with --group, the next run would start with this record".to_owned(),
         };
         Err(Failure::command_failed(message).hint(hint).into())
