@@ -123,6 +123,7 @@ impl Args {
             is_csv: self.format() == Format::Csv,
             picks_columns: self.value_column.is_some(),
             shape: Shape { ttl: self.ttl, ..Shape::default() },
+            zone: load::InputZone::Utc,
             collection,
             sending: Sending {
                 batch_records: self.batch_size,

@@ -5,17 +5,17 @@ use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, time::Duration};
 use prkdb_client::Client;
 use prkdb_documents::{
     failure::{Failure, Result},
-    timestamp, values,
+    values,
 };
 use prkdb_types::Compression;
 
 use crate::support::{
     complete,
     load::{
-        self, Format, InputArgs, Job, JsonLines, Kind, Parsing, RunArgs, Sending, Tally, column,
+        self, Format, InputArgs, InputZone, Job, JsonLines, Kind, Parsing, RunArgs, Sending, Tally,
+        column,
         read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
     },
-    output::TimeStyle,
     session::Session,
 };
 
@@ -62,8 +62,8 @@ pub struct Args {
     /// For jsonl: use this field as the timestamp, and the whole line as the value
     #[arg(long, value_name = "F")]
     timestamp_field: Option<String>,
-    /// Timestamp format, as in strftime. A time without a zone is UTC [default: RFC 3339, or a Unix timestamp of 10, 13
-    /// or 16 digits]
+    /// Timestamp format, as in strftime. A time without a zone is UTC, unless you pass --time local [default: RFC 3339,
+    /// or a Unix timestamp of 10, 13 or 16 digits]
     #[arg(long, value_name = "STRFTIME", value_parser = TimestampFormat::parse)]
     timestamp_format: Option<TimestampFormat>,
     /// Key of every record
@@ -158,12 +158,7 @@ enum CompressionArg {
 /// As [`load::run()`]; 3 if the collection does not exist and `--create` is not set.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
-    if session.output.options.time == TimeStyle::Local && args.may_have_time_without_zone() {
-        session.stderr.warning(
-            "--time local does not apply to the input: a timestamp without a zone is read as UTC",
-        );
-    }
-    load::run(session, &args.job()?)
+    load::run(session, &args.job(session)?)
 }
 
 /// Appends the records of a table in memory, as the command does with a file.
@@ -176,11 +171,11 @@ pub async fn from_memory(
     bytes: Vec<u8>,
     args: &Args,
 ) -> Result<Tally> {
-    load::from_memory(session, client, bytes, &args.job()?).await
+    load::from_memory(session, client, bytes, &args.job(session)?).await
 }
 
 impl Args {
-    fn job(&self) -> Result<Job<'_>> {
+    fn job(&self, session: &Session) -> Result<Job<'_>> {
         self.input.check(&self.run, "produce")?;
         Ok(Job {
             restore_point: None,
@@ -191,7 +186,8 @@ impl Args {
             is_format_named: self.format != FormatArg::Auto,
             is_csv: self.format() == Format::Csv,
             picks_columns: self.value_column.is_some(),
-            shape: self.shape()?,
+            shape: self.shape(session)?,
+            zone: InputZone::of(&session.settings),
             collection: self.collection.clone(),
             sending: Sending {
                 batch_records: self.batch_size,
@@ -239,17 +235,15 @@ impl Args {
         }
     }
 
-    /// Returns whether an option supplies timestamps that are not known to have a zone.
-    fn may_have_time_without_zone(&self) -> bool {
-        match (self.times(), &self.timestamp) {
-            (TimestampFormat::Strftime(format), _) => {
-                !["%z", "%:z", "%#z", "%Z", "%s", "%+"].iter().any(|zone| format.contains(zone))
-            }
-            (TimestampFormat::Auto, Some(text)) => timestamp::civil(text).is_some(),
-            (TimestampFormat::Auto, None) => {
-                self.timestamp_column.is_some() || self.timestamp_field.is_some()
-            }
+    /// Returns the time of `--timestamp`.
+    fn timestamp_ms(&self, session: &Session) -> std::result::Result<Option<i64>, String> {
+        let Some(text) = &self.timestamp else { return Ok(None) };
+        let time = self.times().read(text.as_bytes())?;
+        let zone = InputZone::of(&session.settings);
+        if let Some(warning) = zone.warning("--timestamp").filter(|_| time.lacks_zone) {
+            session.stderr.warning(&warning);
         }
+        zone.ms(time).map(Some)
     }
 
     fn times(&self) -> TimestampFormat {
@@ -301,20 +295,18 @@ impl Args {
         Ok(Parsing::Table(table))
     }
 
-    fn shape(&self) -> Result<Shape> {
+    fn shape(&self, session: &Session) -> Result<Shape> {
         let bytes = |text: &OsString| text.as_bytes().to_vec();
         if self.key.as_ref().is_some_and(|key| key.is_empty()) {
             return Err(Failure::usage("--key: must have at least one byte").into());
         }
         let wrong_time = |why| Failure::usage(format!("--timestamp: {why}"));
-        let timestamp = self.timestamp.as_ref();
-        let timestamp_ms = timestamp.map(|text| self.times().read(text.as_bytes())).transpose();
         Ok(Shape {
             null_key: self.null_key.as_ref().map(bytes),
             tombstone: self.tombstone.as_ref().map(bytes),
             key: self.key.as_ref().map(bytes),
             partition: self.partition,
-            timestamp_ms: timestamp_ms.map_err(wrong_time)?,
+            timestamp_ms: self.timestamp_ms(session).map_err(wrong_time)?,
             headers: self.headers.iter().map(header).collect::<Result<_>>()?,
             ttl: None,
             is_exact: matches!(self.parsing()?, Parsing::Envelopes { .. }),

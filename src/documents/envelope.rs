@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::{
     json_value::{self, base64, present, value_bytes, wrong},
     lenient::Integer,
-    timestamp::TimestampFormat,
+    timestamp::{Timestamp, TimestampFormat},
 };
 
 /// Numbers of milliseconds that can be neither seconds nor a date such as 20240601103000.
@@ -33,8 +33,8 @@ pub struct Record {
     pub is_printed: bool,
     /// A command printed the value as one that does not expire.
     pub is_lasting: bool,
-    /// A command printed the record, but a script may have replaced its timestamp with a number in another unit.
-    pub has_guessed_time_unit: bool,
+    /// The timestamp has no zone, and was read as UTC.
+    pub lacks_zone: bool,
 }
 
 impl Record {
@@ -46,6 +46,13 @@ impl Record {
     /// Creates a record without a key.
     pub fn event(value: Vec<u8>) -> Self {
         Self { value: Some(value), ..Self::default() }
+    }
+
+    /// Sets the timestamp.
+    #[must_use]
+    pub fn at(self, time: Option<Timestamp>) -> Self {
+        let lacks_zone = time.is_some_and(|time| time.lacks_zone);
+        Self { timestamp_ms: time.map(|time| time.ms), lacks_zone, ..self }
     }
 
     /// Adds the header that exempts a lasting value from the default time to live of a collection.
@@ -105,7 +112,8 @@ pub struct Envelope<'a> {
     _offset: IgnoredAny,
 }
 
-pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
+/// Parses a line. Without a format, its timestamp is ignored.
+pub fn parse(line: &[u8], format: Option<&TimestampFormat>) -> Result<Record, String> {
     let read = serde_json::from_slice(line);
     let line: Envelope<'_> = read.map_err(|error| wrong(line, &error))?;
     let key = json_value::key(line.key, line.key_b64)?;
@@ -119,25 +127,26 @@ pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
         (None, None) => Vec::new(),
     };
     let is_printed = is_own_schema(line.schema);
-    // With `--time epoch-ms`, a command prints milliseconds with any number of digits.
-    let printed_ms = (line.timestamp.filter(|_| is_printed && *format == TimestampFormat::Auto))
-        .and_then(|value| value.get().trim_matches('"').parse::<i64>().ok());
-    let timestamp_ms = (line.timestamp)
-        .map(|value| {
-            timestamp(value, format)
-                .or_else(|why| printed_ms.filter(|ms| ms.unsigned_abs() < CLEAR_MS.end).ok_or(why))
-        })
-        .transpose()?;
-    Ok(Record {
-        key,
-        value,
-        headers,
-        timestamp_ms,
-        partition: line.partition.map(|number| number.0),
-        is_printed,
-        has_guessed_time_unit: printed_ms.is_some_and(|ms| !CLEAR_MS.contains(&ms.unsigned_abs())),
-        is_lasting: false,
-    })
+    let time = line.timestamp.zip(format).map(|(value, format)| match format {
+        TimestampFormat::Auto if is_printed => printed_timestamp(value),
+        _ => timestamp(value, format),
+    });
+    let partition = line.partition.map(|number| number.0);
+    Ok(Record { key, value, headers, partition, is_printed, ..Record::default() }
+        .at(time.transpose()?))
+}
+
+/// With `--time epoch-ms`, a command prints milliseconds with any number of digits. But a script may have replaced them with
+/// seconds.
+fn printed_timestamp(value: &RawValue) -> Result<Timestamp, String> {
+    match value.get().trim_matches('"').parse::<i64>() {
+        Ok(ms) if ms == 0 || CLEAR_MS.contains(&ms.unsigned_abs()) => Ok(Timestamp::exact(ms)),
+        Ok(number) if number.unsigned_abs() < CLEAR_MS.start => Err(format!(
+            "timestamp {number} could be seconds or milliseconds; print the records without --time epoch-ms, or load \
+             seconds with produce --timestamp-format %s"
+        )),
+        _ => timestamp(value, &TimestampFormat::Auto),
+    }
 }
 
 pub fn decoded(headers: Vec<(String, Option<String>)>) -> Result<Vec<Header>, String> {
@@ -150,6 +159,6 @@ pub fn decoded(headers: Vec<(String, Option<String>)>) -> Result<Vec<Header>, St
 }
 
 /// Parses a timestamp: a string or a number.
-pub fn timestamp(value: &RawValue, format: &TimestampFormat) -> Result<i64, String> {
+pub fn timestamp(value: &RawValue, format: &TimestampFormat) -> Result<Timestamp, String> {
     format.read(&value_bytes(value)?)
 }

@@ -50,7 +50,8 @@ impl Zone {
         })
     }
 
-    fn ms(self, time: NaiveDateTime) -> Option<i64> {
+    /// Returns a time of this zone in milliseconds since 1970; `None` if the zone has no such time.
+    pub fn ms(self, time: NaiveDateTime) -> Option<i64> {
         match self {
             Self::Utc => Some(time.and_utc().timestamp_millis()),
             Self::Local => Some(Local.from_local_datetime(&time).earliest()?.timestamp_millis()),

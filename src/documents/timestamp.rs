@@ -5,6 +5,21 @@ use chrono::{
     format::{Item, Parsed, StrftimeItems, parse},
 };
 
+/// A timestamp that was parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timestamp {
+    /// Milliseconds since 1970. A time without a zone is read as UTC.
+    pub ms: i64,
+    /// The text has a date and a time, but no zone.
+    pub lacks_zone: bool,
+}
+
+impl Timestamp {
+    pub(crate) fn exact(ms: i64) -> Self {
+        Self { ms, lacks_zone: false }
+    }
+}
+
 /// Format of timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum TimestampFormat {
@@ -32,20 +47,20 @@ impl TimestampFormat {
         Ok(Self::Strftime(text))
     }
 
-    /// Returns a timestamp in milliseconds since 1970. Without a zone it is in UTC.
+    /// Parses a timestamp.
     ///
     /// # Errors
     /// A message that names the problem.
-    pub fn read(&self, text: &[u8]) -> Result<i64, String> {
+    pub fn read(&self, text: &[u8]) -> Result<Timestamp, String> {
         let wrong = || format!("timestamp '{}'", super::escape::escape_bytes(text));
         let text = std::str::from_utf8(text).map_err(|_| format!("{} is not UTF-8", wrong()))?;
         let read = match self {
             Self::Auto if is_number(text) => {
-                return digits(text).ok_or_else(|| {
+                return digits(text).map(Timestamp::exact).ok_or_else(|| {
                     format!("{}: a Unix timestamp must have 10, 13 or 16 digits", wrong())
                 });
             }
-            Self::Auto => fractional_seconds(text).or_else(|| moment(text)),
+            Self::Auto => fractional_seconds(text).map(Timestamp::exact).or_else(|| moment(text)),
             Self::Strftime(format) => formatted(text, format),
         };
         read.ok_or_else(|| match self {
@@ -81,14 +96,10 @@ fn fractional_seconds(text: &str) -> Option<i64> {
 }
 
 /// Parses RFC 3339, or a time without a zone as UTC.
-fn moment(text: &str) -> Option<i64> {
-    zoned(text).or_else(|| {
-        Some(
-            civil(text)
-                .filter(|time| has_four_digit_year(time, text))?
-                .and_utc()
-                .timestamp_millis(),
-        )
+fn moment(text: &str) -> Option<Timestamp> {
+    zoned(text).map(Timestamp::exact).or_else(|| {
+        let time = civil(text).filter(|time| has_four_digit_year(time, text))?;
+        Some(Timestamp { ms: time.and_utc().timestamp_millis(), lacks_zone: true })
     })
 }
 
@@ -111,11 +122,13 @@ pub fn civil(text: &str) -> Option<NaiveDateTime> {
     time.or_else(|| NaiveDate::parse_from_str(text, "%Y-%m-%d").ok()?.and_hms_opt(0, 0, 0))
 }
 
-fn formatted(text: &str, format: &str) -> Option<i64> {
+fn formatted(text: &str, format: &str) -> Option<Timestamp> {
     if format.contains("%Z") {
         // Names of zones are ambiguous.
         let named = |zone| format.replace("%Z", zone);
-        return ["UTC", "GMT", "Z"].into_iter().find_map(|zone| formatted(text, &named(zone)));
+        let time =
+            ["UTC", "GMT", "Z"].into_iter().find_map(|zone| formatted(text, &named(zone)))?;
+        return Some(Timestamp::exact(time.ms));
     }
     let mut parsed = Parsed::new();
     parse(&mut parsed, text, StrftimeItems::new(format)).ok()?;
@@ -125,6 +138,7 @@ fn formatted(text: &str, format: &str) -> Option<i64> {
             parsed.set_hour(0).ok()?;
         }
     }
+    let lacks_zone = parsed.offset().is_none() && parsed.timestamp().is_none();
     if parsed.offset().is_none() {
         parsed.set_offset(0).ok()?;
     }
@@ -132,7 +146,7 @@ fn formatted(text: &str, format: &str) -> Option<i64> {
         .to_datetime()
         .ok()
         .filter(|time| has_four_digit_year(time, text))
-        .map(|time| time.timestamp_millis())
+        .map(|time| Timestamp { ms: time.timestamp_millis(), lacks_zone })
 }
 
 /// `%Y` also accepts a year with two digits, and `%s` a number of milliseconds.
@@ -164,14 +178,21 @@ mod tests {
             "1356998400000",
             "1356998400000999",
         ] {
-            assert_eq!(TimestampFormat::Auto.read(text.as_bytes()), Ok(TEN), "{text}");
+            assert_eq!(
+                TimestampFormat::Auto.read(text.as_bytes()).map(|it| it.ms),
+                Ok(TEN),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn an_early_year_is_accepted_if_it_has_four_digits() {
         for format in [TimestampFormat::Auto, TimestampFormat::parse("%F %T").unwrap()] {
-            assert_eq!(format.read(b"0001-01-01 00:00:00"), Ok(-62_135_596_800_000));
+            assert_eq!(
+                format.read(b"0001-01-01 00:00:00").map(|it| it.ms),
+                Ok(-62_135_596_800_000)
+            );
         }
     }
 
@@ -205,10 +226,10 @@ mod tests {
             ("%Y-%m-%d %H:%M %Z", "2013-01-01 00:00 GMT"),
         ] {
             let format = TimestampFormat::parse(format).unwrap();
-            assert_eq!(format.read(text.as_bytes()), Ok(TEN), "{text}");
+            assert_eq!(format.read(text.as_bytes()).map(|it| it.ms), Ok(TEN), "{text}");
         }
         let half = TimestampFormat::parse("%H:%M:%S.%f %Y-%m-%d").unwrap();
-        assert_eq!(half.read(b"00:00:00.5 2013-01-01"), Ok(TEN + 500));
+        assert_eq!(half.read(b"00:00:00.5 2013-01-01").map(|it| it.ms), Ok(TEN + 500));
         let zone = TimestampFormat::parse("%Y-%m-%d %H:%M %Z").unwrap();
         assert!(zone.read(b"2013-01-01 00:00 EST").unwrap_err().contains("UTC, GMT or Z"));
         for (format, text) in

@@ -192,3 +192,46 @@ fn a_zone_that_nobody_knows_is_refused() {
     let printed = said(node.prepare(line).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3"));
     assert_eq!(printed.text(), "2024-01-15T11:30:00.000+01:00\n");
 }
+
+#[test]
+fn timestamp_without_a_zone_is_local_only_with_the_option() {
+    let node = Node::start();
+    node.done("collection create c --partitions 1 --no-index");
+    let produce = |options: &str| {
+        let variables = [("TZ", "CET-1CEST,M3.5.0,M10.5.0/3"), ("PRKDB_TIME", "local")];
+        said(node.prepare(&format!("produce c {options}")).envs(variables))
+    };
+    node.write("f.jsonl", r#"{"value":"x","timestamp":"2024-07-01T12:00"}"#);
+    node.write("f.csv", "at,zoned\n1.7.2024 12,2024-07-01T12:00Z\n");
+    for (options, hour, warns) in [
+        ("f.jsonl", 12, true),
+        ("f.jsonl --time utc", 12, false),
+        ("f.jsonl --time local", 10, false),
+        ("f.jsonl --time local --timestamp-field timestamp", 10, false),
+        ("f.jsonl --time local --timestamp 2024-07-01T15:00", 13, false),
+        ("f.jsonl --timestamp 2024-07-01T15:00", 15, true),
+        ("f.csv --time local --timestamp-column at --timestamp-format %d.%m.%Y%n%H", 10, false),
+        ("f.csv --time local --timestamp-column zoned", 12, false),
+    ] {
+        let run = produce(options);
+        assert_eq!(
+            (run.code, run.stderr.contains("PRKDB_TIME")),
+            (0, warns),
+            "{options}: {}",
+            run.stderr
+        );
+        let stored = node.done("consume c --last 1 --exit-at-end --columns timestamp --no-headers");
+        assert_eq!(stored, format!("2024-07-01T{hour}:00:00.000Z\n"), "{options}");
+    }
+
+    node.write("gap.csv", "id,at\n1,2024-03-31T01:30\n2,2024-03-31T02:30\n");
+    let options = "gap.csv --timestamp-column at --checkpoint c.json --on-error stop";
+    let rejected = produce(&format!("{options} --time local"));
+    assert!(
+        rejected.code == 8 && rejected.stderr.contains("does not exist"),
+        "{}",
+        rejected.stderr
+    );
+    let resumed = produce(&format!("{options} --resume"));
+    assert!(resumed.code == 7 && resumed.stderr.contains("--time"), "{}", resumed.stderr);
+}

@@ -36,7 +36,7 @@ impl LineFormat {
                 Err(_) if is_dump(line) => dumps::parse(line).and_then(as_put),
                 parsed => parsed.or_else(|why| or_printed(line, why, hint)),
             },
-            Self::Events(times) => match envelope::parse(line, times) {
+            Self::Events(times) => match envelope::parse(line, Some(times)) {
                 Err(_) if is_dump(line) => dumps::parse(line),
                 parsed => parsed.or_else(|why| or_printed(line, why, hint)),
             },

@@ -36,7 +36,7 @@ pub(super) fn parse(line: &[u8], fields: &ObjectFields) -> Result<Record, String
         }
         None => None,
     };
-    let timestamp_ms = match &fields.timestamp {
+    let time = match &fields.timestamp {
         Some(name) => {
             let value =
                 found.timestamp.or_else(|| nested(line, name)).ok_or_else(|| missing(name))?;
@@ -45,7 +45,7 @@ pub(super) fn parse(line: &[u8], fields: &ObjectFields) -> Result<Record, String
         None => None,
     };
     let value = Some(line.trim_ascii().to_vec());
-    Ok(Record { key, value, timestamp_ms, ..Record::default() })
+    Ok(Record { key, value, ..Record::default() }.at(time))
 }
 
 /// Finds a field inside of other fields, by a path such as `_id.$oid`.

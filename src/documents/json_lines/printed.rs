@@ -7,7 +7,6 @@ use super::keys;
 use crate::{
     envelope::{self, Record},
     json_value::{self as json, present},
-    timestamp::TimestampFormat,
 };
 
 /// The fields that a record needs. The schema says what the others are, so they can be ignored.
@@ -37,7 +36,7 @@ pub(super) fn or_printed(line: &[u8], why: String, hint: &str) -> Result<Record,
     let Ok(printed) = serde_json::from_slice::<Printed<'_>>(line) else { return Err(why + hint) };
     match printed.schema.as_str() {
         "prkdb.get/1" | "prkdb.scan/1" | "prkdb.watch/1" => printed.record(),
-        "prkdb.consume/1" => as_put(envelope::parse(line, &TimestampFormat::Auto)?),
+        "prkdb.consume/1" => as_put(envelope::parse(line, None)?),
         _ => Err(why + hint),
     }
 }

@@ -90,7 +90,7 @@ fn empty_string_that_deletes_its_key_is_reported() {
 }
 
 #[test]
-fn printed_milliseconds_are_copied_or_reported() {
+fn printed_milliseconds_are_copied_or_rejected() {
     let node = Node::start();
     node.write("line", "v\n");
     for (day, is_exact) in [("1970-01-01", true), ("1999-01-01", true), ("1970-01-20", false)] {
@@ -99,12 +99,7 @@ fn printed_milliseconds_are_copied_or_reported() {
         node.write("f.jsonl", printed);
         let copied = node.run(&format!("produce b{day} f.jsonl --create=1"));
         let time = node.done(&format!("consume b{day} --exit-at-end --columns timestamp"));
-        assert_eq!(time.starts_with(day), is_exact, "{time}");
-        assert_eq!(
-            copied.stderr.contains("--time epoch-ms"),
-            day.starts_with("1970"),
-            "{}",
-            copied.stderr
-        );
+        assert_eq!(time.get(..day.len()), is_exact.then_some(day));
+        assert_eq!(copied.stderr.contains("--time epoch-ms"), !is_exact, "{}", copied.stderr);
     }
 }

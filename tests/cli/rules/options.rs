@@ -84,7 +84,6 @@ fn ambiguous_values_are_reported_or_refused() {
         ("collection create c --ttl forever", 2, "such as 30s"),
         ("scan --from z --to a --reverse", 0, "the range is empty"),
         ("consume a --group g --format= --exit-at-end", 0, "without being printed"),
-        ("produce a --allow-empty --timestamp 2024-06-01 --time local", 0, "read as UTC"),
     ] {
         let run = node.run(line);
         assert!(run.code == code && run.stderr.contains(message), "{line}: {}", run.stderr);

@@ -6,6 +6,7 @@ use prkdb_types::Compression;
 
 use super::{
     args::{Escape, InputArgs, OnError, RunArgs},
+    input_zone::InputZone,
     parsing::Parsing,
     read::Shape,
 };
@@ -29,6 +30,8 @@ pub(crate) struct Job<'a> {
     pub picks_columns: bool,
     /// Properties that the options add to every record.
     pub shape: Shape,
+    /// The zone of timestamps that do not specify one.
+    pub zone: InputZone,
     /// Target collection.
     pub collection: String,
     /// How records are sent.
@@ -112,6 +115,9 @@ impl Job<'_> {
         }
         if self.has_escaped_table() {
             object.add("escapes", true);
+        }
+        if let Some(zone) = self.zone.fingerprint() {
+            object.add("time", zone);
         }
         if self.input.ragged_rows {
             object.add("ragged_rows", true);

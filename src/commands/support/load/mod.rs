@@ -20,6 +20,7 @@ pub mod read;
 mod command_line;
 mod delete;
 mod end;
+mod input_zone;
 mod inspect;
 mod inspect_table;
 mod open;
@@ -53,6 +54,7 @@ pub use args::{Format, InputArgs, RunArgs};
 pub use report::Tally;
 
 pub(crate) use delete::delete_found;
+pub(crate) use input_zone::InputZone;
 pub(crate) use job::{Job, Kind, Sending};
 pub(crate) use parsing::{Parsing, column};
 pub(crate) use run::{from_memory, run};

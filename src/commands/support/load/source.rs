@@ -8,10 +8,14 @@ use std::{
     },
 };
 
-use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_documents::{
+    failure::{Failure, Result, Stop},
+    timestamp::Timestamp,
+};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
+    input_zone::InputZone,
     inspect::{Inspected, Judge, Warning},
     job::{Job, Kind},
     open::{From, Opened},
@@ -67,7 +71,8 @@ impl Source {
     pub(crate) async fn start_beside(job: &Job<'_>, place: InputPosition) -> Result<Self> {
         let (input, run, parsing) = (job.input.clone(), job.run.clone(), job.parsing.clone());
         let (shape, collection) = (job.shape.clone(), job.collection.clone());
-        let Job { is_guessed, is_format_named, is_csv, picks_columns, sending, kind, .. } = *job;
+        let Job { is_guessed, is_format_named, is_csv, picks_columns, zone, sending, kind, .. } =
+            *job;
         let (sender, started) = oneshot::channel();
         spawn(kind, move || {
             let (input, run) = (&input, &run);
@@ -81,6 +86,7 @@ impl Source {
                 picks_columns,
                 restore_point: None,
                 shape,
+                zone,
                 collection,
                 sending,
                 kind,
@@ -142,6 +148,8 @@ impl Source {
             // The thread can outlive `job`.
             shape: job.shape.clone(),
             kind: job.kind,
+            zone: job.zone,
+            zoneless_line: None,
             sender,
             skipped: Arc::clone(&skipped),
             doubts: Arc::clone(&doubts),
@@ -197,6 +205,9 @@ struct Ahead {
     reader: Box<dyn Reader>,
     shape: Shape,
     kind: Kind,
+    zone: InputZone,
+    /// The first line with a timestamp without a zone.
+    zoneless_line: Option<u64>,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
     doubts: Arc<Mutex<Vec<String>>>,
@@ -236,7 +247,9 @@ impl Ahead {
         let mut known = Vec::new();
         loop {
             let (chunk, ended) = self.chunk();
-            let doubts = self.reader.doubts(matches!(ended, Ended::Input));
+            let mut doubts = self.reader.doubts(matches!(ended, Ended::Input));
+            doubts
+                .extend(self.zoneless_line.and_then(|it| self.zone.warning(&format!("line {it}"))));
             let new = doubts.iter().filter(|doubt| !known.contains(*doubt));
             self.doubts.lock().unwrap_or_else(PoisonError::into_inner).extend(new.cloned());
             known = doubts;
@@ -254,6 +267,18 @@ impl Ahead {
         }
     }
 
+    fn apply_zone(
+        &mut self,
+        record: &mut Record,
+        start: InputPosition,
+    ) -> std::result::Result<(), String> {
+        if let (Some(ms), true) = (record.timestamp_ms, record.lacks_zone) {
+            self.zoneless_line.get_or_insert(start.line + 1);
+            record.timestamp_ms = Some(self.zone.ms(Timestamp { ms, lacks_zone: true })?);
+        }
+        Ok(())
+    }
+
     fn chunk(&mut self) -> (Vec<Item>, Ended) {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES.div_ceil(size_of::<Item>()));
         let mut bytes = 0;
@@ -264,6 +289,8 @@ impl Ahead {
                         bytes += record.payload();
                         if let Err(why) = complete(record, self.kind, &self.shape) {
                             item.content = Err(why.to_owned());
+                        } else if let Err(why) = self.apply_zone(record, item.start) {
+                            item.content = Err(why);
                         }
                     }
                     bytes += item.raw.len()

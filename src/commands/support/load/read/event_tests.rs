@@ -52,7 +52,7 @@ fn an_envelope_has_key_value_headers_time_and_partition() {
             timestamp_ms: Some(1_356_998_400_001),
             partition: Some(2),
             is_printed: true,
-            has_guessed_time_unit: false,
+            lacks_zone: false,
             is_lasting: false,
         }
     );

@@ -18,8 +18,6 @@ pub struct JsonLines {
     /// Number of skipped lines: empty ones and comments.
     skipped: u64,
     is_indented: bool,
-    /// The first line with a timestamp whose unit is ambiguous.
-    ambiguous_line: Option<u64>,
 }
 
 /// An indented object ends with the first line that begins with neither `{` nor a space.
@@ -44,7 +42,7 @@ impl Ends for ObjectEnds {
 impl JsonLines {
     /// Reads lines, and skips those with the prefix `comment`, unless it is empty.
     pub fn new(scanner: Scanner, comment: Vec<u8>, format: LineFormat) -> Self {
-        Self { scanner, comment, format, skipped: 0, is_indented: false, ambiguous_line: None }
+        Self { scanner, comment, format, skipped: 0, is_indented: false }
     }
 
     /// Reads objects that take several lines each, as rpk prints them.
@@ -86,9 +84,6 @@ impl Reader for JsonLines {
             } else {
                 self.format.parse(line, self.hint())
             };
-            if content.as_ref().is_ok_and(|record| record.has_guessed_time_unit) {
-                self.ambiguous_line.get_or_insert(start.line + 1);
-            }
             self.scanner.place.record += 1;
             let raw = self.scanner.original();
             return Ok(Some(Item { start, end: self.scanner.place, content, raw }));
@@ -97,12 +92,6 @@ impl Reader for JsonLines {
 
     fn skipped(&self) -> u64 {
         self.skipped
-    }
-
-    fn doubts(&self, _is_at_end: bool) -> Vec<String> {
-        let text = "has a timestamp whose unit is ambiguous: write RFC 3339, and copy records without \
-                    --time epoch-ms";
-        self.ambiguous_line.iter().map(|line| format!("line {line} {text}")).collect()
     }
 
     fn may_wait(&self) -> bool {

@@ -51,6 +51,7 @@ impl Shape {
         }
         record.partition = self.partition.or(record.partition);
         record.timestamp_ms = self.timestamp_ms.or(record.timestamp_ms);
+        record.lacks_zone &= self.timestamp_ms.is_none();
         match (&record.key, &record.value) {
             _ if self.is_exact => Ok(()),
             (Some(key), _) if key.is_empty() => Err("empty key"),

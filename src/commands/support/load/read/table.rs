@@ -357,11 +357,11 @@ impl Table {
             (None, Some(header)) => Some(header.object(fields)?),
             (None, None) => return Err("no column for the value".to_owned()),
         };
-        let timestamp_ms = match (&self.timestamp, &self.options.timestamp_column) {
+        let time = match (&self.timestamp, &self.options.timestamp_column) {
             (Some(index), Some((_, format))) => Some(format.read(fields.get(*index))?),
             _ => None,
         };
-        Ok(Some(Record { key, value, timestamp_ms, ..Record::default() }))
+        Ok(Some(Record { key, value, ..Record::default() }.at(time)))
     }
 }
 
