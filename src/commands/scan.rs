@@ -71,7 +71,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let listing = if args.keys_only { KEYS } else { ROWS };
     // Refuse unknown columns before asking the server. JSON output can be loaded again, so it includes the time to
     // live; lines of text do not.
-    let columns = if session.output.options.format.is_json() { 5 } else { 4 };
+    let columns = if session.output.options.format.is_json() { 5 } else { keys::ROWS_SHOWN };
     let rows = session.output.begin_first(listing, columns)?;
     let client = session.client().await?;
     let mut stream = client.scan(scan).await.map_err(|error| session::failure(&error))?;

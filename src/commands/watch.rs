@@ -14,7 +14,7 @@ use prkdb_client::{
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
-    keys::{CHANGES, change_row},
+    keys::{CHANGES, CHANGES_SHOWN, change_row},
     values,
 };
 use tokio::time::sleep;
@@ -98,7 +98,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     } else if args.events.contains(&RowType::Progress) {
         7
     } else {
-        5 + usize::from(args.prev_value)
+        CHANGES_SHOWN + usize::from(args.prev_value)
     };
     let mut rows = session.output.begin_first(CHANGES, columns)?;
     let runtime = threaded_runtime()?;

@@ -23,6 +23,9 @@ pub const ROWS: Listing = Listing {
     empty: "(no keys)",
 };
 
+/// Columns of [`ROWS`] that formats other than JSON show by default.
+pub const ROWS_SHOWN: usize = 4;
+
 pub const KEYS: Listing = Listing { schema: "prkdb.scan/1", columns: &[KEY], empty: "(no keys)" };
 
 pub const CHANGES: Listing = Listing {
@@ -41,6 +44,9 @@ pub const CHANGES: Listing = Listing {
     ],
     empty: "(no changes)",
 };
+
+/// Columns of [`CHANGES`] that formats other than JSON show by default.
+pub const CHANGES_SHOWN: usize = 5;
 
 pub const GET: &str = "prkdb.get/1";
 
@@ -93,7 +99,7 @@ pub fn put(collection: &str, written: &Written) -> Object {
     document
 }
 
-/// Adds the result of a get. With a style of times, it adds the timestamp and the time to live.
+/// Adds the result of a get. With a style of times, it also adds the timestamp.
 pub fn add_value(object: &mut Object, key: &[u8], value: Option<&Value>, meta: Option<TimeStyle>) {
     object.add_bytes("key", key).add("found", value.is_some());
     if let Some(found) = value {
@@ -102,8 +108,8 @@ pub fn add_value(object: &mut Object, key: &[u8], value: Option<&Value>, meta: O
         if let Some(time) = meta {
             let column = Column::new("TIMESTAMP", "timestamp", Kind::Time);
             Cell::Time(found.timestamp_ms).add_to(object, &column, time);
-            left(found).add_to(object, &TTL, time);
         }
+        left(found).add_to(object, &TTL, TimeStyle::Utc);
     }
 }
 

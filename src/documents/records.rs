@@ -27,6 +27,9 @@ pub const RECORDS: Listing = Listing {
     empty: "(no records)",
 };
 
+/// Columns of [`RECORDS`] that formats other than JSON show by default.
+pub const RECORDS_SHOWN: usize = 5;
+
 /// Content of each column.
 pub const FIELDS: [Field; RECORDS.columns.len()] = [
     Field::Partition,

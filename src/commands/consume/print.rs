@@ -5,7 +5,7 @@ use std::io::Write as _;
 use prkdb_documents::{
     escape::is_printable,
     failure::{Failure, Result},
-    records::{AsObject, FIELDS, Field, RECORDS, Shown},
+    records::{AsObject, FIELDS, Field, RECORDS, RECORDS_SHOWN, Shown},
 };
 use prkdb_types::RecordView;
 
@@ -14,9 +14,6 @@ use crate::support::{
     output::{Cell, Format, Output, Rows, escape_bytes, escape_into},
     stderr::Stderr,
 };
-
-/// Number of columns that are shown by default; JSON contains all.
-const SHOWN: usize = 5;
 
 /// Prints records.
 pub(crate) struct Printer {
@@ -50,7 +47,7 @@ impl Printer {
             }
             Form::Template { template, bytes: Vec::new() }
         } else {
-            let count = if format.is_json() { RECORDS.columns.len() } else { SHOWN };
+            let count = if format.is_json() { RECORDS.columns.len() } else { RECORDS_SHOWN };
             let rows = output.begin_first(RECORDS, count)?;
             let fields = rows.shown().iter().filter_map(|index| FIELDS.get(*index).copied());
             let fields = fields.collect();

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use prkdb_testkit::Rng;
 use serde_json::{Value, json};
 
-use crate::serve::Node;
+use crate::{serve::Node, support::said};
 
+const TIME_STYLES: [&str; 3] = ["utc", "local", "epoch-ms"];
 const HOUR_MS: u64 = 3_600_000;
 /// Base64 of keys and values: text, JSON, escapes, a dash, NUL, and bytes that are not UTF-8.
 const KEYS: [&str; 8] = ["YQ==", "LQ==", "Ywpk", "/wA=", "XHQ=", "IiI=", "AA==", "w6Q="];
@@ -26,6 +27,13 @@ impl Node {
             (field(&row, "key"), (field(&row, "value"), hours))
         };
         self.documents(&format!("scan -c {collection}")).into_iter().map(entry).collect()
+    }
+
+    /// Writes the JSON lines of a reader, whose local zone is not UTC, to the file `printed.jsonl`.
+    fn print(&self, reader: &str) {
+        let run = said(self.prepare(&format!("{reader} -o ndjson")).env("TZ", "JST-9"));
+        assert_eq!(run.code, 0, "{reader}: {}", run.stderr);
+        self.write("printed.jsonl", run.stdout);
     }
 
     /// Returns the records of each partition in order.
@@ -76,7 +84,12 @@ fn printed_records_load_into_the_same_state() {
         let token = start.split_whitespace().last().unwrap();
         node.write_randomly(&source, &mut random);
         let expected = node.keys(&source);
+        let exists = |key: &&str| {
+            node.run(&format!("get -c {source} --encoding base64 --exists {key}")).code == 0
+        };
+        let present: Vec<_> = KEYS.into_iter().filter(exists).collect();
         let readers = [
+            format!("get -c {source} --encoding base64 {}", present.join(" ")),
             format!("scan -c {source}"),
             format!("watch -c {source} --initial --exit-at-end"),
             format!("watch -c {source} --from {token} --exit-at-end"),
@@ -84,10 +97,11 @@ fn printed_records_load_into_the_same_state() {
         ];
         for (number, reader) in readers.iter().enumerate() {
             let strings = random.pick(&["", "--json-int-strings"]);
-            node.write("printed.jsonl", node.done(&format!("{reader} -o ndjson {strings}")));
+            let time = random.pick(&TIME_STYLES);
+            node.print(&format!("{reader} {strings} --time {time}"));
             let mut loaders = vec!["batch-put -c", "produce"];
-            // Only these two print each key once, and no deletions.
-            loaders.extend((number < 2).then_some("batch-put --if-absent -c"));
+            // Only these three print each key once, and no deletions.
+            loaders.extend((number < 3).then_some("batch-put --if-absent -c"));
             for (other, loader) in loaders.into_iter().enumerate() {
                 let copy = format!("copy{round}{number}{other}");
                 let partitions = 1 + random.below(3);
@@ -96,11 +110,43 @@ fn printed_records_load_into_the_same_state() {
                 assert_eq!(node.keys(&copy), expected, "{reader} | {loader} ({default})");
             }
         }
-        // The last output is that of consume.
-        node.done(&format!("collection create log{round} --partitions 2 --no-index"));
-        node.done(&format!("produce log{round} printed.jsonl"));
-        assert_eq!(node.records(&format!("log{round}")), node.records(&source));
+        for time in TIME_STYLES {
+            let copy = format!("log{round}{time}");
+            node.print(&format!("consume {source} --exit-at-end --time {time}"));
+            node.done(&format!("collection create {copy} --partitions 2 --no-index"));
+            let mut load = node.prepare(&format!("produce {copy} printed.jsonl --time {time}"));
+            assert_eq!(said(load.env("TZ", "EST5")).code, 0);
+            assert_eq!(node.records(&copy), node.records(&source), "{time}");
+        }
     }
+}
+
+#[test]
+fn default_plain_output_is_refused_unless_options_describe_it() {
+    let node = Node::start();
+    node.done("put k v");
+    node.done("collection create copy");
+    for reader in ["scan", "watch --initial --exit-at-end", "consume default --exit-at-end"] {
+        let printed = node.done(reader);
+        node.write("printed.tsv", &printed);
+        for loader in [
+            "produce copy",
+            "produce copy printed.tsv",
+            "batch-put -c copy",
+            r"batch-put -c copy --separator \t",
+        ] {
+            let run = said(node.prepare(loader).write_stdin(printed.clone()));
+            assert!(
+                run.code == 2 && run.stderr.contains("-o ndjson |"),
+                "{reader} | {loader}: {}",
+                run.stderr
+            );
+        }
+    }
+    assert!(node.records("copy").is_empty());
+    node.done("produce copy printed.tsv --format lines --dry-run");
+    node.done("batch-put -c copy printed.tsv --key-column KEY --value-column VALUE");
+    assert_eq!(node.keys("copy"), node.keys("default"));
 }
 
 #[test]

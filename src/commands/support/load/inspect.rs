@@ -6,6 +6,8 @@ use std::borrow::Cow;
 use prkdb_documents::{
     failure::{Failure, Result},
     json_lines::is_dump,
+    keys::{CHANGES, CHANGES_SHOWN, ROWS, ROWS_SHOWN},
+    records::{RECORDS, RECORDS_SHOWN},
 };
 
 use super::{
@@ -14,7 +16,7 @@ use super::{
     job::{Job, Kind},
     open::From,
     parsing::Parsing,
-    read::{BOM, Coding, Foreign, JsonLayout, foreign, starts_with_value},
+    read::{BOM, Coding, ColumnName, Foreign, JsonLayout, foreign, starts_with_value},
 };
 use prkdb_types::shell::quoted;
 
@@ -77,6 +79,7 @@ impl Judge<'_> {
     pub(super) fn records(&self, begin: &[u8]) -> Result<Inspected> {
         let Self { name, job, .. } = *self;
         let text = begin.strip_prefix(BOM).unwrap_or(begin);
+        self.refuse_plain_output(text)?;
         let (layout, is_dump) = (JsonLayout::of(begin), is_dump(text));
         let is_indented = is_dump && layout == Some(JsonLayout::Object);
         let (mut parsing, mut warnings) = (job.parsing.clone(), Vec::new());
@@ -114,6 +117,36 @@ impl Judge<'_> {
             _ => {}
         }
         Ok(Inspected { parsing, is_indented, warnings })
+    }
+
+    /// Refuses the table that a command prints by default, whose header and rows would be stored as data.
+    fn refuse_plain_output(&self, text: &[u8]) -> Result {
+        let job = self.job;
+        let reads_header = matches!(&job.parsing, Parsing::Table(options)
+            if job.input.header_row || options.columns().any(ColumnName::is_name));
+        if job.is_format_named || reads_header {
+            return Ok(());
+        }
+        let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii_end();
+        let readers = [
+            ("scan", ROWS, ROWS_SHOWN),
+            ("watch", CHANGES, CHANGES_SHOWN),
+            ("consume", RECORDS, RECORDS_SHOWN),
+        ];
+        for (reader, listing, shown) in readers {
+            let names = listing.columns.iter().take(shown).map(|column| column.name.as_bytes());
+            if line.split(|byte| *byte == b'\t').eq(names) {
+                let message = format!(
+                    "{}: it is the table that {reader} prints, which cannot be loaded again",
+                    self.name
+                );
+                let loader = job.kind.command();
+                let hint =
+                    format!("prkdb {reader} ... -o ndjson | prkdb {loader} ... --format jsonl");
+                return Err(Failure::usage(message).hint(hint).into());
+            }
+        }
+        Ok(())
     }
 
     /// Inspects lines whose format was not given.
