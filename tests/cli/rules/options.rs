@@ -135,6 +135,16 @@ fn get_and_delete_take_more_keys_than_one_request() {
 }
 
 #[test]
+fn get_reads_more_values_than_fit_into_one_message() {
+    let node = Node::start();
+    node.write("pairs", format!("large,{}\n", "x".repeat(1_000_000)));
+    node.done("batch-put pairs");
+    node.done("put small v");
+    let keys = format!("{} small", "large ".repeat(9));
+    assert_eq!(node.done(&format!("get {keys} --columns key")), "large\n".repeat(9) + "small\n");
+}
+
+#[test]
 fn connection_options_wait_for_a_node_that_starts_later() {
     let (home, address) = (Home::new(), free_addresses(1)[0].to_string());
     let lines = [
