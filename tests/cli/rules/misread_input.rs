@@ -103,3 +103,14 @@ fn printed_milliseconds_are_copied_or_rejected() {
         assert_eq!(copied.stderr.contains("--time epoch-ms"), !is_exact, "{}", copied.stderr);
     }
 }
+
+// `jq '{key,value}'` turns a binary value into null.
+#[test]
+fn summary_of_a_load_reports_deletions() {
+    let node = Node::start();
+    node.write("f.jsonl", "{\"key\":\"a\",\"value\":null}\n{\"key\":\"b\",\"value\":\"\"}\n");
+    for line in ["batch-put f.jsonl", "batch-put f.jsonl --dry-run", "produce default f.jsonl"] {
+        assert!(node.done(line).contains("; 1 record is a deletion"), "{line}");
+        assert_eq!(node.documents(line)[0]["deletions"], 1, "{line}");
+    }
+}

@@ -27,8 +27,7 @@ impl Pipeline<'_> {
                 lane.unsaved += 1;
                 lane.applied(acked.base_offset, acked.records);
                 let is_due = lane.unsaved >= SAVE_BATCHES;
-                self.tally.written += u64::try_from(batch.entries.len()).unwrap_or(0);
-                self.tally.bytes += batch.payload();
+                batch.entries.iter().for_each(|entry| self.tally.count(&entry.record));
                 if let Some(offsets) = &mut self.offsets {
                     offsets.batch(&acked, &batch)?;
                 }

@@ -41,6 +41,9 @@ pub(crate) struct State {
     pub line: u64,
     /// Number of stored records.
     pub put: u64,
+    /// How many of them delete their key.
+    #[serde(default)]
+    pub deletions: u64,
     /// Number of rejected records.
     pub rejected: u64,
     /// Stored bytes of keys, values and headers.
@@ -138,6 +141,7 @@ impl State {
             record: 0,
             line: 0,
             put: 0,
+            deletions: 0,
             rejected: 0,
             bytes: 0,
             producer: Producer {

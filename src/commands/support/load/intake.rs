@@ -86,8 +86,7 @@ impl Pipeline<'_> {
         let is_done = entry.start.offset < self.lane(partition).done_to;
         let mut is_ready = false;
         if let (false, Link::Dry) = (is_done, &self.link) {
-            self.tally.written += 1;
-            self.tally.bytes += u64::try_from(entry.record.payload()).unwrap_or(u64::MAX);
+            self.tally.count(&entry.record);
         } else if !is_done {
             let cut = self.options.cut;
             is_ready = self.lane(partition).push(entry, cut, before);

@@ -49,12 +49,6 @@ impl Batch {
         self.entries.first().map(|entry| (entry.start, self.sticky))
     }
 
-    /// Returns the size of its keys, values and headers.
-    pub(crate) fn payload(&self) -> u64 {
-        u64::try_from(self.entries.iter().map(|entry| entry.record.payload()).sum::<usize>())
-            .unwrap_or(u64::MAX)
-    }
-
     /// Encodes the batch: the same records and producer always give the same bytes.
     ///
     /// # Errors

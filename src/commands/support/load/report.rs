@@ -5,7 +5,10 @@ use std::time::Duration;
 use prkdb_documents::failure::Result;
 use serde_json::Value;
 
-use super::job::{Job, Kind};
+use super::{
+    job::{Job, Kind},
+    read::Record,
+};
 use crate::support::output::{Object, Output, readable_size};
 
 /// Counts of a run.
@@ -13,6 +16,8 @@ use crate::support::output::{Object, Output, readable_size};
 pub struct Tally {
     /// Number of stored records; with `--dry-run`, of valid ones.
     pub written: u64,
+    /// How many of them have no value, and so delete their key.
+    pub deletions: u64,
     /// Number of rejected records.
     pub rejected: u64,
     /// Number of empty lines and comments.
@@ -62,10 +67,26 @@ impl Tally {
         output.confirmation(&line)
     }
 
+    fn deletions_note(&self) -> String {
+        match self.deletions {
+            0 => String::new(),
+            1 => "; 1 record is a deletion".to_owned(),
+            count => format!("; {count} records are deletions"),
+        }
+    }
+
+    /// Counts a record that was stored.
+    pub(super) fn count(&mut self, record: &Record) {
+        self.written += 1;
+        self.deletions += u64::from(record.key.is_some() && record.value.is_none());
+        self.bytes += record.payload() as u64;
+    }
+
     fn put_line(&self, elapsed: Duration, is_dry: bool) -> String {
         let verb = if is_dry { "would be put" } else { "put" };
+        let deletions = self.deletions_note();
         format!(
-            "{} {verb}, {} rejected, {} skipped, {} in {:.2} s",
+            "{} {verb}, {} rejected, {} skipped, {} in {:.2} s{deletions}",
             self.written,
             self.rejected,
             self.skipped,
@@ -93,7 +114,8 @@ impl Tally {
             String::new()
         };
         let (size, seconds) = (readable_size(self.bytes), elapsed.as_secs_f64());
-        format!("{what}, {size} in {seconds:.2} s{left_out}")
+        let deletions = self.deletions_note();
+        format!("{what}, {size} in {seconds:.2} s{left_out}{deletions}")
     }
 
     /// Returns the counts for the JSON form of an error.
@@ -108,6 +130,9 @@ impl Tally {
             Kind::Puts { .. } => object.add("put", self.written),
             Kind::Events { .. } => object.add("produced", self.written),
         };
+        if self.deletions > 0 {
+            object.add("deletions", self.deletions);
+        }
         object.add("rejected", self.rejected).add("skipped", self.skipped).add("bytes", self.bytes);
     }
 

@@ -99,6 +99,7 @@ pub(crate) fn restore(pipeline: &mut Pipeline<'_>, state: &State) {
     pipeline.sticky = state.producer.sticky;
     pipeline.rejected_to = state.rejects.byte_offset;
     pipeline.tally.written = state.put;
+    pipeline.tally.deletions = state.deletions;
     pipeline.tally.rejected = state.rejected;
     pipeline.tally.bytes = state.bytes;
 }
@@ -140,6 +141,7 @@ pub(crate) fn snapshot(
         record: first.record,
         line: first.line,
         put: pipeline.tally.written,
+        deletions: pipeline.tally.deletions,
         bytes: pipeline.tally.bytes,
         ..state
     };
