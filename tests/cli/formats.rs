@@ -235,3 +235,12 @@ fn timestamp_without_a_zone_is_local_only_with_the_option() {
     let resumed = produce(&format!("{options} --resume"));
     assert!(resumed.code == 7 && resumed.stderr.contains("--time"), "{}", resumed.stderr);
 }
+
+#[test]
+fn first_column_without_a_name_is_named_1_and_a_quiet_load_prints_nothing() {
+    let node = Node::start();
+    node.write("f.csv", ",\"name, first\"\n0,ada\n,grace\n");
+    assert_eq!(node.run("produce c f.csv --create=1 -q").stderr, "");
+    let stored = node.done("consume c --exit-at-end -f %v");
+    assert_eq!(stored, r#"{"1":"0","name, first":"ada"}{"name, first":"grace"}"#);
+}

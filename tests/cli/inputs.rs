@@ -146,6 +146,7 @@ fn row_11_carriage_returns_alone() {
     let node = Node::start();
     let rows = "{\"id\":\"1\"}\n{\"id\":\"2\"}\n";
     node.stores("cr-only.csv", b"id\r1\r2\r", &[], rows);
+    node.stores("cr-and-final-lf.csv", b"id\r1\r2\n", &[], rows);
     node.refuses("cr-only.txt", b"a\rb\r", (2, "tr '\\r' '\\n' < cr-only.txt | prkdb produce"));
 }
 

@@ -31,6 +31,18 @@ pub(crate) struct Warning {
     pub(crate) message: Cow<'static, str>,
     /// The remedy, if that is not intended; may be empty.
     pub(crate) hint: &'static str,
+    /// The input is most likely read as intended, so `--quiet` suppresses the message.
+    pub(crate) is_notice: bool,
+}
+
+impl Warning {
+    pub(super) fn new(message: impl Into<Cow<'static, str>>, hint: &'static str) -> Self {
+        Self { message: message.into(), hint, is_notice: false }
+    }
+
+    pub(super) fn notice(message: &'static str, hint: &'static str) -> Self {
+        Self { is_notice: true, ..Self::new(message, hint) }
+    }
 }
 
 /// How an input is read, after a look at its first rows.
@@ -69,7 +81,7 @@ impl Judge<'_> {
         // A log can have a run of NUL where its machine crashed.
         let begins_as_text = memchr::memchr(b'\n', begin).is_some_and(|end| end < at);
         if self.job.is_format_named || begins_as_text && is_utf_8(begin) {
-            return Ok(Some(Warning { message: message.into(), hint: "" }));
+            return Ok(Some(Warning::new(message, "")));
         }
         let hint = "decompress or convert it; pass -0 if its records end with NUL, or --format to read it unchanged";
         Err(Failure::usage(message).hint(hint).into())
@@ -101,11 +113,10 @@ impl Judge<'_> {
             Parsing::Delimited { .. } | Parsing::Objects { .. }
                 if job.is_guessed && is_dump && is_event =>
             {
-                warnings.push(Warning {
-                    message: "the lines are records of kcat or rpk, and each is stored as a value"
-                        .into(),
-                    hint: "pass --format jsonl to store the records themselves",
-                });
+                warnings.push(Warning::new(
+                    "the lines are records of kcat or rpk, and each is stored as a value",
+                    "pass --format jsonl to store the records themselves",
+                ));
             }
             Parsing::Delimited { separator, comment, .. } if job.is_guessed => {
                 warnings.extend(self.json(begin)?);
@@ -163,31 +174,28 @@ impl Judge<'_> {
         }
         let kind = match layout {
             Some(JsonLayout::Lines { is_consumed: false }) if is_event && !is_utf_8(begin) => {
-                return Ok(Some(Warning {
-                    message: "the lines look like JSON but are not UTF-8, and are stored unchanged"
-                        .into(),
-                    hint: "iconv -f WINDOWS-1252 -t UTF-8 converts a file of an older Windows program",
-                }));
+                return Ok(Some(Warning::new(
+                    "the lines look like JSON but are not UTF-8, and are stored unchanged",
+                    "iconv -f WINDOWS-1252 -t UTF-8 converts a file of an older Windows program",
+                )));
             }
             None | Some(JsonLayout::Lines { is_consumed: false }) if is_event => return Ok(None),
             None => return Ok(None),
             Some(JsonLayout::Lines { .. }) if is_event => {
-                return Ok(Some(Warning {
-                message:
-                    "the lines are records as consume prints them, and each is stored as a value"
-                        .into(),
-                hint: "pass --format jsonl to store the records themselves",
-            }));
+                return Ok(Some(Warning::new(
+                    "the lines are records as consume prints them, and each is stored as a value",
+                    "pass --format jsonl to store the records themselves",
+                )));
             }
             Some(JsonLayout::Lines { .. }) => {
                 let message = format!("{name}: its lines are JSON objects, not keys and values");
                 return Err(Failure::usage(message).hint("pass --format jsonl").into());
             }
             Some(JsonLayout::ArrayOnOneLine) if is_event && !is_file => {
-                return Ok(Some(Warning {
-                    message: "the input is one JSON array, and is stored as one record".into(),
-                    hint: "jq -c '.[]' puts each element on its own line, so that it becomes a record",
-                }));
+                return Ok(Some(Warning::new(
+                    "the input is one JSON array, and is stored as one record",
+                    "jq -c '.[]' puts each element on its own line, so that it becomes a record",
+                )));
             }
             Some(JsonLayout::Array | JsonLayout::ArrayOnOneLine) => WHOLE_ARRAY,
             Some(JsonLayout::Object) => WHOLE_OBJECT,

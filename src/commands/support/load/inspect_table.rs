@@ -54,10 +54,10 @@ fn choose_separator(
         return Err(Failure::usage(message).hint(hint).into());
     }
     options.separator = other;
-    Ok(Some(Warning {
-        message: format!("the fields are split at '{shown}', since no comma separates them").into(),
-        hint: "use --separator to choose the separator",
-    }))
+    Ok(Some(Warning::new(
+        format!("the fields are split at '{shown}', since no comma separates them"),
+        "use --separator to choose the separator",
+    )))
 }
 
 /// Warns if another separator fits as well as the comma.
@@ -71,13 +71,10 @@ pub(super) fn two_separators(name: &str, begin: &[u8], comment: &[u8]) -> Result
         *byte == b',' && !(before.is_ascii_digit() && after.is_ascii_digit())
     };
     if begin.array_windows().any(separates) {
-        return Ok(Some(Warning {
-            message: format!(
-                "the fields are split at ',', but the separator could also be '{shown}'"
-            )
-            .into(),
-            hint: "use --separator to choose the separator",
-        }));
+        return Ok(Some(Warning::new(
+            format!("the fields are split at ',', but the separator could also be '{shown}'"),
+            "use --separator to choose the separator",
+        )));
     }
     let message =
         format!("{name}: its commas may be decimal commas, with '{shown}' between the fields");
@@ -101,13 +98,12 @@ fn title(
     let is_in_first_row = |column: &ColumnName| matches!(column, ColumnName::Name(name) if sample.first_row_has(name));
     let is_record = !options.has_header && sample.is_table(false);
     if is_record || input.skip_lines > 0 || options.columns().any(is_in_first_row) {
-        return Ok(Some(Warning {
-            message: format!(
+        return Ok(Some(Warning::new(
+            format!(
                 "the rows above line {line} have fewer values, and are read as part of the table"
-            )
-            .into(),
-            hint: "--skip-lines N skips a title",
-        }));
+            ),
+            "--skip-lines N skips a title",
+        )));
     }
     let message =
         format!("{name}: line {line} looks like the header, and the lines above it like a title");
@@ -131,9 +127,11 @@ fn escapes(begin: &[u8], job: &Job<'_>) -> Option<Warning> {
         }
         has_escape = true;
     }
-    has_escape.then(|| Warning {
-        message: r"the fields have escapes such as \\, \t or \N, which are stored unchanged".into(),
-        hint: "pass --escape c to read the exports of PostgreSQL, MySQL and ClickHouse",
+    has_escape.then(|| {
+        Warning::new(
+            r"the fields have escapes such as \\, \t or \N, which are stored unchanged",
+            "pass --escape c to read the exports of PostgreSQL, MySQL and ClickHouse",
+        )
     })
 }
 
@@ -151,17 +149,17 @@ pub(super) fn looks_like_csv(begin: &[u8]) -> Option<Warning> {
         "the input looks like CSV with {what}, but each line is only split at its first comma; \
          pass --format csv to read it as CSV"
     );
-    Some(Warning { message: message.into(), hint: "pass --format delimited if this is intended" })
+    Some(Warning::new(message, "pass --format delimited if this is intended"))
 }
 
 /// Returns a warning if the row below the header has the units of the columns.
 fn units(begin: &[u8], options: &TableOptions, input: &InputArgs) -> Option<Warning> {
     let sample = Sample::of(begin, options.separator, &options.comment);
     let line = input.skip_lines + sample.units_row().filter(|_| options.has_header)?;
-    Some(Warning {
-        message: format!("line {line} looks like a row of units, but is loaded as a record").into(),
-        hint: "remove the line if it is not a record",
-    })
+    Some(Warning::new(
+        format!("line {line} looks like a row of units, but is loaded as a record"),
+        "remove the line if it is not a record",
+    ))
 }
 
 /// Inspects a table whose first row may be a record or a header.
@@ -173,11 +171,10 @@ fn names(
 ) -> Result<Option<Warning>> {
     let input = job.input;
     if !options.has_header {
-        let warning = Warning {
-            message: "the first row looks like the names of the columns, but is loaded as a record"
-                .into(),
-            hint: "pass --header-row, or select the key column by name with --key-column",
-        };
+        let warning = Warning::new(
+            "the first row looks like the names of the columns, but is loaded as a record",
+            "pass --header-row, or select the key column by name with --key-column",
+        );
         return Ok(looks_like_names(begin, options.separator).then_some(warning));
     }
     let is_named =
@@ -190,13 +187,11 @@ fn names(
     }
     match first_row(begin, options.separator, &options.comment) {
         FirstRow::Names => Ok(None),
-        FirstRow::Unclear => Ok(Some(Warning {
-            message:
-                "the first row is used as the names of the columns, and is not loaded as a record"
-                    .into(),
-            hint: "pass --header-row if it is a header; if it is a record, select the value column by number with \
+        FirstRow::Unclear => Ok(Some(Warning::notice(
+            "the first row is used as the names of the columns, and is not loaded as a record",
+            "pass --header-row if it is a header; if it is a record, select the value column by number with \
                    --value-column",
-        })),
+        ))),
         FirstRow::Record => {
             let message = format!(
                 "{name}: the first row looks like a record, not like the names of the columns"
@@ -214,14 +209,14 @@ fn names(
 /// Returns a warning if a header row looks unusual.
 fn doubtful_names(begin: &[u8], separator: u8, comment: &[u8], is_csv: bool) -> Option<Warning> {
     match names_of(begin, separator, comment)? {
-        Names::Title => Some(Warning {
-            message: "the first row has a single field and may be a title, but is used as the names of the columns".into(),
-            hint: "--skip-lines N skips the lines above the header",
-        }),
-        Names::Quoted if !is_csv && separator == b'\t' => Some(Warning {
-            message: "the fields are in quotes, which are stored as part of the text in a TSV file".into(),
-            hint: "pass --format csv --separator '\\t' to read them without the quotes",
-        }),
+        Names::Title => Some(Warning::new(
+            "the first row has a single field and may be a title, but is used as the names of the columns",
+            "--skip-lines N skips the lines above the header",
+        )),
+        Names::Quoted if !is_csv && separator == b'\t' => Some(Warning::new(
+            "the fields are in quotes, which are stored as part of the text in a TSV file",
+            "pass --format csv --separator '\\t' to read them without the quotes",
+        )),
         Names::Quoted | Names::Plain => None,
     }
 }

@@ -63,7 +63,11 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         code = signals.next() => return Err(Stop::Quiet(code)),
     };
     for warning in &source.warnings {
-        session.stderr.warning(&warning.message);
+        if warning.is_notice {
+            session.stderr.notice(&warning.message);
+        } else {
+            session.stderr.warning(&warning.message);
+        }
         if !warning.hint.is_empty() {
             session.stderr.hint(warning.hint);
         }

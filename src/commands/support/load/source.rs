@@ -139,7 +139,7 @@ impl Source {
             && let Some(name) = spaced_name(row, options.separator)
         {
             let message = format!("column '{name}': the space is part of its name");
-            warnings.push(Warning { message: message.into(), hint: "" });
+            warnings.push(Warning::new(message, ""));
         }
         let (sender, chunks) = mpsc::channel(CHUNKS);
         let (skipped, doubts) = (Arc::default(), Arc::default());

@@ -68,16 +68,18 @@ pub(crate) fn decoded(input: Input, has_lines: bool) -> io::Result<(Input, Codin
     Ok((buffered(text), Coding { is_utf_16: true, ..coding }))
 }
 
-/// Turns the line ends of a table into LF if they are CR alone, as in files of old Macs. Returns whether they are.
+/// Turns the line ends of a table into LF if the first one is CR alone, as in files of old Macs. Returns whether it is.
 ///
 /// # Errors
 /// Errors of the input.
 pub(crate) fn with_line_feeds(mut input: Input) -> io::Result<(Input, bool)> {
-    let begin = input.fill_buf()?;
-    // The last byte may be the first half of CR LF, and a CR in quotes is part of a field.
-    let first_row = memchr::memchr(b'\r', begin).filter(|at| at + 1 < begin.len());
-    let quotes = first_row.map(|end| begin.iter().take(end).filter(|byte| **byte == b'"').count());
-    if quotes.is_none_or(|count| count % 2 == 1) || begin.contains(&b'\n') {
+    let mut is_quoted = false;
+    let first_ending = input.fill_buf()?.iter().skip_while(|byte| {
+        is_quoted ^= **byte == b'"';
+        is_quoted || !matches!(byte, b'\r' | b'\n')
+    });
+    // A CR at the end of the sample may be the first half of CR LF.
+    if first_ending.copied().find(|byte| *byte != b'\r').is_none_or(|next| next == b'\n') {
         return Ok((input, false));
     }
     Ok((buffered(Returns(input)), true))

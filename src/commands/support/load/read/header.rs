@@ -89,8 +89,17 @@ impl Header {
             && fields.iter().filter(|field| is_name(field)).count() > (self.names.len() / 2).max(1)
     }
 
-    /// As [`Self::object`], for a row with null fields.
-    fn object_with_nulls(&self, fields: &Fields) -> Result<Vec<u8>, String> {
+    /// Returns the name for a value in a column without a name. pandas and R write their row labels into such a first column.
+    fn implicit_name(&self, index: usize) -> Result<&'static str, String> {
+        const FIRST: &str = "1";
+        if index == 0 && !self.names.iter().any(|name| name == FIRST) {
+            return Ok(FIRST);
+        }
+        Err(format!("column {} has a value and no name; add one to the header row", index + 1))
+    }
+
+    /// As [`Self::object`], for a row with null fields, or with a value in a column without a name.
+    fn irregular_object(&self, fields: &Fields) -> Result<Vec<u8>, String> {
         let mut object = Object::default();
         for (index, name) in self.names.iter().enumerate() {
             let field = fields.non_null(index).map(str::from_utf8).transpose();
@@ -98,7 +107,7 @@ impl Header {
             if !name.is_empty() {
                 object.add(name.as_str(), field);
             } else if field.is_some_and(|text| !text.is_empty()) {
-                return Err(unnamed(index));
+                object.add(self.implicit_name(index)?, field);
             }
         }
         serde_json::to_vec(&object).map_err(|error| error.to_string())
@@ -107,7 +116,7 @@ impl Header {
     /// Returns the row as a JSON object of strings, in the order of the header row.
     pub(super) fn object(&self, fields: &Fields) -> Result<Vec<u8>, String> {
         if fields.has_nulls() {
-            return self.object_with_nulls(fields);
+            return self.irregular_object(fields);
         }
         let row = fields.joined();
         let mut object = Vec::with_capacity(self.members.len() + row.len() + BLOCK_BYTES);
@@ -117,7 +126,7 @@ impl Header {
             let (member, field) = (starts.0..*ends.0, starts.1..*ends.1);
             starts = (member.end, field.end + 1);
             if member.is_empty() && !field.is_empty() {
-                return Err(unnamed(index));
+                return self.irregular_object(fields);
             }
             append(&mut object, &self.members, member);
             if is_plain {
@@ -136,10 +145,6 @@ impl Header {
 /// Returns a bit for the first byte of a name, in any case; none for an empty name.
 fn initial(name: &[u8]) -> u64 {
     name.first().map_or(0, |first| 1 << (first.to_ascii_lowercase() % 64))
-}
-
-fn unnamed(index: usize) -> String {
-    format!("column {} has a value and no name", index + 1)
 }
 
 fn not_utf_8(name: &str) -> String {

@@ -131,7 +131,11 @@ pub(super) fn alike(name: &str, names: &[String]) -> Option<usize> {
 
 /// Returns the first name that begins or ends with a space, which is part of the name.
 pub(crate) fn spaced_name(row: &[u8], separator: u8) -> Option<String> {
-    let names = row.trim_ascii_end().split(|byte| *byte == separator);
+    let mut is_quoted = false;
+    let names = row.trim_ascii_end().split(|byte| {
+        is_quoted ^= *byte == b'"';
+        *byte == separator && !is_quoted
+    });
     let mut spaced = names.filter(|name| name.starts_with(b" ") || name.ends_with(b" "));
     spaced.next().map(|name| String::from_utf8_lossy(name).into_owned())
 }
@@ -231,6 +235,7 @@ mod tests {
     #[test]
     fn a_space_around_a_name_is_found() {
         assert_eq!(spaced_name(b"id, name,at\r\n", b','), Some(" name".to_owned()));
+        assert_eq!(spaced_name(b"id,\"name, first\"\n", b','), None);
         assert_eq!(spaced_name(b"id,first name,\n", b','), None);
     }
 }
