@@ -29,6 +29,7 @@ fn the_page_of_the_client_file_has_every_key_and_a_right_example() {
     let (_, known) = refused.stderr.split_once("expected one of").unwrap();
     let described: BTreeSet<String> = page
         .lines()
+        .take_while(|line| !line.starts_with("## "))
         .filter_map(|line| line.strip_prefix("| `")?.split_once('`'))
         .map(|(key, _)| key.to_owned())
         .collect();
