@@ -11,8 +11,9 @@ use serde::{
 };
 
 /// Markers of `MessagePack`.
-mod marker {
-    pub(super) const NIL: u8 = 0xc0;
+pub(super) mod marker {
+    pub(in crate::typed) const MAP_16: u8 = 0xde;
+    pub(in crate::typed) const NIL: u8 = 0xc0;
     pub(super) const FALSE: u8 = 0xc2;
     pub(super) const TRUE: u8 = 0xc3;
     pub(super) const FLOAT_64: u8 = 0xcb;
@@ -79,7 +80,7 @@ impl<'b> Value<'_, 'b> {
 }
 
 /// Returns the bytes of a text of less than 256 bytes, and the remaining input.
-fn split_text(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split_text(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     match bytes {
         [short @ 0xa0..0xc0, rest @ ..] => rest.split_at_checked(usize::from(short & 0x1f)),
         [marker::TEXT_8, len, rest @ ..] => rest.split_at_checked(usize::from(*len)),

@@ -26,6 +26,8 @@ pub enum Defect {
     CallersValueIndexed,
     /// The end of a compound key is parsed as if it were escaped.
     KeyEndParsed,
+    /// An update erases the fields that its type does not know.
+    UnknownFieldsErased,
 }
 
 #[cfg(debug_assertions)]
