@@ -2,7 +2,7 @@
 //!
 //! Some types are written and then read as another value, or not at all: an omitted field without a default, or binary
 //! values below serde's `flatten`, `untagged` and `tag`, which cannot represent them. Only reading the record back
-//! detects this. That happens once for each place in a type that has such a construct: see [`Places`].
+//! detects this.
 //!
 //! `Vec<u8>` is written as bytes, unless the type cannot read them.
 
@@ -16,6 +16,8 @@ use serde::ser::{
     Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
+
+use super::Collection;
 
 /// A construct that may not survive a round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,44 +34,36 @@ pub(super) enum Doubt {
 
 const DOUBTS: usize = 4;
 
-/// A doubt, and the field that it is about.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
-    /// Unique among the places of the type.
-    id: u64,
-    pub(super) doubt: Doubt,
-    pub(super) field: &'static str,
-}
-
-/// The places in a type that have been read back.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Places(Vec<u64>);
-
-impl Places {
-    /// Adds places that have been read back. The fields that a flattened struct omits are never known.
-    pub(super) fn add(&mut self, places: &[Place]) {
-        let lasting = places.iter().filter(|place| place.doubt != Doubt::Flattened);
-        for id in lasting.map(|place| place.id) {
-            if !self.0.contains(&id) {
-                self.0.push(id);
-            }
-        }
-    }
-}
-
 /// The doubts collected while a record is written.
-pub(super) struct Notes<'p> {
-    known: &'p Places,
+pub(super) struct Notes {
     pub(super) writes_bytes: bool,
-    /// Places that are not known yet.
-    pub(super) new: RefCell<Vec<Place>>,
+    computed: &'static [&'static str],
     counts: Cell<[u32; DOUBTS]>,
+    /// Each doubt with its field. They are collected only for an error message.
+    places: Option<RefCell<Vec<(Doubt, &'static str)>>>,
 }
 
-impl<'p> Notes<'p> {
+impl Notes {
     /// Begins to write a record; `writes_bytes` says whether `Vec<u8>` is written as bytes.
-    pub(super) fn new(known: &'p Places, writes_bytes: bool) -> Self {
-        Self { known, writes_bytes, new: RefCell::default(), counts: Cell::default() }
+    pub(super) fn new<T: Collection>(writes_bytes: bool) -> Self {
+        let computed = T::COMPUTED_FIELDS.unwrap_or_default();
+        Self { writes_bytes, computed, counts: Cell::default(), places: None }
+    }
+
+    /// Returns the fields of a record that have a doubt.
+    pub(super) fn fields_with<T: Collection>(&self, doubt: Doubt, record: &T) -> Vec<&'static str> {
+        let notes = Self { places: Some(RefCell::default()), ..Self::new::<T>(self.writes_bytes) };
+        let _has_succeeded_before = notes.write(record, &mut Vec::new());
+        let places = notes.places.unwrap_or_default().take().into_iter();
+        places.filter(|(found, _)| *found == doubt).map(|(_, field)| field).collect()
+    }
+
+    /// Returns whether a top-level field has `skip_deserializing`. `rename_all` changes only the case and the separators.
+    pub(super) fn is_computed(&self, name: &str) -> bool {
+        fn letters(name: &str) -> impl Iterator<Item = u8> {
+            name.bytes().filter(|byte| !b"_-".contains(byte)).map(|byte| byte.to_ascii_lowercase())
+        }
+        self.computed.iter().any(|computed| letters(computed).eq(letters(name)))
     }
 
     /// Returns how often a doubt occurred. A record that is read back has the same counts.
@@ -87,7 +81,7 @@ impl<'p> Notes<'p> {
             rmp_serde::Serializer::new(out).with_struct_map().with_bytes(BytesMode::ForceIterables);
         record.serialize(Noting {
             inner: &mut inner,
-            at: At { notes: self, path: 0, field: "", in_some: false },
+            at: At { notes: self, top: "", field: "", in_some: false },
         })
     }
 }
@@ -95,9 +89,9 @@ impl<'p> Notes<'p> {
 /// The position of a value in its record.
 #[derive(Clone, Copy)]
 struct At<'n> {
-    notes: &'n Notes<'n>,
-    /// A hash of the enclosing fields and variants.
-    path: u64,
+    notes: &'n Notes,
+    /// The enclosing top-level field.
+    top: &'static str,
     field: &'static str,
     in_some: bool,
 }
@@ -105,31 +99,29 @@ struct At<'n> {
 impl At<'_> {
     #[cold]
     fn note(self, doubt: Doubt) {
-        let Notes { known, new, counts, .. } = self.notes;
+        if self.notes.is_computed(self.top) {
+            return;
+        }
+        let Notes { counts, places, .. } = self.notes;
         let mut sums = counts.get();
         if let Some(count) = sums.get_mut(doubt as usize) {
             *count += 1;
         }
         counts.set(sums);
-        let id = step(self.path, doubt as u64);
-        let mut new = new.borrow_mut();
-        if !known.0.contains(&id) && new.iter().all(|place| place.id != id) {
-            new.push(Place { id, doubt, field: self.field });
+        if let Some(places) = places {
+            places.borrow_mut().push((doubt, self.field));
         }
     }
 
-    fn below(self, step_to: u64) -> Self {
-        Self { path: step(self.path, step_to), in_some: false, ..self }
+    #[inline]
+    fn below(self) -> Self {
+        Self { in_some: false, ..self }
     }
 
-    /// Returns the place of a field. Its name is compared by its address, which lasts as long as the program.
+    #[inline]
     fn field(self, name: &'static str) -> Self {
-        Self { field: name, ..self.below(name.as_ptr().addr() as u64) }
+        Self { top: if self.top.is_empty() { name } else { self.top }, field: name, ..self.below() }
     }
-}
-
-fn step(path: u64, to: u64) -> u64 {
-    (path.rotate_left(23) ^ to).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 /// Writes a value and notes its doubts.
@@ -248,7 +240,7 @@ impl<'n, S: Serializer> Serializer for Noting<'n, S> {
         variant: &'static str,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        let at = self.at.below(index.into());
+        let at = self.at.below();
         self.inner.serialize_newtype_variant(name, index, variant, &Below { value, at })
     }
 
@@ -273,12 +265,12 @@ impl<'n, S: Serializer> Serializer for Noting<'n, S> {
 
     #[inline]
     fn serialize_seq(self, len: Option<usize>) -> Result<Self::SerializeSeq, S::Error> {
-        Ok(Parts { inner: self.inner.serialize_seq(len)?, at: self.at.below(0) })
+        Ok(Parts { inner: self.inner.serialize_seq(len)?, at: self.at.below() })
     }
 
     #[inline]
     fn serialize_tuple(self, len: usize) -> Result<Self::SerializeTuple, S::Error> {
-        Ok(Parts { inner: self.inner.serialize_tuple(len)?, at: self.at.below(0) })
+        Ok(Parts { inner: self.inner.serialize_tuple(len)?, at: self.at.below() })
     }
 
     fn serialize_tuple_struct(
@@ -286,7 +278,7 @@ impl<'n, S: Serializer> Serializer for Noting<'n, S> {
         name: &'static str,
         len: usize,
     ) -> Result<Self::SerializeTupleStruct, S::Error> {
-        Ok(Parts { inner: self.inner.serialize_tuple_struct(name, len)?, at: self.at.below(0) })
+        Ok(Parts { inner: self.inner.serialize_tuple_struct(name, len)?, at: self.at.below() })
     }
 
     fn serialize_tuple_variant(
@@ -296,7 +288,7 @@ impl<'n, S: Serializer> Serializer for Noting<'n, S> {
         variant: &'static str,
         len: usize,
     ) -> Result<Self::SerializeTupleVariant, S::Error> {
-        let at = self.at.below(index.into());
+        let at = self.at.below();
         let inner = self.inner.serialize_tuple_variant(name, index, variant, len)?;
         Ok(Parts { inner, at })
     }
@@ -305,7 +297,7 @@ impl<'n, S: Serializer> Serializer for Noting<'n, S> {
         if len.is_none() {
             self.at.note(Doubt::Flattened);
         }
-        Ok(Parts { inner: self.inner.serialize_map(len)?, at: self.at.below(0) })
+        Ok(Parts { inner: self.inner.serialize_map(len)?, at: self.at.below() })
     }
 
     #[inline]
@@ -325,7 +317,7 @@ impl<'n, S: Serializer> Serializer for Noting<'n, S> {
         variant: &'static str,
         len: usize,
     ) -> Result<Self::SerializeStructVariant, S::Error> {
-        let at = self.at.below(index.into());
+        let at = self.at.below();
         let inner = self.inner.serialize_struct_variant(name, index, variant, len)?;
         Ok(Parts { inner, at })
     }
@@ -390,7 +382,7 @@ impl<C: SerializeMap> SerializeMap for Parts<'_, C> {
     type Error = C::Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), C::Error> {
-        self.inner.serialize_key(&Below { value: key, at: self.at.below(1) })
+        self.inner.serialize_key(&Below { value: key, at: self.at.below() })
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), C::Error> {

@@ -1,17 +1,14 @@
 //! Writing the fields of a record, and reading them back where a type may not be able to.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicUsize, Ordering},
-};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use arc_swap::{ArcSwap, Guard};
 use prkdb_types::{ErrorCode, record::Key};
 
 use super::{
     Collection, decode,
-    encode::{Doubt, Notes, Place, Places},
+    encode::{Doubt, Notes},
     error::refused,
+    fields,
     planted::planted,
     schema::{Schema, declared_values},
 };
@@ -23,8 +20,6 @@ const FIRST_RECORDS: usize = 64;
 /// The results of read-back checks for a type.
 #[derive(Default)]
 pub(super) struct Writing {
-    /// The places that were read back.
-    places: ArcSwap<Places>,
     /// Whether the type cannot read `Vec<u8>` as bytes.
     has_no_bytes: AtomicBool,
     /// Number of records that were read back.
@@ -33,57 +28,34 @@ pub(super) struct Writing {
     has_differed: AtomicBool,
 }
 
-/// The places that were read back, loaded once for all records of a call.
-pub(super) type KnownPlaces = Guard<Arc<Places>>;
-
-impl Writing {
-    pub(super) fn known_places(&self) -> KnownPlaces {
-        self.places.load()
-    }
-}
-
 impl<T: Collection> Schema<T> {
-    /// Appends the fields of a record.
+    /// Appends the fields of a record. Returns the record as it will be read, unless its key and its index values are known to
+    /// stay the same. `has_closures`: an index may depend on any field.
+    ///
+    /// # Errors
+    /// `invalid_argument` if the record would not be read back as it is.
     pub(super) fn put_fields(
         &self,
         record: &T,
-        known: &mut KnownPlaces,
-        out: &mut Vec<u8>,
-    ) -> Result<(), DbError> {
-        let begin = out.len();
-        let has_no_bytes = self.writing.has_no_bytes.load(Ordering::Relaxed);
-        let outcome = self.put_fields_as(record, !has_no_bytes, known, out);
-        if outcome.is_ok() || has_no_bytes {
-            return outcome;
-        }
-        out.truncate(begin);
-        if self.put_fields_as(record, false, known, out).is_err() {
-            return outcome;
-        }
-        self.writing.has_no_bytes.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Returns a record as it will be read, unless its key and its index values are known to stay the same.
-    /// `has_closures`: an index may depend on any field.
-    ///
-    /// # Errors
-    /// `invalid_argument` if the record would be read with another key.
-    pub(super) fn as_read_back(
-        &self,
-        record: &T,
-        (key, stored): (&[u8], &[u8]),
         has_closures: bool,
+        out: &mut Vec<u8>,
     ) -> Result<Option<T>, DbError> {
-        let Writing { read_back, has_differed, .. } = &self.writing;
+        let Writing { has_no_bytes, read_back, has_differed } = &self.writing;
         let is_early = read_back.load(Ordering::Relaxed) < FIRST_RECORDS;
         let is_exact = T::HAS_EXACT_FIELDS && !has_differed.load(Ordering::Relaxed);
-        if is_exact && !is_early && !has_closures || planted!(CallersValueIndexed) {
+        let is_trusted = is_exact && !is_early && !has_closures;
+        let writes_bytes = !has_no_bytes.load(Ordering::Relaxed);
+        let begin = out.len();
+        let written = write(record, writes_bytes, is_trusted, out).or_else(|problem| {
+            out.truncate(begin);
+            let as_numbers = writes_bytes.then(|| write(record, false, false, out).ok()).flatten();
+            has_no_bytes.fetch_or(as_numbers.is_some(), Ordering::Relaxed);
+            as_numbers.ok_or_else(|| not_stored(record, &problem))
+        });
+        let Some(read) = written?.filter(|_| !planted!(CallersValueIndexed)) else {
             return Ok(None);
-        }
-        let unreadable = |error| not_stored(record, &format!("it could not be read back: {error}"));
-        let read = self.record(key, stored).map_err(unreadable)?;
-        let has_same_key = read.id().record_key() == key;
+        };
+        let has_same_key = read.id().record_key() == record.id().record_key();
         if !has_same_key || is_early && declared_values(&read) != declared_values(record) {
             has_differed.store(true, Ordering::Relaxed);
         }
@@ -99,33 +71,6 @@ impl<T: Collection> Schema<T> {
         }
         Ok(Some(read))
     }
-
-    fn put_fields_as(
-        &self,
-        record: &T,
-        writes_bytes: bool,
-        known: &mut KnownPlaces,
-        out: &mut Vec<u8>,
-    ) -> Result<(), DbError> {
-        let begin = out.len();
-        let notes = Notes::new(known, writes_bytes);
-        notes.write(record, out).map_err(|error| not_stored(record, &error.to_string()))?;
-        let new = notes.new.take();
-        if new.is_empty() {
-            return Ok(());
-        }
-        let written = out.get(begin..).unwrap_or_default();
-        if let Some(problem) = problem_of::<T>(written, &notes, &new) {
-            return Err(not_stored(record, &problem));
-        }
-        self.writing.places.rcu(|known| {
-            let mut known = Places::clone(known);
-            known.add(&new);
-            known
-        });
-        *known = self.writing.known_places();
-        Ok(())
-    }
 }
 
 fn not_stored<T: Collection>(record: &T, problem: &str) -> DbError {
@@ -134,39 +79,89 @@ fn not_stored<T: Collection>(record: &T, problem: &str) -> DbError {
     refused(ErrorCode::InvalidArgument, message)
 }
 
-/// Reads a record back. Returns the problem, if there is one.
-fn problem_of<T: Collection>(written: &[u8], notes: &Notes<'_>, new: &[Place]) -> Option<String> {
-    let record: T = match decode::read(written) {
-        Ok(record) => record,
-        Err(error) => {
-            let help = if new.iter().any(|place| place.doubt == Doubt::Binary) {
-                "serde's `flatten`, `untagged` and `tag` cannot read bytes and integers of 128 bits"
-            } else {
-                "add #[serde(default)] to each field that has `skip_serializing_if`"
-            };
-            return Some(format!("its type could not read it: {error}. Hint: {help}"));
+/// Appends a record, and reads it back unless it `is_trusted`.
+fn write<T: Collection>(
+    record: &T,
+    writes_bytes: bool,
+    is_trusted: bool,
+    out: &mut Vec<u8>,
+) -> Result<Option<T>, String> {
+    let begin = out.len();
+    let notes = Notes::new::<T>(writes_bytes);
+    notes.write(record, out).map_err(|error| error.to_string())?;
+    // A type that seems exact has these only with a hand-written `Serialize`.
+    let irregular = notes.count(Doubt::LeftOut)
+        + notes.count(Doubt::NoneInSome)
+        + notes.count(Doubt::Flattened);
+    if is_trusted && irregular == 0 {
+        return Ok(None);
+    }
+    read_back(record, out.get(begin..).unwrap_or_default(), &notes).map(Some)
+}
+
+/// Reads a record back and encodes it again. The error describes what would be lost.
+fn read_back<T: Collection>(record: &T, written: &[u8], notes: &Notes) -> Result<T, String> {
+    let read: T = decode::read(written).map_err(|error| {
+        format!("it could not be read back: {error}. Hint: {}", unreadable_hint(notes))
+    })?;
+    let again = Notes::new::<T>(notes.writes_bytes);
+    let mut rewritten = Vec::with_capacity(written.len());
+    again.write(&read, &mut rewritten).map_err(|error| error.to_string())?;
+    if written != rewritten
+        && let Some(name) = unread_field::<T>(written, &rewritten, notes)
+    {
+        return Err(format!(
+            "serde writes the field `{name}`, but does not read that name: rename the field in both directions, or add #[serde(alias = \"{name}\")]"
+        ));
+    }
+    for (doubt, problem) in [
+        (Doubt::LeftOut, "is left out by `skip_serializing_if`, and its default is another value"),
+        (Doubt::NoneInSome, "is `Some(None)`, which is read as `None`: use an enum instead"),
+        (
+            Doubt::Binary,
+            "is read as another value: serde's `flatten`, `untagged` and `tag` do not support bytes and integers of 128 bits",
+        ),
+    ] {
+        let is_lost = again.count(doubt) < notes.count(doubt);
+        let is_gained = doubt == Doubt::Binary && again.count(doubt) > notes.count(doubt);
+        if is_lost || is_gained {
+            let mut fields = notes.fields_with(doubt, if is_lost { record } else { &read });
+            fields.dedup();
+            return Err(format!("`{}` {problem}", fields.join("`, `")));
         }
-    };
-    let (none, mut scratch) = (Places::default(), Vec::with_capacity(written.len()));
-    let again = Notes::new(&none, notes.writes_bytes);
-    again.write(&record, &mut scratch).err().map(|error| error.to_string()).or_else(|| {
-        let lost = [Doubt::LeftOut, Doubt::Binary, Doubt::NoneInSome]
-            .into_iter()
-            .find(|doubt| notes.count(*doubt) != again.count(*doubt))?;
-        let mut fields: Vec<&str> =
-            new.iter().filter(|place| place.doubt == lost).map(|place| place.field).collect();
-        fields.dedup();
-        let fields = fields.join("`, `");
-        Some(match lost {
-            Doubt::NoneInSome => format!(
-                "`{fields}` is `Some(None)`, which is read as `None`: use an enum instead"
-            ),
-            Doubt::LeftOut => format!(
-                "`{fields}` is left out by `skip_serializing_if`, and its default is another value"
-            ),
-            Doubt::Binary | Doubt::Flattened => format!(
-                "`{fields}` is read as another value: serde's `flatten`, `untagged` and `tag` do not support bytes and integers of 128 bits"
-            ),
-        })
-    })
+    }
+    Ok(read)
+}
+
+fn unreadable_hint(notes: &Notes) -> String {
+    let mut hints = Vec::new();
+    if notes.count(Doubt::LeftOut) + notes.count(Doubt::Flattened) > 0 {
+        hints.push("add #[serde(default)] to each field that has `skip_serializing_if`");
+    }
+    if notes.count(Doubt::Binary) > 0 {
+        hints.push(
+            "serde's `flatten`, `untagged` and `tag` cannot read bytes and integers of 128 bits",
+        );
+    }
+    hints.push(
+        "remove `skip_serializing` and `rename(serialize = ..)` from fields that must be stored",
+    );
+    hints.join("; ")
+}
+
+/// Returns a field whose value is lost, because it is written under a name that the type does not read. Other fields are not
+/// compared, because sets and maps have no stable order.
+fn unread_field<'b, T: Collection>(
+    written: &'b [u8],
+    rewritten: &[u8],
+    notes: &Notes,
+) -> Option<&'b str> {
+    let accepted = T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>())?;
+    let rewritten = fields::split(rewritten)?;
+    let lost = fields::split(written)?.into_iter().find(|field| {
+        !accepted.contains(&field.name)
+            && !notes.is_computed(field.name)
+            && rewritten.iter().all(|other| other.bytes != field.bytes)
+    });
+    lost.map(|field| field.name)
 }

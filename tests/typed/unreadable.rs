@@ -222,3 +222,64 @@ fn a_record_that_cannot_be_read_is_named_replaced_and_removed() {
     assert_eq!(found.map(|article| article.id), Some(2));
     assert_clean(&db);
 }
+
+#[test]
+fn field_that_is_written_under_an_unread_name_is_refused_unless_it_is_computed() {
+    #[derive(Collection, Serialize, Deserialize, Debug, Default)]
+    #[serde(rename_all(serialize = "camelCase"))]
+    struct Profile {
+        id: u64,
+        display_name: Option<String>,
+        #[serde(skip_deserializing)]
+        last_seen: Option<uuid::Uuid>,
+        #[serde(skip_deserializing, rename(serialize = "n"))]
+        count: u8,
+    }
+    assert_refused(
+        &Profile { display_name: Some("Ada".into()), ..Profile::default() },
+        &["`displayName`"],
+    );
+    let computed = Profile { last_seen: Some(uuid::Uuid::max()), count: 1, ..Profile::default() };
+    let (_dir, db) = fresh();
+    db.put(&computed).wait().unwrap();
+}
+
+#[test]
+fn refusal_of_a_field_that_is_never_written_names_its_attribute() {
+    #[derive(Collection, Serialize, Deserialize, Debug)]
+    struct Login {
+        id: u64,
+        #[serde(skip_serializing)]
+        password: String,
+    }
+    assert_refused(
+        &Login { id: 1, password: "x".into() },
+        &["`password`", "remove `skip_serializing`"],
+    );
+}
+
+// Only the first record with each construct was read back.
+#[test]
+fn every_record_is_checked_for_another_untagged_variant() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Size {
+        Small {
+            count: u8,
+        },
+        Large {
+            count: u64,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            unit: Option<u8>,
+        },
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    struct Parcel {
+        id: u64,
+        size: Size,
+    }
+    let (_dir, db) = fresh();
+    let put = |count| db.put(&Parcel { id: 1, size: Size::Large { count, unit: None } }).wait();
+    put(1000).unwrap();
+    assert_eq!(put(1).unwrap_err().code().name(), "invalid_argument");
+}
