@@ -67,7 +67,7 @@ fn review_records<T: Collection>(
     let has_other_key = !fields.is_empty() && !T::KEY_FIELDS.is_empty() && fields != T::KEY_FIELDS;
     // Releases before 0.1.6 indexed the caller's values, which serde may have stored differently.
     let may_be_wrong = !T::HAS_EXACT_FIELDS && !indexes.is_reviewed;
-    let reads_all = has_other_key || may_be_wrong || indexes.schema.version < schema.version;
+    let reads_all = has_other_key || may_be_wrong || indexes.schema.version != schema.version;
     let ready = indexes.declared.iter().flatten().filter(|index| index.is_ready);
     let ready: BTreeSet<u16> = ready.map(|index| index.number).collect();
     let (mut outdated, mut bytes) = (BTreeSet::new(), 0);
@@ -138,8 +138,8 @@ fn with_upgrade_hint(error: DbError) -> DbError {
     refused(error.code(), message)
 }
 
-/// Refuses a new version of a type that cannot read or index all stored records. This runs before the version
-/// is stored, so that the previous release of the program can still open the collection and correct the records.
+/// Refuses another version of a type that cannot read or index all stored records. An older version passes until a record of
+/// the newer version is written, so a failed upgrade does not have to be undone.
 pub(super) fn check_upgrade<T: Collection>(
     schema: &Schema<T>,
     view: &dyn View,

@@ -283,3 +283,26 @@ fn every_record_is_checked_for_another_untagged_variant() {
     put(1000).unwrap();
     assert_eq!(put(1).unwrap_err().code().name(), "invalid_argument");
 }
+
+// The build of the index stopped at the unreadable record.
+#[test]
+fn new_unique_index_is_enforced_behind_an_unreadable_record() {
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "codes")]
+    struct Wide {
+        id: u64,
+        code: u64,
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "codes")]
+    struct Narrow {
+        id: u64,
+        #[index(unique)]
+        code: u8,
+    }
+    let (dir, db) = fresh();
+    db.insert_batch(&[Wide { id: 1, code: 1000 }, Wide { id: 2, code: 7 }]).wait().unwrap();
+    drop(db);
+    let refused = open(&dir).insert(&Narrow { id: 3, code: 7 }).wait().unwrap_err();
+    assert_eq!(refused.code().name(), "unique_violation");
+}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prkdb_types::ErrorCode;
 
 use super::Draft;
 use crate::{
@@ -37,7 +38,10 @@ impl Draft {
                     self.notify_deleted::<T>(old.record.id().text().into());
                 }
             }
-            Err(error) if is_unreadable(&error) => self.remove_entries_of(schema, key)?,
+            // A record of a newer release does not prevent a rollback after it has expired.
+            Err(error) if is_unreadable(&error) || error.code() == ErrorCode::FutureVersion => {
+                self.remove_entries_of(schema, key)?;
+            }
             Err(error) => return Err(error),
         }
         self.set(space, key.clone(), None, None);
