@@ -14,7 +14,7 @@ use super::{
     indexes::take_number,
     lookup::{IndexReader, ValueSource, exactly, no_such_index},
     port::View,
-    schema::{ClosureValues, Schema, Stored},
+    schema::{Closure, ClosureValues, Schema, Stored},
 };
 use crate::db::{DbError, Reply};
 
@@ -100,15 +100,13 @@ impl Store {
         Reply::on_thread("create-index", move || {
             store.open(&schema)?;
             let _one_at_a_time = schema.opening.lock().unwrap_or_else(PoisonError::into_inner);
-            let closure = schema.add_closure(values);
+            let closure =
+                schema.add_closure(Closure { name: name.clone(), kind: kind.to_string(), values });
             let is_replaced = |index: &StoredIndex| {
                 index.closure != 0 && index.name == name && index.kind == kind.to_string()
             };
-            let mut replaced = Vec::new();
             let stored = store.change_schema(&schema, |stored| {
                 let mut stored = stored.cloned().unwrap_or_default();
-                let old = stored.indexes.iter().filter(|index| is_replaced(index));
-                replaced = old.map(|index| index.closure).collect();
                 stored.indexes.retain(|index| !is_replaced(index));
                 let number = take_number(T::DESCRIPTOR.name, &mut stored.next_number)?;
                 let (name, kind) = (name.clone(), kind.to_string());
@@ -122,7 +120,7 @@ impl Store {
                 Ok(Some(stored))
             })?;
             store.build_indexes(&schema, &stored)?;
-            replaced.into_iter().for_each(|closure| schema.remove_closure(closure));
+            schema.remove_replaced_closures(closure);
             store.remove_garbage::<T>(&stored)
         })
     }
@@ -181,9 +179,9 @@ fn made_index<'a, T: Collection>(
     let made: Vec<_> = indexes.collect();
     let known = || made.iter().map(|(index, ..)| index.name.as_str()).collect::<Vec<_>>();
     let found = made.iter().find(|(index, ..)| index.name == name);
-    let Some((_, active, closure)) =
-        found.and_then(|(index, active)| Some((index, active, schema.closure(index.closure)?)))
-    else {
+    let Some((_, active, closure)) = found.and_then(|(index, active)| {
+        Some((index, active, schema.closure(schema.own_closure(index)?)?))
+    }) else {
         return Err(no_such_index::<T>(name, &known()));
     };
     if !active.is_ready {

@@ -102,7 +102,8 @@ impl Store {
                 Ok(())
             })?;
             if !is_there {
-                return Ok(Some(None));
+                // Another process may have dropped the index, or rebuilt it under another number.
+                return Ok((!self.0.is_shared()).then_some(None));
             }
             let Some(record) = found else { return Ok(None) };
             if !is_same(&record, entry) {

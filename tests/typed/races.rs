@@ -115,3 +115,38 @@ async fn every_task_that_adds_one_adds_one() {
     assert_eq!(person.visits, TASKS as u64);
     assert!(runs.load(Ordering::Relaxed) >= TASKS);
 }
+
+#[test]
+fn second_process_never_leaves_an_index_that_misses_records() {
+    #[derive(Collection, serde::Serialize, serde::Deserialize, Debug)]
+    #[collection(name = "pages")]
+    struct Page {
+        id: u64,
+        #[index(unique)]
+        text: String,
+    }
+    #[derive(Collection, serde::Serialize, serde::Deserialize)]
+    #[collection(name = "pages")]
+    struct Unindexed {
+        id: u64,
+    }
+    let storage = std::sync::Arc::new(MemoryStorage::new());
+    let process = || IndexedStorage::new(std::sync::Arc::clone(&storage));
+    let index = |store: &IndexedStorage, name| {
+        store.create_text_index::<Page, _>(name, |page| &page.text).wait().unwrap();
+    };
+    let [first, second] = [process(), process()];
+    index(&first, "shared");
+    index(&second, "own");
+    index(&second, "shared");
+    first.put(&Page { id: 1, text: "word".into() }).wait().unwrap();
+    assert_eq!(second.search::<Page>("shared", "word").wait().unwrap().len(), 1);
+    assert_eq!(
+        second.search::<Page>("own", "word").wait().unwrap_err().code().name(),
+        "no_such_index"
+    );
+
+    process().open_collection::<Unindexed>().wait().unwrap();
+    first.query_unique_by::<Page>("text", "word").wait().unwrap_err();
+    assert_eq!(first.delete::<Page>(&1).wait().unwrap_err().code().name(), "collection_exists");
+}

@@ -148,6 +148,10 @@ impl AdapterPort {
 }
 
 impl Port for AdapterPort {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
     fn registry(&self) -> &Registry {
         &self.registry
     }
