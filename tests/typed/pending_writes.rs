@@ -1,6 +1,10 @@
 //! Writes take effect in the order of their calls, whether or not their replies are awaited.
 
-use std::sync::{Arc, mpsc};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+    mpsc,
+};
 
 use prkdb::prelude::*;
 use prkdb_types::adapter::{
@@ -17,11 +21,16 @@ use super::{fresh, open};
 pub(crate) struct Gated {
     storage: MemoryStorage,
     is_open: watch::Sender<bool>,
+    commits_left: AtomicUsize,
 }
 
 impl Default for Gated {
     fn default() -> Self {
-        Self { storage: MemoryStorage::new(), is_open: watch::Sender::new(true) }
+        Self {
+            storage: MemoryStorage::new(),
+            is_open: watch::Sender::new(true),
+            commits_left: usize::MAX.into(),
+        }
     }
 }
 
@@ -35,6 +44,10 @@ impl Drop for ClosedGate<'_> {
 }
 
 impl Gated {
+    pub(crate) fn fail_after(&self, commits: usize) {
+        self.commits_left.store(commits, Relaxed);
+    }
+
     pub(crate) fn close_gate(&self) -> ClosedGate<'_> {
         self.is_open.send_replace(false);
         ClosedGate(self)
@@ -53,6 +66,13 @@ impl StorageAdapter for Gated {
     fn apply(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Applied, AdapterError>> {
         Box::pin(async {
             self.is_open.subscribe().wait_for(|is_open| *is_open).await.map(drop).unwrap();
+            if self.commits_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
+            {
+                return Err(AdapterError::Refused {
+                    code: prkdb_types::ErrorCode::Io,
+                    message: "an injected failure".into(),
+                });
+            }
             self.storage.apply(batch).await
         })
     }

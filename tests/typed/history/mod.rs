@@ -1,7 +1,8 @@
 //! Random histories of a program: writes that are awaited late or never, transactions, expiry, clock steps, and releases
-//! with other types. After each step, every query equals a filtered scan of a plain map, and `verify` finds nothing.
+//! with other types, which can fail during their start or overlap.
+//! After each step, every query equals a filtered scan of a plain map, and `verify` finds nothing.
 //!
-//! `PRKDB_SEEDS` sets the number of seeds of each store.
+//! `PRKDB_SEEDS` sets the number of seeds of each store, and `PRKDB_SEED` the first.
 
 mod rows;
 mod run;
@@ -25,6 +26,15 @@ use crate::pending_writes::Gated;
 
 impl Place for Arc<Gated> {
     fn open(&mut self, clock: &Arc<ManualClock>) -> Store {
+        self.open_failing(clock, usize::MAX)
+    }
+
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn open_failing(&mut self, clock: &Arc<ManualClock>, commits: usize) -> Store {
+        self.fail_after(commits);
         Store::clone(&IndexedStorage::with_clock(Self::clone(self), Arc::clone(clock) as _))
     }
 
@@ -36,12 +46,21 @@ impl Place for Arc<Gated> {
 
 struct Engine(TempDir);
 
+impl Engine {
+    fn builder(&self, clock: &Arc<ManualClock>) -> prkdb::db::Builder {
+        let builder = PrkDb::builder().with_data_dir(self.0.path().join("data"));
+        builder.with_durability(Durability::Relaxed).with_clock(Arc::clone(clock) as _)
+    }
+}
+
 impl Place for Engine {
     fn open(&mut self, clock: &Arc<ManualClock>) -> Store {
-        let builder = PrkDb::builder().with_data_dir(self.0.path().join("data"));
-        let builder =
-            builder.with_durability(Durability::Relaxed).with_clock(Arc::clone(clock) as _);
-        Store::clone(&builder.build().unwrap())
+        Store::clone(&self.builder(clock).build().unwrap())
+    }
+
+    /// The first commit that adds a key fails.
+    fn open_failing(&mut self, clock: &Arc<ManualClock>, _commits: usize) -> Store {
+        Store::clone(&self.builder(clock).with_index_memory(1).build().unwrap())
     }
 
     fn ignores_clock_steps(&self) -> bool {
@@ -50,7 +69,9 @@ impl Place for Engine {
 }
 
 fn seeds(default: u64) -> Range<u64> {
-    0..std::env::var("PRKDB_SEEDS").map_or(default, |count| count.parse().unwrap())
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let first = number("PRKDB_SEED").unwrap_or(0);
+    first..first + number("PRKDB_SEEDS").unwrap_or(default)
 }
 
 fn on_an_adapter(mut seeds: Range<u64>) -> Result<(), String> {
@@ -70,10 +91,18 @@ fn engine_equals_a_map() {
 #[test]
 #[expect(clippy::print_stderr, reason = "--nocapture shows which seed finds each defect")]
 fn planted_defects_are_found() {
-    use Defect::{CallersValueIndexed, EmptyWriteUnchecked, KeyEndParsed, QueueOvertaken};
-    for defect in [QueueOvertaken, EmptyWriteUnchecked, CallersValueIndexed, KeyEndParsed] {
+    use Defect::{
+        CallersValueIndexed, EmptyWriteUnchecked, KeyEndParsed, QueueOvertaken, UnknownFieldsErased,
+    };
+    for defect in [
+        QueueOvertaken,
+        EmptyWriteUnchecked,
+        CallersValueIndexed,
+        KeyEndParsed,
+        UnknownFieldsErased,
+    ] {
         let _planted = plant(defect);
-        let Err(finding) = on_an_adapter(0..30) else { panic!("{defect:?} is not found") };
+        let Err(finding) = on_an_adapter(0..100) else { panic!("{defect:?} is not found") };
         eprintln!("{defect:?}: {finding}");
     }
 }

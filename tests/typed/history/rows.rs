@@ -31,6 +31,11 @@ impl Row {
         }
     }
 
+    /// Returns the note that a release with such a field writes.
+    pub(crate) fn note(&self) -> Option<i64> {
+        Some(self.at_ms).filter(|ms| *ms > 0)
+    }
+
     fn ratio(&self) -> f64 {
         f64::from_bits(self.ratio_bits)
     }
@@ -41,6 +46,51 @@ pub(crate) struct Kept {
     pub(crate) row: Row,
     pub(crate) is_hidden: bool,
     pub(crate) expires_ms: Option<i64>,
+    /// The stored fields `note` and `remark`, which only some releases know.
+    notes: [Option<i64>; 2],
+    /// The record has version 2.
+    pub(crate) is_upgraded: bool,
+}
+
+/// A release of the program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    Plain,
+    /// Adds a unique label, and the field `note`.
+    Unique,
+    /// Has more indexes, and the field `remark` with the alias `note`.
+    Wide,
+    /// Version 2 of `Plain`, with a unique label.
+    Later,
+}
+
+impl Release {
+    pub(crate) fn has_unique_label(self) -> bool {
+        matches!(self, Self::Unique | Self::Later)
+    }
+}
+
+impl Kept {
+    /// Returns the note that a release reads.
+    pub(crate) fn note(&self, release: Release) -> Option<i64> {
+        match release {
+            Release::Plain | Release::Later => None,
+            Release::Unique => self.notes[0],
+            Release::Wide => self.notes[0].or(self.notes[1]),
+        }
+    }
+
+    fn updated(self, row: Row, release: Release) -> Self {
+        let notes = match release {
+            Release::Plain => self.notes,
+            Release::Unique => [row.note(), self.notes[1]],
+            Release::Wide => [None, row.note()],
+            Release::Later => [None; 2],
+        };
+        // Serde stores whole seconds.
+        let row = Row { at_ms: row.at_ms / 1000 * 1000, ..row };
+        Self { row, notes, is_upgraded: release == Release::Later, ..self }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,20 +147,21 @@ impl Rows {
     }
 
     /// Returns the number of records that a write finds, where its call reports that, or the name of its error.
-    pub(crate) fn apply(&mut self, write: Write, is_unique: bool) -> Result<usize, &'static str> {
+    pub(crate) fn apply(&mut self, write: Write, release: Release) -> Result<usize, &'static str> {
         let before = self.kept.clone();
-        let found = self.apply_unchecked(write)?;
-        if is_unique && self.has_duplicate_labels() {
+        let found = self.apply_unchecked(write, release)?;
+        if release.has_unique_label() && self.has_duplicate_labels() {
             self.kept = before;
             return Err("unique_violation");
         }
         Ok(found)
     }
 
-    fn apply_unchecked(&mut self, write: Write) -> Result<usize, &'static str> {
-        // Serde stores whole seconds.
-        let stored = |row: Row| Row { at_ms: row.at_ms / 1000 * 1000, ..row };
-        let new = |row, expires_ms| Kept { row: stored(row), is_hidden: false, expires_ms };
+    fn apply_unchecked(&mut self, write: Write, release: Release) -> Result<usize, &'static str> {
+        let new = |row, expires_ms| {
+            Kept { row, is_hidden: false, expires_ms, notes: [None; 2], is_upgraded: false }
+                .updated(row, release)
+        };
         let kept = &mut self.kept;
         let count = kept.len();
         match write {
@@ -120,7 +171,11 @@ impl Rows {
                 kept.insert(row.id, new(row, Some(self.now_ms + 1000 * i64::from(seconds))));
             }
             Write::Update(row) => {
-                return Ok(kept.get_mut(&row.id).map(|it| it.row = stored(row)).iter().count());
+                return Ok(kept
+                    .get_mut(&row.id)
+                    .map(|it| *it = it.updated(row, release))
+                    .iter()
+                    .count());
             }
             Write::Hide(id, is_hidden) => {
                 return Ok(kept.get_mut(&id).map(|it| it.is_hidden = is_hidden).iter().count());

@@ -11,17 +11,30 @@ use prkdb::{
 use prkdb_testkit::Rng;
 
 use super::{
-    rows::{Question, Rows, Write, random_id},
-    shapes::{PlainBytes, PlainUuid, Shape, UniqueBytes, UniqueUuid, WideBytes, WideUuid},
+    rows::{Question, Release, Rows, Write, random_id},
+    shapes::{
+        LaterBytes, LaterUuid, PlainBytes, PlainUuid, Shape, UniqueBytes, UniqueUuid, WideBytes,
+        WideUuid,
+    },
 };
 
-const RELEASES: usize = 4;
+const RELEASES: usize = 7;
 const STEPS_PER_RELEASE: usize = 5;
 
 /// A kind of store, with its data.
 pub(crate) trait Place {
-    /// Opens the store again. The previous handle was dropped before.
+    /// Opens the store again. The previous handle was dropped before, unless the store [is shared](Place::is_shared).
     fn open(&mut self, clock: &Arc<ManualClock>) -> Store;
+
+    /// Opens the store so that it fails after at most this many commits, if it can.
+    fn open_failing(&mut self, clock: &Arc<ManualClock>, _commits: usize) -> Store {
+        self.open(clock)
+    }
+
+    /// Whether two processes can have the store open.
+    fn is_shared(&self) -> bool {
+        false
+    }
 
     /// Runs calls, and keeps their commits pending meanwhile if it can.
     fn with_pending_commits(&self, calls: &mut dyn FnMut()) {
@@ -89,6 +102,14 @@ struct History<'a> {
     clock: Arc<ManualClock>,
     random: Rng,
     rows: Rows,
+    /// A process that is still running when the next one starts.
+    previous: Option<Process>,
+}
+
+struct Process {
+    store: Store,
+    release: Release,
+    call: fn(&Store, Write) -> Waiting,
 }
 
 impl History<'_> {
@@ -101,7 +122,7 @@ impl History<'_> {
         self.place.with_pending_commits(&mut || {
             for write in &writes {
                 let (reply, expected) =
-                    (call::<T>(store, *write), self.rows.apply(*write, T::HAS_UNIQUE_LABEL));
+                    (call::<T>(store, *write), self.rows.apply(*write, T::RELEASE));
                 if awaits && self.random.below(3) > 0 {
                     pending.push((*write, reply, expected));
                 }
@@ -124,7 +145,7 @@ impl History<'_> {
         let written = matches!(write, Write::Put(row) | Write::Insert(row) if row.id != read || found.is_none());
         if written {
             drop(call::<T>(store, write));
-            let _refused = self.rows.apply(write, T::HAS_UNIQUE_LABEL);
+            let _refused = self.rows.apply(write, T::RELEASE);
         }
         let conflicts = found.is_none() && self.rows.kept.contains_key(&read);
         transaction.delete_key::<T>(&T::key(deleted)).unwrap();
@@ -146,6 +167,8 @@ impl History<'_> {
         let all = self.rows.kept.values().map(|it| it.row).collect();
         same("all records", &rows(store.snapshot().wait().unwrap()), &all)?;
         for (id, kept) in &self.rows.kept {
+            let note = store.get::<T>(&T::key(*id)).wait().unwrap().and_then(|it| it.note());
+            same(("the note of", id), &note, &kept.note(T::RELEASE))?;
             let left = kept
                 .expires_ms
                 .map(|at| Duration::from_millis((at - self.rows.now_ms).unsigned_abs()));
@@ -173,14 +196,59 @@ impl History<'_> {
         same("verify", &store.verify().wait().unwrap().problems, &Vec::new())
     }
 
-    /// Runs one release of the program, which exits with writes that it never awaited.
+    /// Writes with a process that opened the collection before a process of the release `current` did.
+    fn write_with(&mut self, previous: &Process, current: Release) -> Result<(), String> {
+        for _ in 0..4 {
+            let id = random_id(&mut self.random);
+            let write = Write::random(&mut self.random, id);
+            let outcome = (previous.call)(&previous.store, write)().map_err(|it| it.code().name());
+            if previous.release == current || outcome != Err("collection_exists") {
+                same(
+                    ("a second process", write),
+                    &outcome,
+                    &self.rows.apply(write, previous.release),
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates about half of the records that earlier releases have written.
+    fn update_inherited<T: Shape>(&mut self, store: &Store) -> Result<(), String> {
+        self.compare::<T>(store)?;
+        for kept in self.rows.kept.clone().into_values() {
+            if self.random.below(2) == 0 {
+                let write = Write::Update(kept.row);
+                let outcome = call::<T>(store, write)().map_err(|it| it.code().name());
+                same(write, &outcome, &self.rows.apply(write, T::RELEASE))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs one release of the program. It fails during its start, exits with writes that it never awaited, or keeps running.
     fn release<T: Shape>(&mut self) -> Result<(), String> {
+        let previous = self.previous.take();
+        // After the first record of version 2, no other release can run.
+        if self.random.below(6) < if T::RELEASE == Release::Later { 4 } else { 1 } {
+            drop(previous);
+            let store = self.place.open_failing(&self.clock, self.random.below(4));
+            let _may_fail = store.open_collection::<T>().wait();
+            return Ok(());
+        }
         let store = self.place.open(&self.clock);
         let opened = store.open_collection::<T>().wait().map_err(|error| error.code().name());
-        if T::HAS_UNIQUE_LABEL && self.rows.has_duplicate_labels() {
+        if T::RELEASE != Release::Later && self.rows.kept.values().any(|it| it.is_upgraded) {
+            return same("the opening", &opened, &Err("future_version"));
+        }
+        if T::RELEASE.has_unique_label() && self.rows.has_duplicate_labels() {
             return same("the opening", &opened, &Err("unique_violation"));
         }
         same("the opening", &opened, &Ok(()))?;
+        if let Some(previous) = previous {
+            self.write_with(&previous, T::RELEASE)?;
+        }
+        self.update_inherited::<T>(&store)?;
         for _ in 0..STEPS_PER_RELEASE {
             self.compare::<T>(&store)?;
             let wall_ms = self.clock.wall_ms();
@@ -200,6 +268,10 @@ impl History<'_> {
             store.put(&Tick { id: 0 }).wait().unwrap();
         }
         self.compare::<T>(&store)?;
+        if self.place.is_shared() && self.random.below(2) == 0 {
+            self.previous = Some(Process { store, release: T::RELEASE, call: call::<T> });
+            return Ok(());
+        }
         self.burst::<T>(&store, false)
     }
 }
@@ -207,14 +279,17 @@ impl History<'_> {
 /// Runs the history of a seed. Returns the first difference between the store and the map.
 pub(crate) fn run(place: &mut dyn Place, seed: u64) -> Result<(), String> {
     let clock = Arc::new(ManualClock::new(1_800_000_000_000));
-    let mut history = History { place, clock, random: Rng::new(seed), rows: Rows::default() };
+    let mut history =
+        History { place, clock, random: Rng::new(seed), rows: Rows::default(), previous: None };
     for release in 0..RELEASES {
-        let compared = match (seed % 2, history.random.below(3)) {
+        let compared = match (seed % 2, history.random.below(4)) {
             (0, 0) => history.release::<PlainUuid>(),
             (0, 1) => history.release::<UniqueUuid>(),
+            (0, 2) => history.release::<LaterUuid>(),
             (0, _) => history.release::<WideUuid>(),
             (_, 0) => history.release::<PlainBytes>(),
             (_, 1) => history.release::<UniqueBytes>(),
+            (_, 2) => history.release::<LaterBytes>(),
             (_, _) => history.release::<WideBytes>(),
         };
         compared.map_err(|difference| format!("seed {seed}, release {release}: {difference}"))?;

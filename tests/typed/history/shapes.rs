@@ -7,13 +7,14 @@ use prkdb::{prelude::*, typed::Store};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::rows::{Id, Question, Row, Sorting};
+use super::rows::{Id, Question, Release, Row, Sorting};
 
 /// A record type that the model can use.
 pub(crate) trait Shape: Collection {
-    const HAS_UNIQUE_LABEL: bool;
+    const RELEASE: Release;
     fn of(row: &Row) -> Self;
     fn row(&self) -> Row;
+    fn note(&self) -> Option<i64>;
     fn key(id: Id) -> Self::Id;
     fn query<'s>(store: &'s Store, question: &Question) -> Self::Query<'s>;
 }
@@ -53,7 +54,7 @@ impl Tag for Vec<u8> {
 }
 
 macro_rules! shape {
-    ($name:ident, $tag:ty, [$($indexes:tt)*], $is_unique:expr, { $($(#[$more:meta])* $field:ident)? }) => {
+    ($name:ident, $tag:ty, [$($indexes:tt)*], $release:ident, { $($(#[$more:meta])* $field:ident)? } $(, $(#[$alias:meta])? $note:ident)?) => {
         #[derive(Collection, Serialize, Deserialize)]
         #[collection(name = "rows", key(room, tag) $($indexes)*)]
         pub(crate) struct $name {
@@ -66,15 +67,20 @@ macro_rules! shape {
             #[serde(default, skip_serializing_if = "Option::is_none", rename = "name")]
             label: Option<String>,
             $($(#[$more])* $field: u64,)?
+            $($(#[$alias])? $note: Option<i64>,)?
         }
 
         impl Shape for $name {
-            const HAS_UNIQUE_LABEL: bool = $is_unique;
+            const RELEASE: Release = Release::$release;
 
             fn of(row: &Row) -> Self {
                 let ((room, tag), at) = (Self::key(row.id), DateTime::from_timestamp_millis(row.at_ms).unwrap());
                 let (ratio, label) = (f64::from_bits(row.ratio_bits), row.label.map(|it| it.to_string()));
-                Self { room, tag, at, ratio, label, $($field: next_number(),)? }
+                Self { room, tag, at, ratio, label, $($field: next_number(),)? $($note: row.note(),)? }
+            }
+
+            fn note(&self) -> Option<i64> {
+                None$(.or(self.$note))?
             }
 
             fn row(&self) -> Row {
@@ -125,16 +131,35 @@ macro_rules! shape {
 }
 
 macro_rules! family {
-    ($tag:ty: $first:ident, $second:ident, $third:ident) => {
-        shape!($first, $tag, [], false, {});
-        shape!($second, $tag, [, index(fields(ratio)), index(fields(label), unique, sparse)], true, {});
-        shape!($third, $tag, [, index(fields(room, at)), index(fields(room, ratio))], false, {
+    ($tag:ty: $first:ident, $second:ident, $third:ident, $later:ident) => {
+        shape!($first, $tag, [], Plain, {});
+        shape!($second, $tag, [, index(fields(ratio)), index(fields(label), unique, sparse)], Unique, {}, note);
+        shape!($third, $tag, [, index(fields(room, at)), index(fields(room, ratio))], Wide, {
             #[index]
             #[serde(default = "next_number")]
             seen
-        });
+        }, #[serde(alias = "note")] remark);
+        shape!($later, $tag, [, index(fields(label), unique, sparse)], Later, {});
+
+        impl Versioned for $first {
+            const VERSION: u32 = 1;
+            type PreviousVersion = Self;
+
+            fn migrate(old: Self) -> Self {
+                old
+            }
+        }
+
+        impl Versioned for $later {
+            const VERSION: u32 = 2;
+            type PreviousVersion = $first;
+
+            fn migrate(old: $first) -> Self {
+                Self::of(&old.row())
+            }
+        }
     };
 }
 
-family!(Uuid: PlainUuid, UniqueUuid, WideUuid);
-family!(Vec<u8>: PlainBytes, UniqueBytes, WideBytes);
+family!(Uuid: PlainUuid, UniqueUuid, WideUuid, LaterUuid);
+family!(Vec<u8>: PlainBytes, UniqueBytes, WideBytes, LaterBytes);

@@ -21,6 +21,10 @@ struct Storage {
 }
 
 impl Place for Storage {
+    fn is_shared(&self) -> bool {
+        self.name == "sqlite"
+    }
+
     fn open(&mut self, clock: &Arc<ManualClock>) -> Store {
         let storage = crate::each::open(self.name, self.dir.path()).unwrap();
         Store::clone(&IndexedStorage::with_clock(storage, Arc::clone(clock) as _))
