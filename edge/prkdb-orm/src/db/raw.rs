@@ -11,6 +11,10 @@ use crate::{
     sql::{Dialect, Statement},
 };
 
+/// The first words of statements that can begin or end a transaction.
+const TRANSACTION_WORDS: [&str; 10] =
+    ["ABORT", "BEGIN", "CALL", "COMMIT", "END", "PREPARE", "ROLLBACK", "SAVEPOINT", "START", "XA"];
+
 /// A statement and its values.
 #[derive(Debug)]
 #[must_use = "a statement does nothing before `fetch` or `execute`"]
@@ -23,6 +27,9 @@ pub struct Raw {
 impl Session {
     /// Begins a statement in which each `?` stands for a value. For PostgreSQL's operator `?`, write `??`. Text that is
     /// made at run time needs sqlx's `AssertSqlSafe`.
+    ///
+    /// The text must end each transaction that it begins, unless the pool has only one connection. It must not end a
+    /// [`SqlTransaction`](crate::SqlTransaction). Otherwise the call fails, and an open transaction is rolled back.
     pub fn raw(&self, text: impl SqlSafeStr) -> Raw {
         Raw { session: self.clone(), text: text.into_sql_str(), values: Vec::new() }
     }
@@ -51,9 +58,18 @@ impl Raw {
         // The columns of a prepared `SELECT *` would not follow a migration.
         sql.is_cached = false;
         let (mut rest, mut marks) = (self.text.as_str(), 0);
+        let mut is_first_word = true;
         while !rest.is_empty() {
             let token;
             (token, rest) = rest.split_at(token_len(rest, sql.dialect).unwrap_or(rest.len()));
+            if token == ";" {
+                is_first_word = true;
+            } else if token.starts_with(char::is_alphabetic) {
+                let is = |word: &str| token.eq_ignore_ascii_case(word);
+                sql.may_control_transaction |=
+                    is_first_word && TRANSACTION_WORDS.into_iter().any(is) || is("autocommit");
+                is_first_word = false;
+            }
             match token {
                 "?" => {
                     sql.bind(self.values.get(marks).cloned().unwrap_or(Value::NULL));

@@ -64,7 +64,58 @@ impl Lease {
         })
     }
 
-    pub(super) async fn run(&mut self, mut statement: Statement, mode: Mode) -> Result<Output> {
+    /// Runs a statement. If that begins or ends a transaction behind the back of this crate, gives up the connection.
+    pub(super) async fn run(&mut self, statement: Statement, mode: Mode) -> Result<Output> {
+        let Statement { may_control_transaction, is_in_transaction, .. } = statement;
+        let output = self.send(statement, mode).await;
+        // A transaction only accepts a rollback after an error. With one connection, the next call can end what this one began.
+        let needs_no_check = if is_in_transaction {
+            output.is_err()
+        } else {
+            output.is_ok() && self.server.pool.has_one_connection()
+        };
+        if !may_control_transaction || needs_no_check {
+            return output;
+        }
+        let checked = match output {
+            Ok(output) => {
+                Box::pin(self.expect_transaction(is_in_transaction)).await.map(|()| output)
+            }
+            failed => failed,
+        };
+        checked.inspect_err(|_| self.abandon())
+    }
+
+    async fn expect_transaction(&mut self, is_expected: bool) -> Result<()> {
+        let dialect = self.server.dialect;
+        let probe = match dialect {
+            // Fails inside of a transaction.
+            Dialect::Sqlite => "BEGIN; ROLLBACK",
+            // Fails outside of a transaction. Only MariaDB has `@@in_transaction`.
+            Dialect::MySql => "SAVEPOINT prkdb_probe; RELEASE SAVEPOINT prkdb_probe",
+            // The two times are equal only in the first statement of a transaction.
+            Dialect::Postgres => "SELECT WHERE transaction_timestamp() <> statement_timestamp()",
+        };
+        let is_open = match (dialect, self.send(Statement::new(dialect, probe), Mode::Write).await)
+        {
+            (Dialect::Postgres, output) => output?.affected > 0,
+            (_, Err(error)) if error.code() != ErrorCode::InvalidArgument => return Err(error),
+            (Dialect::Sqlite, output) => output.is_err(),
+            (Dialect::MySql, output) => output.is_ok(),
+        };
+        let message = match (is_expected, is_open) {
+            (false, true) => {
+                "the raw statement left a transaction open, which was rolled back; add COMMIT to the same text, or use `begin`"
+            }
+            (true, false) => {
+                "the raw statement has ended the transaction, so earlier writes may be stored; use `commit` or `rollback` instead"
+            }
+            _ => return Ok(()),
+        };
+        Err(SqlError::invalid(message))
+    }
+
+    async fn send(&mut self, mut statement: Statement, mode: Mode) -> Result<Output> {
         let Some(connection) = self.connection.as_mut().filter(|_| !self.is_awaiting_answer) else {
             return Err(SqlError::invalid(
                 "the transaction has ended, or one of its calls was interrupted",

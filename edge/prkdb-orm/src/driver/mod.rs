@@ -93,6 +93,8 @@ pub(crate) trait Connection: Send {
 
 pub(crate) trait Pool: Send + Sync {
     fn connection(&self) -> BoxFuture<'_, sqlx::Result<Box<dyn Connection>>>;
+
+    fn has_one_connection(&self) -> bool;
 }
 
 impl<D: Database> Pool for sqlx::Pool<D>
@@ -101,6 +103,10 @@ where
 {
     fn connection(&self) -> BoxFuture<'_, sqlx::Result<Box<dyn Connection>>> {
         Box::pin(async { Ok(Box::new(self.acquire().await?) as Box<dyn Connection>) })
+    }
+
+    fn has_one_connection(&self) -> bool {
+        self.options().get_max_connections() == 1
     }
 }
 

@@ -70,6 +70,10 @@ pub(super) async fn connect(url: &str, options: SqlOptions) -> sqlx::Result<Box<
 }
 
 impl Pool for Server {
+    fn has_one_connection(&self) -> bool {
+        self.pool.options().get_max_connections() == 1
+    }
+
     fn connection(&self) -> BoxFuture<'_, sqlx::Result<Box<dyn Connection>>> {
         Box::pin(async {
             let connection = self.pool.acquire().await?;

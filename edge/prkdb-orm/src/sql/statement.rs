@@ -21,6 +21,8 @@ pub(crate) struct Statement {
     pub(crate) is_cached: bool,
     /// Whether the connection has an open transaction.
     pub(crate) is_in_transaction: bool,
+    /// Whether the user has written it, and it may begin or end a transaction.
+    pub(crate) may_control_transaction: bool,
     /// Whether the statement timeout is off.
     pub(crate) may_take_long: bool,
     /// The input of PostgreSQL's `COPY`.
@@ -37,6 +39,7 @@ impl Statement {
             at_least: None,
             is_cached: true,
             is_in_transaction: false,
+            may_control_transaction: false,
             may_take_long: false,
             copy_data: None,
         }

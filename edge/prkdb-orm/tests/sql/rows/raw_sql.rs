@@ -32,3 +32,35 @@ async fn raw_sql() -> anyhow::Result<()> {
     assert_eq!(swedes, [six()[0].clone(), six()[4].clone()]);
     Ok(())
 }
+
+#[tokio::test]
+async fn raw_statement_cannot_begin_or_end_a_transaction_unnoticed() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let db = SqlDb::connect(&place.url).await?;
+    db.migrate::<Customer>().await?;
+    let committed = async || place.number("SELECT COUNT(*) FROM customers").await;
+    db.raw("BEGIN; DELETE FROM customers; COMMIT").execute().await?;
+    let scripts = ["BEGIN; DELETE FROM missing; COMMIT", "/* open */ begin; DELETE FROM customers"];
+    for (script, customer) in scripts.into_iter().cycle().zip(six()) {
+        db.raw(script).execute().await.unwrap_err();
+        db.insert(&customer).await?;
+        assert_eq!(committed().await?, customer.id.cast_signed(), "{script}");
+    }
+
+    let tx = db.begin().await?;
+    tx.raw("SAVEPOINT own; DELETE FROM customers; ROLLBACK TO SAVEPOINT own").execute().await?;
+    assert_eq!(tx.count::<Customer>().await?, 6);
+    tx.raw("COMMIT").execute().await.unwrap_err();
+    tx.delete::<Customer>(&1).await.unwrap_err();
+    tx.rollback().await?;
+
+    let mut options = SqlOptions::default();
+    options.max_connections = 1;
+    let single = SqlDb::connect_with(&place.direct_url, options).await?;
+    single.raw("BEGIN").execute().await?;
+    single.delete::<Customer>(&1).await?;
+    assert_eq!(committed().await?, 6);
+    single.raw("COMMIT").execute().await?;
+    assert_eq!(committed().await?, 5);
+    Ok(())
+}
