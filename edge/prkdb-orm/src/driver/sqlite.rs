@@ -20,13 +20,9 @@ pub(super) async fn connect(url: &str, mut options: SqlOptions) -> sqlx::Result<
         // The database lives as long as its one connection.
         options.max_connections = 1;
     } else {
-        // The working directory may change before the pool opens its next connection. SQLite resolves a URI itself.
-        if !file.get_filename().to_string_lossy().starts_with("file:") {
-            let path = std::path::absolute(file.get_filename())?;
-            if path.to_str().is_some() {
-                file = file.filename(path);
-            }
-        }
+        // The working directory may change before the pool opens its next connection.
+        let path = absolute(&file.get_filename().to_string_lossy())?;
+        file = file.filename(path);
         if !url.contains("mode=ro") {
             file = file.journal_mode(SqliteJournalMode::Wal);
         }
@@ -44,6 +40,29 @@ pub(super) async fn connect(url: &str, mut options: SqlOptions) -> sqlx::Result<
             opened => return Ok(Box::new(opened?)),
         }
     }
+}
+
+/// Makes a path absolute, also in a `file:` URI.
+fn absolute(name: &str) -> sqlx::Result<String> {
+    let in_uri = name.strip_prefix("file:");
+    // A URI without a path selects a temporary database.
+    if name.starts_with('/') || in_uri.is_some_and(|it| it.is_empty() || it.starts_with(['/', '?']))
+    {
+        return Ok(name.to_owned());
+    }
+    let directory = std::env::current_dir()?;
+    let directory = directory.to_str().ok_or_else(|| {
+        let message = "the path of the working directory is not UTF-8; use an absolute UTF-8 path";
+        sqlx::Error::Configuration(message.into())
+    })?;
+    let directory = directory.trim_end_matches('/');
+    Ok(match in_uri {
+        Some(path) => {
+            let escaped = directory.replace('%', "%25").replace('?', "%3F").replace('#', "%23");
+            format!("file:{escaped}/{path}")
+        }
+        None => format!("{directory}/{name}"),
+    })
 }
 
 impl Connection for PoolConnection<Sqlite> {
@@ -113,4 +132,18 @@ pub(super) fn classify(error: &SqliteError) -> SqlError {
         _ => ErrorCode::InvalidArgument,
     };
     SqlError::new(code, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relative_path_becomes_absolute_also_in_a_uri() {
+        for (name, start) in [("a.db", "/"), ("file:a.db", "file:/")] {
+            let path = absolute(name).unwrap();
+            assert!(path.starts_with(start) && path.ends_with("/a.db"), "{path}");
+            assert_eq!(absolute(&path).unwrap(), path);
+        }
+    }
 }
