@@ -34,12 +34,11 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 pub struct SledStorage {
     writer: Writer,
     tree: Arc<VersionedTree>,
-    database: sled::Db,
 }
 
 impl SledStorage {
-    /// Opens the database in a directory, and creates it if it is missing. Do not move the directory while it is open:
-    /// after Sled has failed to write a large record, dropping the storage can block.
+    /// Opens the database in a directory, and creates it if it is missing. Do not move the directory while it is open.
+    /// After a failed write, Sled may keep the database locked until the process exits.
     ///
     /// # Errors
     /// `locked` if the database is open elsewhere, `corrupt` if Sled finds damage, else `io`.
@@ -61,14 +60,14 @@ impl SledStorage {
             Ok((database.open_tree("prkdb")?, database, File::open(path.join("db"))?))
         };
         let (tree, database, file) = open().map_err(refused)?;
-        let tree = Arc::new(VersionedTree::new(tree));
+        let tree = Arc::new(VersionedTree::new(tree, database));
         let engine = SledEngine { tree: Arc::clone(&tree), file };
-        Ok(Self { writer: Writer::start(INFO, engine, tree.revision()?)?, tree, database })
+        Ok(Self { writer: Writer::start(INFO, engine, tree.revision()?)?, tree })
     }
 
     /// Returns the database, for the program's own trees. Do not write to the tree `prkdb`.
     pub fn database(&self) -> &sled::Db {
-        &self.database
+        &self.tree.database
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},
     fmt,
+    mem::ManuallyDrop,
     ops::Bound,
     sync::{Arc, PoisonError, RwLock},
 };
@@ -22,6 +23,7 @@ type Replaced = VecDeque<(Revision, Option<Bytes>)>;
 
 pub(crate) struct VersionedTree {
     tree: sled::Tree,
+    pub(crate) database: sled::Db,
     /// Also locked while the tree is read or written, so that both agree.
     undo: RwLock<Undo>,
 }
@@ -39,8 +41,8 @@ impl fmt::Debug for VersionedTree {
 }
 
 impl VersionedTree {
-    pub(crate) fn new(tree: sled::Tree) -> Self {
-        Self { tree, undo: RwLock::default() }
+    pub(crate) fn new(tree: sled::Tree, database: sled::Db) -> Self {
+        Self { tree, database, undo: RwLock::default() }
     }
 
     pub(crate) fn revision(&self) -> Result<Revision, AdapterError> {
@@ -63,7 +65,11 @@ impl VersionedTree {
             undo.by_key.entry(key.clone()).or_default().push_back((revision, old));
             undo.writes.push_back((revision, key));
         }
-        self.tree.apply_batch(batch)?;
+        // After this failure, the flush in Sled's drop can block forever, with a lock that all databases of the process share.
+        // So the last handles are never dropped.
+        self.tree
+            .apply_batch(batch)
+            .inspect_err(|_| _ = ManuallyDrop::new((self.tree.clone(), self.database.clone())))?;
         drop(undo);
         self.tree.flush().map(drop)
     }
