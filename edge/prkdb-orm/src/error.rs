@@ -57,6 +57,11 @@ impl SqlError {
         Self { is_read_only: true, ..Self::new(ErrorCode::PermissionDenied, message) }
     }
 
+    /// Marks an error that waiting cannot resolve.
+    pub(crate) fn into_final(self) -> Self {
+        Self { is_final: true, ..self }
+    }
+
     /// Puts the name of the affected thing before the message.
     pub(crate) fn about(self, subject: impl fmt::Display) -> Self {
         Self { message: format!("{subject}: {self}"), ..self }

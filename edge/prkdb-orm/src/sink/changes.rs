@@ -1,14 +1,20 @@
 //! Turns changes of records into statements.
 
+use std::collections::HashSet;
+
 use prkdb_types::ErrorCode;
 
+use super::tables::check_references;
 use crate::{
     Session, SqlTransaction, Table,
     db::last_of_each_key,
     driver::Mode,
     error::{Result, SqlError},
     model::{Row, TableInfo},
-    sql::{Dialect, Statement, rows},
+    sql::{
+        Dialect, Statement,
+        rows::{self, IfTaken},
+    },
 };
 
 /// What a record of a node means for a table.
@@ -34,82 +40,169 @@ impl<T: Table> RowChange<T> {
     }
 }
 
-/// Statements, and the number of rows that they change.
-#[derive(Default)]
+/// Converts a key that the server has returned to the form that the program's keys have.
+pub(super) type NormalKey = fn(Row) -> Result<Row>;
+
+pub(super) fn normal_key<T: Table>(key: Row) -> Result<Row> {
+    T::encode_key(&T::decode_key(key)?)
+}
+
+/// The changes of one table. The statements for new keys are built beforehand, while the server stores earlier changes.
 pub(super) struct Writes {
-    statements: Vec<Statement>,
-    pub(super) rows: usize,
-    /// The rows that the statements insert.
-    loaded: Vec<(&'static TableInfo, Vec<Row>)>,
+    pub(super) table: &'static TableInfo,
+    normal_key: NormalKey,
+    /// Selects the stored keys among those of the changes.
+    selects: Vec<Statement>,
+    deleted: Vec<Row>,
+    written: Vec<Row>,
+    /// Inserts all of `written`.
+    inserts: Vec<Statement>,
 }
 
 impl Writes {
     /// Inserts rows whose keys are free.
-    pub(super) fn of(dialect: Dialect, table: &'static TableInfo, rows: Vec<Row>) -> Result<Self> {
-        let statements = rows::load(dialect, table, &rows)?;
-        Ok(Self { statements, rows: rows.len(), loaded: vec![(table, rows)] })
-    }
-
-    /// Deletes all changed rows and inserts their last versions. Upserts would fail where two records have exchanged a
-    /// unique value.
-    pub(super) fn replace(
-        &mut self,
+    pub(super) fn of_new(
         dialect: Dialect,
         table: &'static TableInfo,
+        written: Vec<Row>,
+    ) -> Result<Self> {
+        let inserts = rows::load(dialect, table, &written)?;
+        Ok(Self {
+            table,
+            normal_key: Ok,
+            selects: Vec::new(),
+            deleted: Vec::new(),
+            written,
+            inserts,
+        })
+    }
+
+    /// Applies the last change of each key.
+    pub(super) fn of(
+        dialect: Dialect,
+        table: &'static TableInfo,
+        normal_key: NormalKey,
         changes: Vec<Change>,
-    ) -> Result<()> {
-        let (keys, values): (Vec<_>, Vec<_>) = last_of_each_key(changes).into_iter().unzip();
-        self.rows += keys.len();
-        self.statements.extend(rows::delete(dialect, table, keys));
-        let values: Vec<_> = values.into_iter().flatten().collect();
-        self.statements.extend(rows::load(dialect, table, &values)?);
-        self.loaded.push((table, values));
-        Ok(())
+    ) -> Result<Self> {
+        let changes = last_of_each_key(changes);
+        let deleted =
+            changes.iter().filter(|(_, row)| row.is_none()).map(|(key, _)| key.clone()).collect();
+        let (keys, rows): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
+        let selects = rows::by_keys(
+            &rows::select(dialect, table, table.names(table.key)),
+            table,
+            keys,
+            false,
+        );
+        Ok(Self {
+            normal_key,
+            selects,
+            deleted,
+            ..Self::of_new(dialect, table, rows.into_iter().flatten().collect())?
+        })
     }
 
-    pub(super) async fn run(self, sql: &Session) -> Result<usize> {
-        sql.execute(self.statements).await.map(|_| self.rows)
+    /// Returns the number of changed keys.
+    pub(super) fn len(&self) -> usize {
+        self.deleted.len() + self.written.len()
     }
 
-    /// Runs the statements. If the server refuses a value, ends the transaction and names the row.
-    pub(super) async fn run_or_name_row(self, sql: &SqlTransaction) -> Result<usize> {
-        match sql.execute(self.statements).await {
-            Err(error) if error.code() == ErrorCode::InvalidArgument => {
-                Err(find_refused(sql, &self.loaded).await.ok().flatten().unwrap_or(error))
+    /// Stores the changes, and returns how the number of rows has changed.
+    pub(super) async fn run(&mut self, sql: &SqlTransaction) -> Result<isize> {
+        let table = self.table;
+        // The collation of the table may match other keys too, so only the comparison here counts.
+        let mut stored = HashSet::new();
+        for select in std::mem::take(&mut self.selects) {
+            for key in sql.run(select, Mode::Read).await?.rows {
+                stored.insert((self.normal_key)(key)?);
             }
-            done => done.map(|_| self.rows),
+        }
+        let mut inserts = std::mem::take(&mut self.inserts);
+        let mut growth = self.written.len().cast_signed();
+        if !stored.is_empty() {
+            let deleted =
+                self.deleted.iter().filter(|key| stored.contains(*key)).cloned().collect();
+            let (updated, new): (Vec<_>, Vec<_>) =
+                self.written.iter().cloned().partition(|row| stored.contains(&table.key_of(row)));
+            let deleted = sql.execute(rows::delete(sql.dialect(), table, deleted)).await?;
+            update(sql, table, updated).await?;
+            inserts = rows::load(sql.dialect(), table, &new)?;
+            growth = new.len().cast_signed() - deleted.cast_signed();
+        }
+        sql.execute(inserts).await.map_err(with_collation_hint)?;
+        Ok(growth)
+    }
+
+    /// As [`Self::run`]. If the server refuses a value, ends the transaction and names the row.
+    pub(super) async fn run_or_name_row(mut self, sql: &SqlTransaction) -> Result<()> {
+        match self.run(sql).await {
+            Err(error) if error.code() == ErrorCode::InvalidArgument => {
+                Err(find_refused(sql, self.table, &self.written)
+                    .await
+                    .ok()
+                    .flatten()
+                    .unwrap_or(error))
+            }
+            done => done.map(drop),
         }
     }
+}
+
+/// Overwrites stored rows. If they exchange unique values, which no order of updates can do, it deletes and inserts them.
+async fn update(sql: &SqlTransaction, table: &'static TableInfo, rows: Vec<Row>) -> Result<()> {
+    let updates = rows::insert(sql.dialect(), table, rows.clone(), IfTaken::Replace)?;
+    if rows.len() < 2 {
+        return sql.execute(updates).await.map(drop);
+    }
+    sql.savepoint("update").await?;
+    if let Err(error) = sql.execute(updates).await {
+        if error.code() != ErrorCode::UniqueViolation {
+            return Err(error);
+        }
+        sql.rollback_to_savepoint("update").await?;
+        check_references(sql, table).await?;
+        let keys = rows.iter().map(|row| table.key_of(row)).collect();
+        sql.execute(rows::delete(sql.dialect(), table, keys)).await?;
+        sql.execute(rows::load(sql.dialect(), table, &rows)?).await?;
+    }
+    sql.release_savepoint("update").await
+}
+
+fn with_collation_hint(error: SqlError) -> SqlError {
+    if error.code() != ErrorCode::AlreadyExists {
+        return error;
+    }
+    let hint = "the collation of the table's key may ignore case or trailing spaces: give the key a binary collation";
+    SqlError::new(error.code(), format!("{error}; {hint}"))
 }
 
 /// Finds the first row that the server refuses, by trying halves in a transaction that is never committed. A server
 /// does not say which row of a statement broke a limit or a constraint.
 async fn find_refused(
     failed: &SqlTransaction,
-    loaded: &[(&'static TableInfo, Vec<Row>)],
+    table: &'static TableInfo,
+    rows: &[Row],
 ) -> Result<Option<SqlError>> {
     let sql = failed.start_over().await?;
     sql.savepoint("trial").await?;
-    for (table, rows) in loaded {
-        let mut parts = vec![rows.as_slice()];
-        while let Some(part) = parts.pop() {
-            let keys = part.iter().map(|row| table.key_of(row)).collect();
-            let mut statements = rows::delete(sql.dialect(), table, keys);
-            statements.extend(rows::load(sql.dialect(), table, part)?);
-            // The error gets the name of the table together with that of the row.
-            statements.iter_mut().for_each(|statement| statement.table = None);
-            let tried = sql.execute(statements).await;
-            sql.rollback_to_savepoint("trial").await?;
-            match (tried, part) {
-                (Err(error), [row]) if error.code() == ErrorCode::InvalidArgument => {
-                    return sql.rollback().await.map(|()| Some(error.about(table.describe(row))));
-                }
-                (Err(_), [_, _, ..]) => {
-                    let (first, second) = part.split_at(part.len() / 2);
-                    parts.extend([second, first]);
-                }
-                _ => {}
+    let mut parts = vec![rows];
+    while let Some(part) = parts.pop() {
+        let keys = part.iter().map(|row| table.key_of(row)).collect();
+        let mut statements = rows::delete(sql.dialect(), table, keys);
+        statements.extend(rows::load(sql.dialect(), table, part)?);
+        // The error gets the name of the table together with that of the row.
+        statements.iter_mut().for_each(|statement| statement.table = None);
+        let tried = sql.execute(statements).await;
+        sql.rollback_to_savepoint("trial").await?;
+        match (tried, part) {
+            (Err(error), [row]) if error.code() == ErrorCode::InvalidArgument => {
+                return sql.rollback().await.map(|()| Some(error.about(table.describe(row))));
             }
+            (Err(_), [_, _, ..]) => {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.extend([second, first]);
+            }
+            _ => {}
         }
     }
     sql.rollback().await.map(|()| None)
@@ -117,10 +210,8 @@ async fn find_refused(
 
 /// Deletes all rows. `TRUNCATE` would commit on MySQL, and block readers on PostgreSQL.
 pub(super) async fn clear(sql: &Session, table: &'static TableInfo) -> Result<()> {
+    check_references(sql, table).await?;
     let mut delete = Statement::on(sql.dialect(), "DELETE FROM ", table);
     delete.may_take_long = true;
-    if sql.run(delete, Mode::Write).await?.affected > 0 {
-        super::tables::stop_other_sinks(sql, table.name).await?;
-    }
-    Ok(())
+    sql.run(delete, Mode::Write).await.map(drop)
 }

@@ -19,8 +19,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::{
     RowChange, Sink,
-    changes::{Change, Writes, clear},
-    source::{Follower, STEP_BYTES, STEP_CHANGES, Source, Step},
+    changes::{Change, NormalKey, Writes, clear, normal_key},
+    source::{Counts, Follower, STEP_BYTES, STEP_CHANGES, Source, Step},
 };
 use crate::{
     Kind, Plan, SqlTransaction, Table, Value,
@@ -42,6 +42,7 @@ impl Sink<PrkDb> {
                 version: T::history().version(),
                 open: |db| db.open_collection::<T>(),
                 decode: decode::<T>,
+                normal_key: normal_key::<T>,
             });
             followed.sort_by_key(|it| it.table.name);
         }
@@ -68,6 +69,7 @@ struct Followed {
     version: u32,
     open: fn(&PrkDb) -> Reply<()>,
     decode: fn(&PrkDb, &Bytes, Option<&[u8]>) -> Result<Option<Change>>,
+    normal_key: NormalKey,
 }
 
 #[derive(Clone)]
@@ -97,6 +99,17 @@ struct StoredPosition {
 }
 
 impl Follower for Embedded {
+    const IS_MIRROR: bool = true;
+
+    fn without_table(position: &str, table: &str) -> Option<String> {
+        let stored: serde_json::Value = serde_json::from_str(position).ok()?;
+        match stored.get("tables") {
+            Some(_) => super::tables::without_table(position, table),
+            // Version 0.1.5 did not list the tables.
+            None => Some(String::new()),
+        }
+    }
+
     fn tables(&self) -> Vec<&'static TableInfo> {
         self.followed.iter().map(|it| it.table).collect()
     }
@@ -139,13 +152,14 @@ impl Follower for Embedded {
         &'a mut self,
         sql: &'a SqlTransaction,
         position: &'a str,
+        counts: &'a mut Counts,
     ) -> BoxFuture<'a, Result<Step>> {
         Box::pin(async {
             let this = Arc::new(self.clone());
             let (revision, rows) =
                 match self.revision(position).filter(|_| !self.has_diverged(position)) {
-                    Some(after) => this.follow_or_copy(sql, after).await?,
-                    None => this.copy(sql).await?,
+                    Some(after) => this.follow_or_copy(sql, after, counts).await?,
+                    None => this.copy(sql, counts).await?,
                 };
             // With relaxed durability, a power cut could take back commits that the tables have.
             self.db.sync().await?;
@@ -194,23 +208,32 @@ impl Embedded {
         self: &Arc<Self>,
         sql: &SqlTransaction,
         after: u64,
+        counts: &mut Counts,
     ) -> Result<(u64, usize)> {
-        use ErrorCode::{InvalidArgument, OffsetOutOfRange, UniqueViolation};
+        use ErrorCode::{AlreadyExists, InvalidArgument, OffsetOutOfRange, UniqueViolation};
         sql.savepoint("feed").await?;
-        match self.follow(sql, after).await {
+        match self.follow(sql, after, counts).await {
             Err(error)
-                if matches!(error.code(), OffsetOutOfRange | UniqueViolation | InvalidArgument) =>
+                if matches!(
+                    error.code(),
+                    OffsetOutOfRange | UniqueViolation | InvalidArgument | AlreadyExists
+                ) =>
             {
                 tracing::warn!(%error, "the sink copies its collections again");
                 sql.rollback_to_savepoint("feed").await?;
-                self.copy(sql).await
+                self.copy(sql, counts).await
             }
             followed => followed,
         }
     }
 
     /// Writes whole commits after a revision. Returns the revision reached, and the number of rows.
-    async fn follow(self: &Arc<Self>, sql: &SqlTransaction, after: u64) -> Result<(u64, usize)> {
+    async fn follow(
+        self: &Arc<Self>,
+        sql: &SqlTransaction,
+        after: u64,
+        counts: &mut Counts,
+    ) -> Result<(u64, usize)> {
         let read = |mut feed: Feed| {
             let (this, dialect) = (Arc::clone(self), sql.dialect());
             spawn_blocking(move || Ok((this.read_commits(&mut feed, dialect)?, feed)))
@@ -221,12 +244,16 @@ impl Embedded {
             let (writes, feed) = joined(reading).await?;
             (revision, parts) = (feed.revision(), parts + 1);
             next = (revision < self.goal.revision && parts < PARTS_PER_STEP).then(|| read(feed));
-            rows += writes.run(sql).await?;
+            for mut writes in writes {
+                let count = counts.entry(writes.table.name).or_default();
+                *count = count.saturating_add_signed(writes.run(sql).await?);
+                rows += writes.len();
+            }
         }
         Ok((revision, rows))
     }
 
-    fn read_commits(&self, feed: &mut Feed, dialect: Dialect) -> Result<Writes> {
+    fn read_commits(&self, feed: &mut Feed, dialect: Dialect) -> Result<Vec<Writes>> {
         let mut tables: Vec<_> = self.followed.iter().map(|it| (it, Vec::new())).collect();
         let (mut count, mut bytes) = (0, 0);
         while feed.revision() < self.goal.revision && count < STEP_CHANGES && bytes < STEP_BYTES {
@@ -244,15 +271,18 @@ impl Embedded {
                 bytes += change.value.map_or(0, |value| value.len());
             }
         }
-        let mut writes = Writes::default();
-        for (followed, changes) in tables {
-            writes.replace(dialect, followed.table, changes)?;
-        }
-        Ok(writes)
+        tables
+            .into_iter()
+            .map(|(it, changes)| Writes::of(dialect, it.table, it.normal_key, changes))
+            .collect()
     }
 
     /// Replaces all rows by the records of one snapshot. Returns its revision, and the number of rows.
-    async fn copy(self: &Arc<Self>, sql: &SqlTransaction) -> Result<(u64, usize)> {
+    async fn copy(
+        self: &Arc<Self>,
+        sql: &SqlTransaction,
+        counts: &mut Counts,
+    ) -> Result<(u64, usize)> {
         let (snapshot, mut rows) = (self.db.feed_snapshot(), 0);
         for (&followed, collection) in self.followed.iter().zip(&self.collections) {
             let read = |mut scan: Scan| {
@@ -260,12 +290,16 @@ impl Embedded {
                 spawn_blocking(move || Ok((this.read_records(followed, &mut scan, dialect)?, scan)))
             };
             clear(sql, followed.table).await?;
+            let mut count = 0;
             let mut next = Some(read(snapshot.scan_prefix(collection, b"")));
             while let Some(reading) = next {
                 let (writes, scan) = joined(reading).await?;
-                next = (writes.rows > 0).then(|| read(scan));
-                rows += writes.run_or_name_row(sql).await?;
+                next = (writes.len() > 0).then(|| read(scan));
+                count += writes.len();
+                writes.run_or_name_row(sql).await?;
             }
+            counts.insert(followed.table.name, count);
+            rows += count;
         }
         Ok((snapshot.revision(), rows))
     }
@@ -284,7 +318,7 @@ impl Embedded {
                 rows.push(row);
             }
         }
-        Writes::of(dialect, followed.table, rows)
+        Writes::of_new(dialect, followed.table, rows)
     }
 }
 

@@ -10,23 +10,30 @@ mod embedded;
 mod node;
 #[cfg(feature = "client")]
 mod offsets;
+mod ownership;
 mod source;
 pub(crate) mod tables;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_types::ErrorCode;
 
 pub use self::changes::RowChange;
-use self::source::{Follower, Source, Step};
+use self::{
+    ownership::{OwnedTable, Owner},
+    source::{Counts, Follower, Source},
+};
 use crate::{
     Plan, SqlDb, SqlTransaction, Table,
     error::{Result, SqlError},
-    retry::{Outage, RECONNECT_TIMEOUT},
+    retry::{Outage, POLL_INTERVAL, RECONNECT_TIMEOUT},
 };
 
 /// How often an idle sink compares its position with the one in SQL.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often one call starts again because a collection was dropped during it.
+const DROPS_MAX: usize = 64;
 
 /// The remedy for tables that can no longer be kept equal to their collections.
 const COPY_AGAIN: &str = "to replace all rows of its tables with a new copy, delete the sink's row in prkdb_sinks and restart the sink";
@@ -42,16 +49,12 @@ pub struct Sink<S: Source> {
     follower: S::Follower,
     reconnect_timeout: Duration,
     owner: i64,
-    role: Role,
+    /// `None` until the sink has taken over its row.
+    tables: Option<Vec<OwnedTable>>,
+    /// Whether it has counted the rows of its tables since then.
+    has_counted: bool,
     /// The position in SQL; `None` while it is in doubt.
     position: Option<String>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    New,
-    Owner,
-    Replaced,
 }
 
 /// What [`Sink::catch_up`] did.
@@ -83,7 +86,8 @@ impl<S: Source> Sink<S> {
             follower: source.follower(),
             reconnect_timeout: RECONNECT_TIMEOUT,
             owner: crate::retry::random_id(),
-            role: Role::New,
+            tables: None,
+            has_counted: false,
             position: None,
         }
     }
@@ -95,8 +99,8 @@ impl<S: Source> Sink<S> {
 
     /// Returns when everything that was committed before the call is in the tables. It can be repeated after an error.
     ///
-    /// Fails with `conflict_detected` if another sink with this name has started since, and with `identity_mismatch` if
-    /// the tables were copied from another database or collection, or before a recovery. Fails with `offset_out_of_range`
+    /// Fails with `conflict_detected` if another sink has taken over its name or a table, and with `identity_mismatch`
+    /// if the tables were copied from another database or collection, or before a recovery. Fails with `offset_out_of_range`
     /// if a node has removed records that the sink has not read.
     pub async fn catch_up(&mut self) -> Result<CaughtUp> {
         self.follow(&mut Outage::default()).await.map_err(|error| self.named(error))
@@ -112,7 +116,6 @@ impl<S: Source> Sink<S> {
                         tokio::time::timeout(IDLE_CHECK_INTERVAL, self.follower.changed());
                     changed.await.unwrap_or(Ok(())).map_err(|error| self.named(error))?;
                 }
-                Err(error) if self.role == Role::Replaced => return Err(error),
                 Err(error) => outage.pause(error, self.reconnect_timeout).await?,
             }
         }
@@ -124,26 +127,41 @@ impl<S: Source> Sink<S> {
 
     /// Returns the follower to add a table to it. The next call then creates the table.
     fn follower_mut(&mut self) -> &mut S::Follower {
-        (self.role, self.position) = (Role::New, None);
+        self.tables = None;
+        self.position = None;
         &mut self.follower
     }
 
     async fn follow(&mut self, outage: &mut Outage) -> Result<CaughtUp> {
-        if self.role == Role::New {
-            self.take_over().await?;
+        use ErrorCode::{CollectionNotFound, PartitionNotFound};
+        if self.tables.is_none() {
+            Box::pin(self.take_over()).await?;
         }
+        let mut done = CaughtUp::default();
+        let mut drops = 0;
+        while let Err(error) = Box::pin(self.reach_goal(outage, &mut done)).await {
+            drops += 1;
+            let is_dropped = matches!(error.code(), CollectionNotFound | PartitionNotFound);
+            if !(is_dropped && S::Follower::IS_MIRROR && drops < DROPS_MAX) {
+                return Err(error);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        outage.end();
+        Ok(done)
+    }
+
+    async fn reach_goal(&mut self, outage: &mut Outage, done: &mut CaughtUp) -> Result<()> {
         self.follower.set_goal().await?;
-        if self.is_done() {
-            // A promoted replica or a restored backup may lack the last steps.
-            let stored = self.sql.get::<SinkRow>(&self.name).await?.map(|row| row.position);
-            self.position.take_if(|known| Some(&*known) != stored.as_ref());
+        if self.is_done() && !self.is_unchanged().await? {
+            self.position = None;
         }
-        let mut rows = 0;
         while !self.is_done() {
             self.position = None;
             let transaction = self.sql.begin().await?;
             let mut row = self.lock_row(&transaction).await?;
-            let step: Step = match self.follower.step(&transaction, &row.position).await {
+            let (owners, mut counts) = self.lock_tables(&transaction, &mut row.position).await?;
+            let step = match self.follower.step(&transaction, &row.position, &mut counts).await {
                 Ok(step) => step,
                 Err(error) => {
                     self.follower.prepare_retry(error)?;
@@ -151,15 +169,96 @@ impl<S: Source> Sink<S> {
                     continue;
                 }
             };
+            for (owned, owner) in self.tables().iter().zip(owners) {
+                let count = counts.get(owned.table.name).copied().unwrap_or(0);
+                if owner != Owner::Caller(count) {
+                    transaction.put(&owned.row(&self.name, count)).await?;
+                }
+            }
             row.position = step.position;
             transaction.put(&row).await?;
             transaction.commit().await?;
             self.position = Some(row.position);
-            rows += step.rows;
+            self.has_counted = true;
+            done.rows += step.rows;
             outage.end();
         }
-        outage.end();
-        Ok(CaughtUp { rows })
+        Ok(())
+    }
+
+    fn tables(&self) -> &[OwnedTable] {
+        self.tables.as_deref().unwrap_or_default()
+    }
+
+    /// Returns whether the position and the tables are as the last step has left them. It takes no lock.
+    async fn is_unchanged(&self) -> Result<bool> {
+        // A promoted replica or a restored backup may lack the last steps.
+        if self.sql.get::<SinkRow>(&self.name).await?.map(|row| row.position) != self.position {
+            return Ok(false);
+        }
+        for owned in self.tables() {
+            let is_changed = match owned.owner(&self.sql, &self.name, false).await? {
+                Owner::Caller(0) => false,
+                Owner::Caller(_) => match owned.is_empty(&self.sql).await {
+                    // The table is being recreated, and the sink has nothing to write meanwhile.
+                    Err(error) if error.code() == ErrorCode::TableMismatch => false,
+                    is_empty => is_empty?,
+                },
+                _ => true,
+            };
+            if is_changed {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Locks the tables against other sinks, and returns their owners so far and their numbers of rows. Resets the position of
+    /// a table that must be copied again.
+    async fn lock_tables(
+        &self,
+        sql: &SqlTransaction,
+        position: &mut String,
+    ) -> Result<(Vec<Owner>, Counts)> {
+        let mut owners = Vec::new();
+        for owned in self.tables() {
+            let owner = owned.lock(sql, &self.name).await?;
+            Self::check_owner(owned, &owner, position)?;
+            owners.push(owner);
+        }
+        let mut counts = Counts::new();
+        for (owned, owner) in self.tables().iter().zip(&owners) {
+            let Some(reset) = S::Follower::without_table(position, owned.table.name) else {
+                continue;
+            };
+            let expected = if let Owner::Caller(count) = owner { *count } else { 0 };
+            let found = if S::Follower::IS_MIRROR && (!self.has_counted || *owner == Owner::Unknown)
+            {
+                owned.count(sql).await?
+            } else if expected > 0 && owned.is_empty(sql).await? {
+                0
+            } else {
+                expected
+            };
+            if found < expected || *owner == Owner::Deleted {
+                tracing::warn!(
+                    sink = self.name,
+                    "rows of {} were deleted or replaced, so the sink copies it again",
+                    owned.table
+                );
+                *position = reset;
+            }
+            counts.insert(owned.table.name, found);
+        }
+        Ok((owners, counts))
+    }
+
+    /// Fails if another sink has claimed a table since this sink filled it.
+    fn check_owner(owned: &OwnedTable, owner: &Owner, position: &str) -> Result<()> {
+        match (owner, S::Follower::without_table(position, owned.table.name)) {
+            (Owner::Other(other), Some(_)) => Err(tables::displaced(other, owned.table)),
+            _ => Ok(()),
+        }
     }
 
     fn is_done(&self) -> bool {
@@ -167,25 +266,15 @@ impl<S: Source> Sink<S> {
     }
 
     /// The lock also waits for a commit whose answer was lost, so the position is the true one.
-    async fn lock_row(&mut self, transaction: &SqlTransaction) -> Result<SinkRow> {
+    async fn lock_row(&self, transaction: &SqlTransaction) -> Result<SinkRow> {
         let mut row = transaction.lock::<SinkRow>(&self.name).await?;
         if let Some(row) = row.as_mut().filter(|row| row.owner == tables::NO_OWNER) {
-            self.check_unshared(transaction).await?;
+            tables::check_unshared(transaction, &self.name, &self.follower.tables()).await?;
             row.owner = self.owner;
         }
         row.filter(|row| row.owner == self.owner).ok_or_else(|| {
-            self.role = Role::Replaced;
             let message = "another sink with this name has taken over, or the sink's row in prkdb_sinks was deleted";
-            SqlError::new(ErrorCode::ConflictDetected, message)
-        })
-    }
-
-    async fn check_unshared(&mut self, sql: &crate::Session) -> Result<()> {
-        let checked = tables::check_unshared(sql, &self.name, &self.follower.tables()).await;
-        checked.inspect_err(|error| {
-            if error.code() == ErrorCode::ConflictDetected {
-                self.role = Role::Replaced;
-            }
+            SqlError::new(ErrorCode::ConflictDetected, message).into_final()
         })
     }
 
@@ -205,7 +294,8 @@ impl<S: Source> Sink<S> {
             owner,
             position: String::new(),
         };
-        let SinkRow { source: known, owner: last_owner, .. } = sql.get_or_insert(new).await?;
+        let SinkRow { source: known, owner: last_owner, position, .. } =
+            sql.get_or_insert(new).await?;
         if known != source {
             let message = format!(
                 "its tables were copied from database {known}, but the source is database {source}; {COPY_AGAIN}"
@@ -213,7 +303,14 @@ impl<S: Source> Sink<S> {
             return Err(SqlError::new(ErrorCode::IdentityMismatch, message));
         }
         if last_owner == tables::NO_OWNER {
-            self.check_unshared(sql).await?;
+            tables::check_unshared(sql, &self.name, &tables).await?;
+        }
+        // All sinks lock tables in the order of their names.
+        let mut owned = BTreeMap::new();
+        for table in &tables {
+            let one = OwnedTable::resolve(sql, table).await?;
+            Self::check_owner(&one, &one.owner(sql, &self.name, false).await?, &position)?;
+            owned.insert(table.name, one);
         }
         let plan = Plan::make(sql, &tables, false).await?;
         // Reset before creating: after a crash in between, an empty table must not count as filled.
@@ -224,7 +321,8 @@ impl<S: Source> Sink<S> {
         };
         sql.update(&self.name, claim).await?;
         sql.apply(&plan).await?;
-        self.role = Role::Owner;
+        self.tables = Some(owned.into_values().collect());
+        self.has_counted = false;
         Ok(())
     }
 }

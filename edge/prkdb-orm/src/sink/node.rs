@@ -10,9 +10,9 @@ use prkdb_types::{ErrorCode, adapter::BoxFuture};
 
 use super::{
     COPY_AGAIN, RowChange, Sink,
-    changes::{Change, Writes, clear},
+    changes::{Change, NormalKey, Writes, clear, normal_key},
     offsets::{Bounds, Goal, Offsets, Rows, TableOffsets, resume},
-    source::{Follower, STEP_BYTES, STEP_CHANGES, Source, Step},
+    source::{Counts, Follower, STEP_BYTES, STEP_CHANGES, Source, Step},
 };
 use crate::{
     Plan, SqlTransaction, Table,
@@ -53,6 +53,7 @@ impl Sink<Client> {
             None => routes.push(Route {
                 collection: collection.to_owned(),
                 table,
+                normal_key: normal_key::<T>,
                 decoders: vec![decoder],
                 goal: Goal::default(),
             }),
@@ -83,6 +84,7 @@ type Decoder = Box<dyn Fn(&ConsumedRecord) -> Result<Option<Change>> + Send + Sy
 struct Route {
     collection: String,
     table: &'static TableInfo,
+    normal_key: NormalKey,
     decoders: Vec<Decoder>,
     goal: Goal,
 }
@@ -124,15 +126,14 @@ fn with_row_remedy(error: SqlError) -> SqlError {
 }
 
 /// Stores the changes of one step, and returns the number of changed rows.
-async fn write(
-    sql: &SqlTransaction,
-    read: Vec<(&'static TableInfo, Vec<Change>)>,
-) -> Result<usize> {
-    let mut writes = Writes::default();
-    for (table, changes) in read {
-        writes.replace(sql.dialect(), table, changes)?;
+async fn write(sql: &SqlTransaction, read: Vec<(&Route, Vec<Change>)>) -> Result<usize> {
+    let mut rows = 0;
+    for (route, changes) in read {
+        let writes = Writes::of(sql.dialect(), route.table, route.normal_key, changes)?;
+        rows += writes.len();
+        writes.run_or_name_row(sql).await?;
     }
-    writes.run_or_name_row(sql).await
+    Ok(rows)
 }
 
 impl Node {
@@ -155,6 +156,8 @@ impl Node {
 }
 
 impl Follower for Node {
+    const IS_MIRROR: bool = false;
+
     fn tables(&self) -> Vec<&'static TableInfo> {
         self.routes.iter().map(|route| route.table).collect()
     }
@@ -202,6 +205,7 @@ impl Follower for Node {
         &'a mut self,
         sql: &'a SqlTransaction,
         position: &'a str,
+        _: &'a mut Counts,
     ) -> BoxFuture<'a, Result<Step>> {
         Box::pin(async {
             self.is_step_partial = false;
@@ -215,7 +219,7 @@ impl Follower for Node {
                 let of_table = position.entry(route.table.name.to_owned()).or_default();
                 let offsets = of_table.entry(route.collection.clone()).or_default();
                 let changes = route.read(&self.client, offsets, self.step_factor).await;
-                read.push((route.table, changes.map_err(with_remedy)?));
+                read.push((route, changes.map_err(with_remedy)?));
                 is_partial |= !offsets.has_reached(&route.goal);
             }
             self.is_step_partial = is_partial;
@@ -228,8 +232,10 @@ impl Follower for Node {
     /// A step stores only the last value of each key. So a longer step succeeds if it includes the record that corrects a
     /// rejected value, or the record of another partition that releases a unique value.
     fn prepare_retry(&mut self, error: SqlError) -> Result<()> {
-        let is_rejected =
-            matches!(error.code(), ErrorCode::InvalidArgument | ErrorCode::UniqueViolation);
+        let is_rejected = matches!(
+            error.code(),
+            ErrorCode::InvalidArgument | ErrorCode::UniqueViolation | ErrorCode::AlreadyExists
+        );
         if is_rejected && self.is_step_partial && self.step_factor == 1 {
             self.step_factor = LONG_STEP_FACTOR;
             return Ok(());

@@ -1,5 +1,7 @@
 //! What a sink needs of the side that it reads.
 
+use std::collections::BTreeMap;
+
 use prkdb_types::adapter::BoxFuture;
 
 use crate::{
@@ -22,6 +24,9 @@ pub trait Source {
     fn follower(&self) -> Self::Follower;
 }
 
+/// The number of rows in each table, by its name.
+pub(super) type Counts = BTreeMap<&'static str, usize>;
+
 pub struct Step {
     pub(super) position: String,
     pub(super) rows: usize,
@@ -29,7 +34,16 @@ pub struct Step {
 
 /// A follower keeps no position of its own: each step starts at the one in SQL.
 pub trait Follower: Send + Sync {
+    /// Whether the tables have exactly the records of the collections, so that missing rows can be copied again, and a dropped
+    /// collection empties its table. Another program may drain the table of a node's sink.
+    const IS_MIRROR: bool;
+
     fn tables(&self) -> Vec<&'static TableInfo>;
+
+    /// Returns a position at which a table is copied again; `None` if the position does not cover the table.
+    fn without_table(position: &str, table: &str) -> Option<String> {
+        super::tables::without_table(position, table)
+    }
 
     /// Returns the id of the database or cluster.
     fn identity(&self) -> BoxFuture<'_, Result<String>>;
@@ -43,11 +57,12 @@ pub trait Follower: Send + Sync {
     /// Returns whether a position has reached the goal.
     fn is_done(&self, position: &str) -> bool;
 
-    /// Writes the next changes after a position.
+    /// Writes the next changes after a position. A mirror keeps `counts` up to date.
     fn step<'a>(
         &'a mut self,
         sql: &'a SqlTransaction,
         position: &'a str,
+        counts: &'a mut Counts,
     ) -> BoxFuture<'a, Result<Step>>;
 
     /// Prepares another attempt at a step that has failed, or returns the error if another attempt would not help.

@@ -12,11 +12,11 @@ use crate::{
     sql::Dialect,
 };
 
-/// The owner of a row after another sink has emptied one of its tables.
+/// The owner of a row after another sink of version 0.1.6 has emptied one of its tables.
 pub(super) const NO_OWNER: i64 = 0;
 
 /// Returns a position at which a table has to be copied again; `None` if the position does not cover the table.
-fn without_table(position: &str, table: &str) -> Option<String> {
+pub(super) fn without_table(position: &str, table: &str) -> Option<String> {
     let mut position: Map<String, Json> = serde_json::from_str(position).ok()?;
     // The sink of an embedded database has one position for all of its tables.
     if let Some(Json::Array(tables)) = position.get("tables") {
@@ -44,46 +44,17 @@ pub(super) async fn check_unshared(sql: &Session, name: &str, tables: &[&TableIn
         if let Some(table) =
             tables.iter().find(|it| without_table(&other.position, it.name).is_some())
         {
-            let message = format!(
-                "sink '{}' has replaced the rows of {table}; a table can have only one sink, so stop that sink and delete its row in prkdb_sinks, or use another table. This sink then replaces all rows",
-                other.name
-            );
-            return Err(SqlError::new(ErrorCode::ConflictDetected, message));
+            return Err(displaced(&other.name, table));
         }
     }
     Ok(())
 }
 
-async fn reset(
-    sql: &Session,
-    changed: impl Fn(&str) -> Option<String> + Sync,
-    owner: Option<i64>,
-) -> Result<()> {
-    for row in sql.snapshot::<SinkRow>().await? {
-        if changed(&row.position).is_none() {
-            continue;
-        }
-        let change = |row: &mut SinkRow| {
-            if let Some(position) = changed(&row.position) {
-                row.position = position;
-                row.owner = owner.unwrap_or(row.owner);
-            }
-        };
-        sql.update(&row.name, change).await?;
-    }
-    Ok(())
-}
-
-/// Stops the other sinks that have filled a table which was just emptied. The calling sink writes its own row afterwards.
-pub(super) async fn stop_other_sinks(sql: &Session, table: &str) -> Result<()> {
-    // Positions do not have a schema, so another sink may mean another table of this name.
-    let is_ambiguous = "SELECT count(*) > 1 FROM pg_tables WHERE tablename = ?";
-    if sql.dialect() == Dialect::Postgres
-        && sql.raw(is_ambiguous).bind(table).fetch::<(bool,)>().await? == [(true,)]
-    {
-        return Ok(());
-    }
-    reset(sql, |position| without_table(position, table), Some(NO_OWNER)).await
+pub(super) fn displaced(other: &str, table: &TableInfo) -> SqlError {
+    let message = format!(
+        "sink '{other}' has replaced the rows of {table}; a table can have only one sink, so stop that sink and delete its row in prkdb_sinks, or use another table. This sink then replaces all rows"
+    );
+    SqlError::new(ErrorCode::ConflictDetected, message).into_final()
 }
 
 /// Makes sinks fill tables again that were dropped and are about to be created.
@@ -98,13 +69,23 @@ pub(crate) async fn refill(sql: &SqlTransaction, tables: &[&str]) -> Result<()> 
     {
         return Ok(());
     }
-    for table in tables {
-        reset(sql, |position| before_refill(position, table), None).await?;
+    for row in sql.snapshot::<SinkRow>().await? {
+        for table in tables {
+            if before_refill(&row.position, table).is_none() {
+                continue;
+            }
+            let reset = |row: &mut SinkRow| {
+                if let Some(position) = before_refill(&row.position, table) {
+                    row.position = position;
+                }
+            };
+            sql.update(&row.name, reset).await?;
+        }
     }
     Ok(())
 }
 
-/// Refuses a table whose deletions change other rows, because a sink updates a row by deleting and inserting it.
+/// Refuses a table whose deletions change other rows, because a sink sometimes deletes rows only to insert them again.
 pub(super) async fn check_references(sql: &Session, table: &TableInfo) -> Result<()> {
     let query = match sql.dialect() {
         Dialect::Sqlite => {
@@ -124,7 +105,7 @@ pub(super) async fn check_references(sql: &Session, table: &TableInfo) -> Result
     match sql.raw(query).bind(table.name).fetch::<(String,)>().await?.first() {
         None => Ok(()),
         Some((other,)) => Err(SqlError::mismatch(format!(
-            "table '{other}' references {table} with an ON DELETE action, which every update by the sink would trigger; drop that foreign key"
+            "table '{other}' references {table} with an ON DELETE action, which the sink would trigger when it copies the table or exchanges unique values; drop that foreign key"
         ))),
     }
 }

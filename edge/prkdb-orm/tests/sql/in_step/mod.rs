@@ -1,5 +1,6 @@
 //! Sink and outbox.
 
+mod embedded_history;
 mod history;
 mod kills;
 mod node;

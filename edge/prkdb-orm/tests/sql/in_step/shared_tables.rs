@@ -97,3 +97,34 @@ async fn outbox_keeps_long_numbers_and_the_order_of_two_spellings() -> anyhow::R
     assert_eq!(client.get(Get::new(&name, id)).await?.value.unwrap().value, card(2));
     Ok(())
 }
+
+#[tokio::test]
+async fn keys_that_collide_under_the_collation_of_the_table_stop_the_sink() -> anyhow::Result<()> {
+    #[derive(prkdb::Collection, Table, serde::Serialize, serde::Deserialize)]
+    #[collection(name = "words")]
+    struct Word {
+        id: String,
+    }
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let column = if place.is_sqlite() {
+        "TEXT COLLATE NOCASE"
+    } else if place.is_postgres() {
+        place.run("CREATE COLLATION nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)").await?;
+        "TEXT COLLATE nocase"
+    } else {
+        "VARCHAR(255) COLLATE utf8mb4_general_ci"
+    };
+    place.run(&format!("CREATE TABLE words (id {column} NOT NULL PRIMARY KEY)")).await?;
+    let (_dir, db) = collections()?;
+    let mut sink = Sink::new("words", &db, &sql).table::<Word>();
+    db.put(&Word { id: "ab".into() }).await?;
+    sink.catch_up().await?;
+    db.put(&Word { id: "aB".into() }).await?;
+    let error = sink.catch_up().await.unwrap_err();
+    assert!(error.to_string().contains("collation"), "{error}");
+    db.delete::<Word>("aB").await?;
+    sink.catch_up().await?;
+    assert_eq!(place.texts("SELECT id FROM words").await?, ["ab"]);
+    Ok(())
+}

@@ -100,13 +100,19 @@ async fn an_idle_sink_writes_again_what_the_tables_have_lost() -> anyhow::Result
     let sql = SqlDb::connect(&place.url).await?;
     let mut sink = Sink::new("reports", &db, &sql).table::<Order>();
     sink.catch_up().await?;
-    let (early,) =
-        sql.raw("SELECT position FROM prkdb_sinks").fetch::<(String,)>().await?.remove(0);
+    let (early,) = sql
+        .raw("SELECT position FROM prkdb_sinks WHERE name = 'reports'")
+        .fetch::<(String,)>()
+        .await?
+        .remove(0);
     db.put(&order(1, 0)).await?;
     sink.catch_up().await?;
     let set_back = async || {
         let tx = sql.begin().await?;
-        tx.raw("UPDATE prkdb_sinks SET position = ?").bind(early.clone()).execute().await?;
+        tx.raw("UPDATE prkdb_sinks SET position = ? WHERE name = 'reports'")
+            .bind(early.clone())
+            .execute()
+            .await?;
         tx.delete::<Order>(&1).await?;
         tx.commit().await
     };
