@@ -9,7 +9,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use chrono::Utc;
-use prkdb_client::{BatchAnswer, BatchWriter, Client, Purpose, WriterOptions, wire::Limits};
+use prkdb_client::{
+    BatchAnswer, BatchWriter, Client, Purpose, WriterOptions,
+    wire::{self, Limits},
+};
 use prkdb_types::{
     BatchBuilder, Compression, ErrorCode, ProducerStamp, adapter::BoxFuture,
     limits::MAX_KEYED_BATCH_RECORDS,
@@ -55,6 +58,8 @@ struct Record {
     collection: String,
     key: String,
     value: Option<Box<str>>,
+    /// The ID, if records with other IDs or without one can get the same key.
+    ambiguous_id: Option<Box<RawValue>>,
 }
 
 impl Record {
@@ -68,15 +73,26 @@ impl Record {
             .or(key)
             .or_else(id)
             .ok_or_else(|| SqlError::invalid("a record without a field \"id\" needs a \"key\""))?;
-        let key = match serde_json::from_str(json.get()).map_err(SqlError::invalid)? {
-            Json::String(text) => text,
-            Json::Null => {
-                tracing::warn!(collection, "the ID of a record is null, so it gets the key 'null'");
-                "null".to_owned()
-            }
-            other => key_text(&other, &json),
-        };
-        Ok(Self { collection, key, value })
+        let (key, is_ambiguous) =
+            match serde_json::from_str(json.get()).map_err(SqlError::invalid)? {
+                Json::String(text) => (text, false),
+                other => (key_text(&other, &json), other.is_null() || is_rounded(&json)),
+            };
+        Ok(Self { collection, key, value, ambiguous_id: is_ambiguous.then_some(json) })
+    }
+
+    /// Refuses a record that could replace an unrelated one.
+    fn check_id(&self, collection: &wire::Collection) -> Result<()> {
+        let settings = collection.settings.unwrap_or_default();
+        let replaces = settings.key_index != i32::from(wire::KeyIndex::Off)
+            || settings.cleanup == i32::from(wire::Cleanup::Compact);
+        match self.ambiguous_id.as_ref().filter(|_| replaces) {
+            Some(id) => Err(SqlError::invalid(format!(
+                "the ID {id} would get the key '{}', which other records can have too; give the record a string as its \"key\"",
+                self.key
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn check(&self, limits: &Limits) -> Result<()> {
@@ -126,6 +142,24 @@ fn key_text(parsed: &Json, raw: &RawValue) -> String {
             format!("{{{}}}", fields.iter().filter_map(field).collect::<Vec<_>>().join(","))
         }
         other => other.to_string(),
+    }
+}
+
+/// Returns whether [`key_text`] changes the value of a number in an ID.
+fn is_rounded(raw: &RawValue) -> bool {
+    // Rounding never changes only the sign or the exponent.
+    let digits = |text: &str| {
+        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
+    };
+    let text = raw.get();
+    match serde_json::from_str(text) {
+        Ok(number @ Json::Number(_)) => digits(&key_text(&number, raw)) != digits(text),
+        Ok(Json::Array(_)) => serde_json::from_str::<Vec<&RawValue>>(text)
+            .is_ok_and(|items| items.into_iter().any(is_rounded)),
+        Ok(Json::Object(_)) => serde_json::from_str::<BTreeMap<String, &RawValue>>(text)
+            .is_ok_and(|fields| fields.into_values().any(is_rounded)),
+        _ => false,
     }
 }
 
@@ -192,6 +226,7 @@ impl Node {
                         Some(table) => table,
                         None => self.0.partitions_to_write(&record.collection).await?,
                     };
+                    record.check_id(table.collection())?;
                     partitions.push(Some(table.of(record.key.as_bytes())));
                     tables.insert(record.collection, table);
                 }

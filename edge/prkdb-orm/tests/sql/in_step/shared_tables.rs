@@ -128,3 +128,24 @@ async fn keys_that_collide_under_the_collation_of_the_table_stop_the_sink() -> a
     assert_eq!(place.texts("SELECT id FROM words").await?, ["ab"]);
     Ok(())
 }
+
+#[tokio::test]
+async fn outbox_refuses_an_id_that_shares_its_key_with_other_ids() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let (client, name) = collection("ids").await?;
+    sql.migrate::<OutboxTable>().await?;
+    let refused = ["null", "1.000000000000000001", r#"[{"n":1e-999}]"#];
+    for id in ["2.50", "-1E3", "0.0", "[null,0.1]"].into_iter().chain(refused) {
+        let changes = format!(r#"[{{"collection":"{name}","put":{{"id":{id}}}}}]"#);
+        place
+            .run(&format!(
+                "DELETE FROM prkdb_outbox; INSERT INTO prkdb_outbox (changes) VALUES ('{changes}')"
+            ))
+            .await?;
+        let drained = Outbox::new(&sql, &client).drain().await.map_err(|error| error.code());
+        let expected = if refused.contains(&id) { Err(ErrorCode::InvalidArgument) } else { Ok(1) };
+        assert_eq!(drained, expected, "{id}");
+    }
+    Ok(())
+}
