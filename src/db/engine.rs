@@ -19,7 +19,7 @@ use super::{
     applier::{Applier, Waiting},
     builder::Durability,
     feed::WaitingFeeds,
-    put_run::{Callbacks, OpenRun, Submission, split},
+    put_run::{Callbacks, OpenRun, Request, Submission, split},
     reply::{Replier, Reply},
 };
 use crate::storage::{
@@ -73,6 +73,8 @@ struct Core {
     next_index: u64,
     /// The LSN of the last entry.
     last_lsn: Lsn,
+    /// The sequencer's number of the last entry.
+    last_sequence: u64,
     /// Writes that cannot be decided yet, in order. Nothing overtakes them.
     waiting: VecDeque<Submission>,
     /// The newest puts. They are decided before any later write, and at the latest when the next entry is applied.
@@ -126,6 +128,7 @@ impl Engine {
             term,
             next_index: last.index + 1,
             last_lsn: shard.synced_lsn(),
+            last_sequence: 0,
             waiting: VecDeque::new(),
             open_run: None,
             waits_for: None,
@@ -159,7 +162,7 @@ impl Engine {
     }
 
     /// Writes and waits; returns whether anything was appended.
-    pub(super) fn write(&self, request: WriteRequest) -> Result<bool, DbError> {
+    pub(super) fn write(&self, request: impl Into<Request>) -> Result<bool, DbError> {
         let (replier, reply) = Reply::waiting();
         let answer = |done: Done| done.frame.is_some();
         self.submit(request, Box::new(move |done| replier.answer(done.map(answer))));
@@ -167,14 +170,17 @@ impl Engine {
     }
 
     /// Writes. Never waits for the disk.
-    pub(super) fn submit(&self, request: WriteRequest, reply: OnDone) {
+    pub(super) fn submit(&self, request: impl Into<Request>, reply: OnDone) {
+        let request = request.into();
         let mut core = self.core();
         let refusal = if core.is_closed {
             Some(self.applier.failure().unwrap_or(DbError::Closed))
         } else if core.waiting.len() >= WAITING_MAX {
             let message = format!("{WAITING_MAX} writes are waiting (waiting-writes)");
             Some(refused(ErrorCode::Overloaded, message))
-        } else if self.shard.disk_is_full() && !matches!(request, WriteRequest::Control { .. }) {
+        } else if self.shard.disk_is_full()
+            && !matches!(request, Request::Barrier | Request::Write(WriteRequest::Control { .. }))
+        {
             let message = "the disk is full: free some disk space, and writes resume automatically";
             Some(refused(ErrorCode::DiskFull, message.to_owned()))
         } else {
@@ -185,7 +191,16 @@ impl Engine {
             return reply(Err(refusal));
         }
         let mut replies = Vec::new();
-        self.admit(&mut core, request, reply, &mut replies);
+        if let Request::Write(request) = request {
+            self.admit(&mut core, request, reply, &mut replies);
+        } else {
+            self.finish_run(&mut core, &mut replies);
+            self.enqueue(
+                &mut core,
+                Submission { request, callbacks: Callbacks::One(reply) },
+                &mut replies,
+            );
+        }
         drop(core);
         send_replies(replies);
     }
@@ -207,7 +222,7 @@ impl Engine {
         let Some(run) = &mut core.open_run else {
             return self.enqueue(
                 core,
-                Submission { request, callbacks: Callbacks::One(reply) },
+                Submission { request: request.into(), callbacks: Callbacks::One(reply) },
                 replies,
             );
         };
@@ -237,6 +252,13 @@ impl Engine {
         while core.waits_for.is_none() && core.sequencer.has_room() {
             let Some(Submission { request, callbacks }) = core.waiting.pop_front() else { return };
             let now = core.log_clock.now(self.clock.wall_ms(), self.clock.monotonic());
+            let request = match request {
+                Request::Write(request) => request,
+                request => {
+                    self.advance_deferred(core, Submission { request, callbacks }, now.ms, replies);
+                    continue;
+                }
+            };
             let verdict = self.shard.decide(&mut core.sequencer, &request, now.ms);
             if let Verdict::Answered { answer: Answer::Refused(refusal), .. } = &verdict
                 && let WriteRequest::Puts(run) = &request
@@ -256,7 +278,7 @@ impl Engine {
                 }
                 Verdict::WaitFor(entry) => {
                     core.waits_for = Some(entry);
-                    core.waiting.push_front(Submission { request, callbacks });
+                    core.waiting.push_front(Submission { request: request.into(), callbacks });
                 }
                 // Unreachable: each write gets its own entry.
                 Verdict::Full => replies.push((callbacks.joined(), Err(DbError::Closed))),
@@ -273,11 +295,51 @@ impl Engine {
         }
     }
 
+    /// Answers the first submission, or returns it to the queue: as a write, or to wait for the entries that it depends on.
+    fn advance_deferred(
+        &self,
+        core: &mut Core,
+        submission: Submission,
+        now_ms: i64,
+        replies: &mut Vec<PendingReply>,
+    ) {
+        let Submission { request, callbacks } = submission;
+        core.waits_for = match &request {
+            Request::Write(_) => None,
+            Request::Barrier => (core.sequencer.in_flight().0 > 0).then_some(core.last_sequence),
+            Request::Renewal(renewal) => {
+                match self.shard.decide(&mut core.sequencer, &renewal.probe(), now_ms) {
+                    Verdict::WaitFor(entry) | Verdict::Answered { rests_on: Some(entry), .. } => {
+                        Some(entry)
+                    }
+                    Verdict::Answered { answer: Answer::Refused(refusal), .. }
+                        if refusal.code != ErrorCode::VersionMismatch =>
+                    {
+                        return replies.push((callbacks.joined(), Err(self.refusal(refusal))));
+                    }
+                    _ => None,
+                }
+            }
+        };
+        let next = match request {
+            Request::Renewal(mut renewal) if core.waits_for.is_none() => renewal
+                .prepare(&self.shard)
+                .map(|()| renewal.prepared.map(|(_, write)| write.into())),
+            Request::Barrier if core.waits_for.is_none() => Ok(None),
+            request => Ok(Some(request)),
+        };
+        match next {
+            Ok(Some(request)) => core.waiting.push_front(Submission { request, callbacks }),
+            ended => replies.push((callbacks.joined(), ended.map(|_| self.unchanged(None)))),
+        }
+    }
+
     fn append(&self, core: &mut Core, frame: usize, reply: OnDone) {
         let Some(write) = core.sequencer.take_entry() else { return };
         let id = LogId { term: core.term, index: core.next_index };
         core.next_index += 1;
         let sequence = write.sequence;
+        core.last_sequence = sequence;
         self.applier.expect(Waiting { id, sequence, frame, reply });
         let entry = Entry { id, is_void: false, payload: Payload::Normal(write) };
         match self.shard.append(vec![entry]) {
@@ -374,14 +436,14 @@ impl Engine {
                 let revision = revision.or(rested_on).unwrap_or(0);
                 Ok(Done { revision, append_time_ms, frame: None, position: 0 })
             }
-            Answer::Absent { .. } => Ok(Done {
-                revision: rested_on.unwrap_or_else(|| self.shard.revision()),
-                append_time_ms: 0,
-                frame: None,
-                position: 0,
-            }),
+            Answer::Absent { .. } => Ok(self.unchanged(rested_on)),
             Answer::Refused(refusal) => Err(self.refusal(refusal)),
         }
+    }
+
+    fn unchanged(&self, rested_on: Option<u64>) -> Done {
+        let revision = rested_on.unwrap_or_else(|| self.shard.revision());
+        Done { revision, append_time_ms: 0, frame: None, position: 0 }
     }
 
     fn refusal(&self, refusal: Refusal) -> DbError {

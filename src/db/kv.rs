@@ -17,6 +17,8 @@ use prkdb_types::{
 use super::{
     Collection, DbError, PrkDb, Reply,
     engine::{Done, refused},
+    put_run::Request,
+    renewal::Renewal,
 };
 use crate::storage::{
     Found, KeyRange, ValueReader, after_prefix,
@@ -28,9 +30,6 @@ use crate::storage::{
 pub(super) const KEY_BYTES_MAX: usize = limits::MAX_KEY_CEILING;
 /// Longest value.
 pub(super) const VALUE_BYTES_MAX: usize = limits::MAX_VALUE_CEILING;
-
-/// Maximum number of attempts to rewrite a key that changes concurrently.
-const RENEWALS_MAX: usize = 16;
 
 /// The keys of one collection. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -178,11 +177,10 @@ impl Kv {
     }
 
     /// Sets a key's time to live, counted from when the write is accepted. Returns whether the key
-    /// has a value. The record is rewritten, so its version changes. Waiting for the reply retries
-    /// after a concurrent write; if the reply is dropped, the call may have no effect.
+    /// has a value. The record is rewritten, so its version changes.
     ///
     /// # Errors
-    /// As [`Kv::put`]; `VersionMismatch` if concurrent writes defeat every retry.
+    /// As [`Kv::put`].
     pub fn expire(&self, key: impl Into<Bytes>, ttl: Duration) -> Reply<bool> {
         self.renew(key.into(), Ttl::of(ttl))
     }
@@ -196,31 +194,30 @@ impl Kv {
     }
 
     fn renew(&self, key: Bytes, ttl: Ttl) -> Reply<bool> {
-        let kv = self.clone();
-        Reply::trying(RENEWALS_MAX - 1, move || {
-            kv.renewal(&key, ttl).map_or_else(
-                |error| Reply::ready(Err(error)),
-                |request| match request {
-                    Some(request) => kv.db.write(request, |_| true),
-                    None => Reply::ready(Ok(false)),
-                },
-            )
-        })
+        let renewal = match self.renewal(key, ttl) {
+            Ok(renewal) => renewal,
+            Err(error) => return Reply::ready(Err(error)),
+        };
+        let (replier, reply) = Reply::waiting();
+        let answer = |done: Result<Done, DbError>| match done {
+            // No write can come between the read and the decision, so the value has expired.
+            Err(error) if error.code() == ErrorCode::VersionMismatch => Ok(false),
+            done => done.map(|done| done.frame.is_some()),
+        };
+        let request = Request::Renewal(Box::new(renewal));
+        self.db.submit_in_order(request, Box::new(move |done| replier.answer(answer(done))));
+        reply
     }
 
-    /// Returns a conditional write of a key's record with another time to live; `None` if nothing
-    /// would change.
-    fn renewal(&self, key: &Bytes, ttl: Ttl) -> Result<Option<WriteRequest>, DbError> {
-        checked_key(key)?;
-        let (_, partition) = self.place(key)?;
-        let (shard, collection) = (self.db.shard(), self.collection.id());
-        let Some(leaf) = shard.leaf(collection, key) else { return Ok(None) };
-        if ttl == Ttl::Never && leaf.expires_ms == NEVER {
-            return Ok(None);
-        }
-        let now_ms = self.db.engine().clock.wall_ms();
-        // The clone counts a reference.
-        Ok(Some(shard.renewal((partition, collection), key.clone(), leaf, ttl, now_ms)?))
+    /// Reads the value beforehand, so that the engine rarely has to read it under its lock.
+    fn renewal(&self, key: Bytes, ttl: Ttl) -> Result<Renewal, DbError> {
+        checked_key(&key)?;
+        let (_, partition) = self.place(&key)?;
+        let collection = self.collection.id();
+        let timestamp_ms = self.db.engine().clock.wall_ms();
+        let mut renewal = Renewal { partition, collection, key, ttl, timestamp_ms, prepared: None };
+        renewal.prepare(self.db.shard())?;
+        Ok(renewal)
     }
 
     /// Deletes a key. If it has no value, nothing is written and `existed` is false.

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use prkdb_types::limits::RUN_PUT_BYTES_MAX;
 
-use super::engine::{Done, OnDone};
+use super::{
+    engine::{Done, OnDone},
+    renewal::Renewal,
+};
 use crate::storage::sequencer::{Condition, PutRun, RunPut, WriteRequest};
 
 /// Maximum number of puts in a run. A longer run would delay its first put, and would not save much more.
@@ -12,8 +15,23 @@ const RUN_PUTS_MAX: usize = 64;
 
 /// A write and its callbacks.
 pub(super) struct Submission {
-    pub(super) request: WriteRequest,
+    pub(super) request: Request,
     pub(super) callbacks: Callbacks,
+}
+
+/// What a submission does when it is first in the queue.
+pub(super) enum Request {
+    Write(WriteRequest),
+    /// Becomes a write when no unapplied entry has its key.
+    Renewal(Box<Renewal>),
+    /// Writes nothing, and is answered when all earlier entries are applied.
+    Barrier,
+}
+
+impl From<WriteRequest> for Request {
+    fn from(request: WriteRequest) -> Self {
+        Self::Write(request)
+    }
 }
 
 /// The receivers of a write's result.
@@ -88,7 +106,7 @@ impl OpenRun {
     }
 
     pub(super) fn finish(self) -> Submission {
-        let request = WriteRequest::Puts(Arc::new(self.run));
+        let request = WriteRequest::Puts(Arc::new(self.run)).into();
         Submission { request, callbacks: Callbacks::Run(self.callbacks) }
     }
 }

@@ -11,6 +11,7 @@ use super::{
     Collection, DbError, PrkDb, Reply, Written,
     engine::refused,
     kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX, invalid},
+    put_run::Request,
     trim::trim,
 };
 use crate::storage::{Bounds, sequencer::WriteRequest};
@@ -186,21 +187,19 @@ impl Stream {
 
     /// Removes the records before an offset, at most up to the end, and returns the new first
     /// offset. Deletes the keys whose latest record is removed. Cleaning frees the disk space
-    /// later.
+    /// later. The writes of later calls wait until the keys are deleted.
     ///
     /// # Errors
     /// `PartitionNotFound`, and the errors of writing.
     pub fn truncate(&self, partition: u32, before: u64) -> Reply<u64> {
-        let untyped = self.db.typed().check_untyped(&self.collection);
-        let place = match untyped.and_then(|()| self.place(partition)) {
-            Ok(place) => place,
-            Err(error) => return Reply::ready(Err(error)),
-        };
-        let collection = self.collection.id();
-        self.db.beside(move |db| {
+        let collection = self.collection.clone();
+        self.db.change_collection(move |db| {
+            db.typed().check_untyped(&collection)?;
+            let place = db.stream_in(&collection).place(partition)?;
+            db.engine().write(Request::Barrier)?;
             let begun = db.shard().log_start(place);
             if let Some(point) = db.shard().trim_point(place, before) {
-                trim(db.engine(), (place, collection), (begun, point), || false)?;
+                trim(db.engine(), (place, collection.id()), (begun, point), || false)?;
             }
             Ok(db.shard().stream_bounds(place).log_start)
         })
