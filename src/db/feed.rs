@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use bytes::Bytes;
@@ -12,9 +12,10 @@ use prkdb_types::{
     transaction::Order,
 };
 
-use super::{Collection, DbError, PrkDb, Reply, Scan, engine::refused, reply::Replier};
+use super::{Collection, DbError, PrkDb, Reply, Scan, catalog, engine::refused, reply::Replier};
 use crate::storage::{
-    ShardSnapshot, after_prefix,
+    Shard, ShardSnapshot, after_prefix,
+    kv::catalog::Catalog,
     log::entry::{Entry, Payload},
 };
 
@@ -59,24 +60,35 @@ pub struct FeedChange {
 
 /// The keys of all collections at one revision. A feed that starts after this revision continues it without a gap.
 #[derive(Clone, Debug)]
-pub struct FeedSnapshot(ShardSnapshot);
+pub struct FeedSnapshot {
+    keys: ShardSnapshot,
+    catalog: Arc<Catalog>,
+    /// Knows the collections that are newer than the snapshot.
+    shard: Weak<Shard>,
+}
 
 impl FeedSnapshot {
     /// Returns the last commit that the snapshot contains.
     pub fn revision(&self) -> u64 {
-        self.0.revision()
+        self.keys.revision()
     }
 
-    /// Reads the keys of a collection that start with a prefix, in order. The handle must be of the same database,
-    /// which is not checked.
+    /// Reads the keys of a collection that start with a prefix, in order. A collection that is newer than the
+    /// snapshot is empty. If it was dropped before the snapshot, or belongs to another database, the first item is an error.
     pub fn scan_prefix(&self, collection: &Collection, prefix: &[u8]) -> Scan {
         let end = after_prefix(prefix.to_vec());
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let resolved = collection
+            .resolve(&self.catalog)
+            .or_else(|error| collection.resolve(&self.shard.upgrade().ok_or(error)?.catalog()));
+        // No collection has the highest ID.
+        let id = resolved.as_ref().map_or(u32::MAX, Collection::id);
         Scan {
-            rest: self.0.range(collection.id(), Bound::Included(prefix), end),
+            rest: self.keys.range(id, Bound::Included(prefix), end),
             order: Order::Forward,
-            values: self.0.values(),
-            collection: collection.clone(),
+            values: self.keys.values(),
+            collection: resolved.as_ref().unwrap_or(collection).clone(),
+            failure: resolved.err(),
         }
     }
 }
@@ -93,14 +105,20 @@ impl PrkDb {
             let message = format!("the database is at revision {last}, before revision {after}");
             return Err(refused(ErrorCode::OffsetOutOfRange, message));
         }
+        let catalog = self.shard().catalog();
+        let resolve = |collection: &Collection| match collection.resolve(&catalog) {
+            // The feed reports the drop after the collection's last commit.
+            Err(DbError::NoSuchCollection { .. }) => Ok(collection.clone()),
+            resolved => resolved,
+        };
+        let collections = collections.iter().map(resolve).collect::<Result<Vec<_>, _>>()?;
         let mut by_partition = BTreeMap::new();
         for (index, collection) in collections.iter().enumerate() {
-            collection.used_in(self).check_keyed()?;
+            collection.check_keyed()?;
             for number in 0..collection.partitions() {
                 by_partition.insert(collection.place(number)?, index);
             }
         }
-        let collections = collections.to_vec();
         Ok(Feed { db: self.clone(), collections, by_partition, revision: after })
     }
 
@@ -119,7 +137,8 @@ impl PrkDb {
 
     /// Returns the current keys of all collections, as the starting point of a feed.
     pub fn feed_snapshot(&self) -> FeedSnapshot {
-        FeedSnapshot(self.shard().snapshot())
+        let (keys, catalog) = catalog::snapshot(self.shard());
+        FeedSnapshot { keys, catalog, shard: Arc::downgrade(self.shard()) }
     }
 }
 

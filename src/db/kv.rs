@@ -16,6 +16,7 @@ use prkdb_types::{
 
 use super::{
     Collection, DbError, PrkDb, Reply,
+    catalog::for_partition,
     engine::{Done, refused},
     put_run::Request,
     renewal::Renewal,
@@ -36,6 +37,8 @@ pub(super) const VALUE_BYTES_MAX: usize = limits::MAX_VALUE_CEILING;
 pub struct Kv {
     pub(super) db: PrkDb,
     collection: Collection,
+    /// The partitions of a collection with keys never change, so each call only checks that they still exist.
+    resolved: Result<Collection, DbError>,
 }
 
 /// The value of a key, with its metadata.
@@ -82,7 +85,19 @@ pub(super) fn checked_value(value: &Bytes) -> Result<(), DbError> {
 
 impl Kv {
     pub(super) fn new(db: PrkDb, collection: Collection) -> Self {
-        Self { db, collection }
+        let resolved = collection.resolve(&db.shard().catalog());
+        Self { db, collection, resolved }
+    }
+
+    fn resolved(&self) -> Result<&Collection, DbError> {
+        let collection = self.resolved.as_ref().map_err(DbError::clone)?;
+        collection.check_keyed().map(|()| collection)
+    }
+
+    /// Fails if the collection was dropped. Call it after a read that has found nothing.
+    fn check_exists(&self) -> Result<(), DbError> {
+        let has_index = self.db.shard().newest([self.collection.id()]).number(0) != 0;
+        if has_index { Ok(()) } else { Err(self.collection.not_found()) }
     }
 
     /// Returns the collection.
@@ -165,13 +180,14 @@ impl Kv {
     /// # Errors
     /// As [`Kv::get`].
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Reply<Option<Duration>> {
-        let left = self.collection.check_keyed().map(|()| {
-            let shard = self.db.shard();
-            let leaf = shard.leaf(self.collection.id(), key.as_ref())?;
-            let expires_ms = Some(leaf.expires_ms).filter(|at| *at != NEVER)?;
-            let now_ms = self.db.engine().log_now_ms();
-            let left_ms = expires_ms.saturating_sub(now_ms);
-            Some(Duration::from_millis(u64::try_from(left_ms).unwrap_or_default()))
+        let left = self.resolved().and_then(|collection| {
+            let Some(leaf) = self.db.shard().leaf(collection.id(), key.as_ref()) else {
+                return self.check_exists().map(|()| None);
+            };
+            Ok((leaf.expires_ms != NEVER).then(|| {
+                let left_ms = leaf.expires_ms.saturating_sub(self.db.engine().log_now_ms());
+                Duration::from_millis(u64::try_from(left_ms).unwrap_or_default())
+            }))
         });
         Reply::ready(left)
     }
@@ -257,11 +273,13 @@ impl Kv {
     /// the disk.
     ///
     /// # Errors
-    /// [`DbError::Storage`] if it cannot be read.
+    /// [`DbError::Storage`] if it cannot be read; [`DbError::NoSuchCollection`] if the collection was dropped.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Reply<Option<Value>> {
-        let found = self.collection.check_keyed().and_then(|()| {
-            let found = self.db.shard().get(self.collection.id(), key.as_ref())?;
-            Ok(found.map(|found| value(&self.collection, found)))
+        let found = self.resolved().and_then(|collection| {
+            match self.db.shard().get(collection.id(), key.as_ref())? {
+                Some(found) => Ok(Some(value(collection, found))),
+                None => self.check_exists().map(|()| None),
+            }
         });
         Reply::ready(found)
     }
@@ -299,33 +317,31 @@ impl Kv {
         to: Bound<&[u8]>,
         order: Order,
     ) -> Result<Scan, DbError> {
-        self.collection.check_keyed()?;
+        let collection = self.resolved()?;
         let snapshot =
-            self.db.shard().scan(self.collection.id()).ok_or_else(|| {
-                DbError::NoSuchCollection { name: self.collection.name().to_owned() }
-            })?;
+            self.db.shard().scan(collection.id()).ok_or_else(|| collection.not_found())?;
         Ok(Scan {
             rest: snapshot.range(from, to),
             order,
             values: snapshot.values(),
-            collection: self.collection.clone(),
+            collection: collection.clone(),
+            failure: None,
         })
     }
 
     /// Returns how many keys have a value; one that has expired may count for about a second.
     pub fn count(&self) -> u64 {
-        if self.collection.is_foreign { 0 } else { self.db.shard().keys(self.collection.id()) }
+        self.resolved().map_or(0, |collection| self.db.shard().keys(collection.id()))
     }
 
     /// Returns a key's partition: its number in the collection, and its number in frames.
     fn place(&self, key: &[u8]) -> Result<(u32, u32), DbError> {
-        self.collection.check_keyed()?;
-        self.db.typed().check_untyped(&self.collection)?;
-        let number = self.collection.partition_of(key);
-        let place = self.collection.place(number)?;
+        let collection = self.resolved().map_err(for_partition)?;
+        self.db.typed().check_untyped(collection)?;
+        let number = collection.partition_of(key);
+        let place = collection.place(number)?;
         if !self.db.shard().hosts(place) {
-            let message = format!("collection '{}' was dropped", self.collection.name());
-            return Err(refused(ErrorCode::PartitionNotFound, message));
+            return Err(for_partition(collection.not_found()));
         }
         Ok((number, place))
     }
@@ -338,6 +354,8 @@ pub struct Scan {
     pub(super) order: Order,
     pub(super) values: ValueReader,
     pub(super) collection: Collection,
+    /// The only item of a scan whose handle is invalid.
+    pub(super) failure: Option<DbError>,
 }
 
 impl Scan {
@@ -351,6 +369,9 @@ impl Iterator for Scan {
     type Item = Result<(Bytes, Value), DbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        if let Some(error) = self.failure.take() {
+            return Some(Err(error));
+        }
         let next = match self.order {
             Order::Forward => self.rest.next()?,
             Order::Reverse => self.rest.next_back()?,
@@ -361,6 +382,9 @@ impl Iterator for Scan {
 
 impl DoubleEndedIterator for Scan {
     fn next_back(&mut self) -> Option<Self::Item> {
+        if let Some(error) = self.failure.take() {
+            return Some(Err(error));
+        }
         let last = match self.order {
             Order::Forward => self.rest.next_back()?,
             Order::Reverse => self.rest.next()?,

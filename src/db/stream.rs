@@ -9,12 +9,13 @@ use prkdb_types::{
 
 use super::{
     Collection, DbError, PrkDb, Reply, Written,
+    catalog::for_partition,
     engine::refused,
     kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX, invalid},
     put_run::Request,
     trim::trim,
 };
-use crate::storage::{Bounds, sequencer::WriteRequest};
+use crate::storage::sequencer::WriteRequest;
 
 /// The records of one collection. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -68,14 +69,17 @@ impl Stream {
 
     /// Returns an existing partition's number in frames.
     fn place(&self, number: u32) -> Result<u32, DbError> {
-        let place = self.collection.place(number)?;
-        match self.db.shard().partition_state(place) {
-            Some(_) => Ok(place),
-            None => {
-                let message = format!("collection '{}' was dropped", self.collection.name());
-                Err(refused(ErrorCode::PartitionNotFound, message))
-            }
-        }
+        self.resolve()?.place(number)
+    }
+
+    /// Fails if the partition was dropped during a read, which then has found it empty.
+    fn check_exists(&self, place: u32) -> Result<(), DbError> {
+        let state = self.db.shard().partition_state(place);
+        state.map(drop).ok_or_else(|| for_partition(self.collection.not_found()))
+    }
+
+    fn resolve(&self) -> Result<Collection, DbError> {
+        self.collection.resolve(&self.db.shard().catalog()).map_err(for_partition)
     }
 
     /// Appends records to a partition, in one batch: all of them or none. With a key index every key must
@@ -99,7 +103,8 @@ impl Stream {
 
     fn request(&self, number: u32, events: &[Event]) -> Result<WriteRequest, DbError> {
         self.db.typed().check_untyped(&self.collection)?;
-        let partition = self.collection.place(number)?;
+        let collection = self.resolve()?;
+        let partition = collection.place(number)?;
         let now_ms = self.db.engine().clock.wall_ms();
         let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
         for event in events {
@@ -121,10 +126,10 @@ impl Stream {
             records_max: MAX_KEYED_BATCH_RECORDS,
             decompressed_bytes_max: MAX_DECOMPRESSED_BATCH,
             number,
-            partition_of: &|key| self.collection.partition_of(key),
+            partition_of: &|key| collection.partition_of(key),
             keyless: Keyless::Allowed,
         };
-        let rules = self.collection.is_keyed().then_some(&rules);
+        let rules = collection.is_keyed().then_some(&rules);
         let batch = CheckedBatch::check(batch.to_bytes(), rules).map_err(invalid)?;
         Ok(WriteRequest::Batch { partition, collection: self.collection.id(), batch })
     }
@@ -137,7 +142,7 @@ impl Stream {
     /// collection was dropped.
     pub fn read(&self, partition: u32, from: u64, bytes_max: usize) -> Result<Events, DbError> {
         let place = self.place(partition)?;
-        let Bounds { log_start, high_watermark } = self.db.shard().stream_bounds(place);
+        let (log_start, high_watermark) = self.bounds(partition)?;
         if !(log_start..=high_watermark).contains(&from) {
             let message = format!(
                 "partition {partition} has offsets from {log_start} to {high_watermark}, not {from}"
@@ -145,6 +150,7 @@ impl Stream {
             return Err(refused(ErrorCode::OffsetOutOfRange, message));
         }
         let fetched = self.db.shard().fetch(place, from, bytes_max)?;
+        self.check_exists(place)?;
         let mut events =
             Events { events: Vec::new(), next_offset: fetched.next_offset, end: high_watermark };
         let damaged =
@@ -182,7 +188,8 @@ impl Stream {
     /// `PartitionNotFound`, and the errors of reading the log.
     pub fn offset_at_time(&self, partition: u32, time_ms: i64) -> Result<Option<u64>, DbError> {
         let place = self.place(partition)?;
-        Ok(self.db.shard().offset_at_time(place, time_ms)?.map(|(offset, _)| offset))
+        let found = self.db.shard().offset_at_time(place, time_ms)?;
+        self.check_exists(place).map(|()| found.map(|(offset, _)| offset))
     }
 
     /// Removes the records before an offset, at most up to the end, and returns the new first
@@ -210,7 +217,9 @@ impl Stream {
     /// # Errors
     /// `PartitionNotFound`.
     pub fn bounds(&self, partition: u32) -> Result<(u64, u64), DbError> {
-        let bounds = self.db.shard().stream_bounds(self.place(partition)?);
+        let place = self.place(partition)?;
+        let bounds = self.db.shard().stream_bounds(place);
+        self.check_exists(place)?;
         Ok((bounds.log_start, bounds.high_watermark))
     }
 }
