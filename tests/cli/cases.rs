@@ -23,7 +23,7 @@ const CASES: &[Case] = &[
     case("get", "", "k", 4),
     case("delete", "", "k", 4),
     case("ttl", "", "k", 4),
-    case("expire", "k --in 5", "k --in 5s", 4),
+    case("expire", "k --in 5", "k --in 5h", 4),
     case("persist", "", "k", 4),
     case("lock", "l --ttl 1ms -- true", "--help", 0),
     case("scan", "--columns nope", "p", 4),
