@@ -133,6 +133,14 @@ pub enum Bug {
     RemovalsIgnored,
     /// The retry of a run of puts is applied again.
     RunAppliedTwice,
+    /// After a split, the retry of a run is refused for its keys before it is recognised.
+    RangeCheckedBeforeRetry,
+    /// Conditions and deletes ignore the puts of a run until it is applied.
+    RunHiddenFromConditions,
+    /// A duplicate is accepted as a new write if its producer has written a later batch.
+    OnlyLastBatchRecognised,
+    /// A run of gets with the consistency `follower` does not wait for the leader's read index.
+    FollowerReadIsStale,
     /// A repeat of a transaction is not known.
     RepeatNotKnown,
     /// Version conditions are ignored.

@@ -1,9 +1,18 @@
-//! A client whose concurrent puts form runs, while their collection is split and their responses are lost.
+//! Bursts of concurrent writes, whose puts share batches. Keys repeat within a burst, among deletes and conditional writes.
+//!
+//! The log decides the order of the writes. Each response must match a replay of the log, and that order must agree with real time.
 
-use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
-use prkdb_client::{Client, Consumer, ConsumerOptions, Get, Outcome, Put, StartAt, latest::wire};
+use prkdb_client::{
+    Client, ClientError, Condition, Consumer, ConsumerOptions, Delete, ErrorCode, Get, Outcome,
+    Put, StartAt, Written, latest::wire,
+};
 use tokio::time::sleep;
 
 use crate::{
@@ -12,85 +21,283 @@ use crate::{
     streams,
 };
 
-const COLLECTION: &str = "bursts";
+/// The timestamp of a record is this plus the number of its call, so that a tombstone can be traced to its call too.
+const FIRST_TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
-#[derive(Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Write {
+    Put,
+    PutIf(Condition),
+    Delete,
+    DeleteIf(u64),
+}
+
+impl Write {
+    fn is_put(self) -> bool {
+        matches!(self, Self::Put | Self::PutIf(_))
+    }
+
+    /// Returns whether the write appends a record to a key that has this version, or no value.
+    fn applies_to(self, version: Option<u64>) -> bool {
+        match self {
+            Self::Put => true,
+            Self::Delete => version.is_some(),
+            Self::PutIf(Condition::Absent) => version.is_none(),
+            Self::PutIf(Condition::Version(wanted)) | Self::DeleteIf(wanted) => {
+                version == Some(wanted)
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Response {
+    Applied(Written),
+    /// The write had no effect, because the key had this version, or no value.
+    Saw(Option<u64>),
+    Refused,
+    Unknown,
+}
+
+impl Response {
+    fn of(write: Write, result: Result<Written, ClientError>) -> Self {
+        match result.inspect_err(refuse_internal) {
+            Ok(written) if write.is_put() || written.existed => Self::Applied(written),
+            Ok(_) => Self::Saw(None),
+            Err(error) if error.code() == ErrorCode::VersionMismatch => {
+                Self::Saw(error.current_version())
+            }
+            Err(error) if error.outcome() == Some(Outcome::NotApplied) => Self::Refused,
+            Err(_) => Self::Unknown,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Stored {
+    partition: u32,
+    offset: u64,
+    /// The number of its batch, if that has other records.
+    shared_batch: Option<usize>,
+}
+
+#[derive(Debug)]
+struct Call {
+    key: String,
+    write: Write,
+    /// A burst begins after the previous burst has all its responses.
+    burst: usize,
+    response: Response,
+    stored: Option<Stored>,
+}
+
+impl Call {
+    /// Returns whether this call has certainly taken effect before another call began.
+    fn precedes(&self, other: &Self) -> bool {
+        self.burst < other.burst && !matches!(self.response, Response::Unknown)
+    }
+
+    /// Returns the version of the key after this call's record.
+    fn version(&self) -> Option<u64> {
+        self.stored.filter(|_| self.write.is_put()).map(|stored| stored.offset)
+    }
+}
+
+/// The bursts that one client sends to one collection.
 pub(crate) struct Bursts {
-    /// The partition and the offset of each acknowledged key, and `None` for each refused one. No key is written twice.
-    outcomes: RefCell<BTreeMap<String, Option<(u32, u64)>>>,
+    pub(crate) collection: String,
+    calls: RefCell<Vec<Call>>,
+    count: Cell<usize>,
 }
 
 impl Bursts {
+    pub(crate) fn new(collection: &str) -> Self {
+        Self { collection: collection.to_owned(), calls: RefCell::default(), count: Cell::new(0) }
+    }
+
+    /// Creates the collection with two ranges.
+    pub(crate) async fn create(&self, client: &Client, split_key: &'static str) {
+        let settings =
+            wire::CollectionSettings { cleanup: wire::Cleanup::Keep.into(), ..Default::default() };
+        client.create_range_collection(&self.collection, settings, [split_key]).await.unwrap();
+    }
+
+    /// Sends bursts until the run ends, while the collection is split and connections are reset at random moments.
     pub(crate) async fn work(&self, run: &Run) {
-        let client = run.hosts.client(None).await;
-        let settings = wire::CollectionSettings::default();
-        client.create_range_collection(COLLECTION, settings, ["c"]).await.unwrap();
+        self.create(&run.hosts.client(None).await, "c").await;
         let client = run.hosts.client(Some(chance::millis(2000..8000))).await;
         let splits = async {
             for (partition, key) in [(0, "b"), (1, "d")] {
                 sleep(chance::millis(0..6000)).await;
                 let _refused = client
-                    .split_partition(COLLECTION, partition, Some(key.as_bytes()))
+                    .split_partition(&self.collection, partition, Some(key.as_bytes()))
                     .await
                     .inspect_err(refuse_internal);
             }
         };
-        let puts = async {
-            for burst in (0..u32::MAX).take_while(|_| !run.is_ending()) {
-                let key = |number| format!("{}{burst}-{number}", chance::one_of(&keys::LETTERS));
-                let puts =
-                    (0..2 + chance::below(12)).map(|number| self.put(run, &client, key(number)));
-                tokio::join!(join_all(puts), sometimes_lose_responses());
+        let writes = async {
+            while !run.is_ending() {
+                let keys = keys::LETTERS.map(|letter| format!("{letter}{}", self.count.get() / 4));
+                let writes = self.draw(&keys.each_ref().map(String::as_str));
+                tokio::join!(self.send(&client, &writes), sometimes_lose_responses());
                 sleep(chance::millis(0..400)).await;
             }
         };
-        tokio::join!(Box::pin(splits), Box::pin(puts));
+        tokio::join!(Box::pin(splits), Box::pin(writes));
     }
 
-    async fn put(&self, run: &Run, client: &Client, key: String) {
-        let outcome = match client.put(Put::new(COLLECTION, key.clone(), key.clone())).await {
-            Ok(written) => {
-                assert!(written.duplicate || !written.existed, "the put of {key} is applied twice");
-                run.count(if written.duplicate { "retried_puts" } else { "burst_puts" });
-                Some((written.partition, written.offset))
-            }
-            Err(error) => {
-                refuse_internal(&error);
-                if error.outcome() != Some(Outcome::NotApplied) {
-                    return;
-                }
-                None
-            }
+    /// Draws the writes of a burst. Their conditions use the last acknowledged versions.
+    pub(crate) fn draw<'k>(&self, keys: &[&'k str]) -> Vec<(&'k str, Write)> {
+        let draw = |_| {
+            let key = chance::one_of(keys);
+            let write = match (chance::below(12), self.last_version(key)) {
+                (0, _) => Write::Delete,
+                (1, _) => Write::PutIf(Condition::Absent),
+                (2, Some(version)) => Write::PutIf(Condition::Version(version)),
+                (3, Some(version)) => Write::DeleteIf(version),
+                _ => Write::Put,
+            };
+            (key, write)
         };
-        self.outcomes.borrow_mut().insert(key, outcome);
+        (0..2 + chance::below(12)).map(draw).collect()
     }
 
-    /// Compares the log and the keys with the responses.
+    pub(crate) fn last_version(&self, key: &str) -> Option<u64> {
+        let offset = |call: &Call| match &call.response {
+            Response::Applied(written) if call.key == key => Some(written.offset),
+            _ => None,
+        };
+        self.calls.borrow().iter().filter_map(offset).max()
+    }
+
+    /// Starts the writes together, and waits for all responses.
+    pub(crate) async fn send(&self, client: &Client, writes: &[(&str, Write)]) {
+        let burst = self.count.replace(self.count.get() + 1);
+        let first = self.calls.borrow().len();
+        let call = async |(number, &(key, write)): (usize, &(&str, Write))| {
+            let timestamp_ms = FIRST_TIMESTAMP_MS + i64::try_from(number).unwrap();
+            let put = Put::new(&self.collection, key.to_owned(), number.to_string())
+                .timestamp_ms(timestamp_ms);
+            let delete = Delete::new(&self.collection, key.to_owned()).timestamp_ms(timestamp_ms);
+            let result = match write {
+                Write::Put => client.put(put).await,
+                Write::PutIf(condition) => client.put(put.only_if(condition)).await,
+                Write::Delete => client.delete(delete).await,
+                Write::DeleteIf(version) => client.delete(delete.if_version(version)).await,
+            };
+            let response = Response::of(write, result);
+            Call { key: key.to_owned(), write, burst, response, stored: None }
+        };
+        let calls = join_all((first..).zip(writes).map(call)).await;
+        self.calls.borrow_mut().extend(calls);
+    }
+
+    /// Compares the log and the keys with the responses, and counts the situations that the bursts have reached.
     pub(crate) async fn check(&self, run: &Run, client: &Client) {
-        let until = (0..).zip(streams::ends(client, COLLECTION).await).collect();
+        let mut calls = self.calls.take();
+        self.find_records(run, client, &mut calls).await;
+        let mut by_key = BTreeMap::<&str, Vec<&Call>>::new();
+        for call in &calls {
+            by_key.entry(&call.key).or_default().push(call);
+        }
+        let gets =
+            by_key.keys().map(|key| client.get(Get::new(&self.collection, (*key).to_owned())));
+        for ((key, calls), read) in by_key.iter().zip(join_all(gets).await) {
+            // The offsets of a key also rise across a split.
+            let mut log: Vec<&Call> =
+                calls.iter().copied().filter(|it| it.stored.is_some()).collect();
+            log.sort_by_key(|call| call.stored.map(|stored| stored.offset));
+            check_replay(run, &log);
+            calls.iter().for_each(|call| check_response(run, call, &log));
+            let version = read.unwrap().value.map(|value| value.version);
+            assert_eq!(version, log.last().and_then(|last| last.version()), "the version of {key}");
+        }
+    }
+
+    async fn find_records(&self, run: &Run, client: &Client, calls: &mut [Call]) {
+        let until = (0..).zip(streams::ends(client, &self.collection).await).collect();
         let options = ConsumerOptions { start: StartAt::Earliest, until, ..Default::default() };
-        let mut reader = Consumer::open(client, COLLECTION, options).await.unwrap();
-        let mut stored = BTreeMap::new();
+        let mut reader = Consumer::open(client, &self.collection, options).await.unwrap();
         while let Some(batch) = reader.next_batch().await.unwrap() {
-            run.count_up("shared_batches", (batch.records().count() > 1).into());
+            let is_shared = batch.records().count() > 1;
+            run.count_up("shared_batches", is_shared.into());
+            let shared_batch = is_shared.then(|| run.counted("shared_batches"));
             for record in batch.records().map(Result::unwrap) {
-                assert_eq!(record.key, record.value, "a put has its neighbour's value");
-                let key = str::from_utf8(record.key.unwrap()).unwrap();
-                let earlier = stored.insert(key.to_owned(), (batch.partition, record.offset));
-                assert_eq!(earlier, None, "the put of {key} is applied twice");
+                let number = usize::try_from(record.timestamp_ms - FIRST_TIMESTAMP_MS).unwrap();
+                let call = &mut calls[number];
+                let value = call.write.is_put().then(|| number.to_string().into_bytes());
+                assert_eq!(
+                    (record.key, record.value),
+                    (Some(call.key.as_bytes()), value.as_deref())
+                );
+                let stored =
+                    Stored { partition: batch.partition, offset: record.offset, shared_batch };
+                assert!(call.stored.is_none(), "a write is applied twice: {stored:?}, {call:?}");
+                call.stored = Some(stored);
             }
         }
-        let outcomes = self.outcomes.take();
-        let gets = outcomes.keys().map(|key| client.get(Get::new(COLLECTION, key.clone())));
-        for ((key, outcome), read) in outcomes.iter().zip(join_all(gets).await) {
-            assert_eq!(
-                stored.get(key),
-                outcome.as_ref(),
-                "the log contradicts the response for {key}"
-            );
-            let version = read.unwrap().value.map(|value| value.version);
-            assert_eq!(version, outcome.map(|(_, offset)| offset), "the version of {key}");
+    }
+}
+
+/// Checks each record of a key against the records before it.
+fn check_replay(run: &Run, log: &[&Call]) {
+    for (at, call) in log.iter().enumerate() {
+        let before = log[..at].last();
+        let version = before.and_then(|before| before.version());
+        assert!(
+            call.write.applies_to(version),
+            "a condition is ignored: {call:?} after {before:?}"
+        );
+        let overtaken = log[..at].iter().find(|earlier| call.precedes(earlier));
+        assert!(
+            overtaken.is_none(),
+            "a late write replaces a newer one: {call:?} after {overtaken:?}"
+        );
+        if let Response::Applied(Written { duplicate: false, existed, .. }) = call.response {
+            assert_eq!(existed, version.is_some(), "`existed` of {call:?} after {before:?}");
         }
+        count_dependency(run, call, before.copied());
+    }
+}
+
+/// Checks the response of a call against the records of its key.
+fn check_response(run: &Run, call: &Call, log: &[&Call]) {
+    match (&call.response, call.stored) {
+        (Response::Applied(written), Some(stored))
+            if (written.partition, written.offset) == (stored.partition, stored.offset) =>
+        {
+            run.count("burst_writes");
+            run.count_up(
+                "retried_shared_puts",
+                (written.duplicate && stored.shared_batch.is_some()).into(),
+            );
+        }
+        (Response::Saw(version), None) => {
+            // The key had between `fewest` and `most` records during the call.
+            let fewest = log.iter().rposition(|it| it.precedes(call)).map_or(0, |at| at + 1);
+            let most = log.iter().position(|it| call.precedes(it)).unwrap_or(log.len());
+            let mut states = (fewest..=most).map(|count| log[..count].last().copied());
+            let seen = states.find(|last| last.and_then(Call::version) == *version);
+            let seen = seen.filter(|_| !call.write.applies_to(*version));
+            assert!(seen.is_some(), "no state of the key explains {call:?}: {log:?}");
+            count_dependency(run, call, seen.flatten());
+        }
+        (Response::Refused, None) => run.count("refused_writes"),
+        (Response::Unknown, _) => run.count("unknown_writes"),
+        _ => panic!("the log contradicts the response: {call:?}"),
+    }
+}
+
+/// Counts a call whose result depends on a put in a shared batch of the same burst.
+fn count_dependency(run: &Run, call: &Call, before: Option<&Call>) {
+    let batch_of = |call: &Call| call.stored?.shared_batch;
+    let Some(batch) = before.filter(|it| it.burst == call.burst).and_then(batch_of) else { return };
+    match call.write {
+        Write::Put => {
+            run.count_up("keys_repeated_in_batch", (batch_of(call) == Some(batch)).into());
+        }
+        Write::Delete => run.count("deletes_after_batch"),
+        Write::PutIf(_) | Write::DeleteIf(_) => run.count("conditions_after_batch"),
     }
 }
 

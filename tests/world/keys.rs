@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use prkdb_client::{Client, ClientError, Delete, ErrorCode, Get, Outcome, Put};
+use prkdb_client::{Client, ClientError, Consistency, Delete, ErrorCode, Get, Outcome, Put};
 use tokio::time::sleep;
 
 use crate::{
@@ -31,16 +31,22 @@ impl Keys {
     pub(crate) async fn work(&self, run: &Run) {
         let client = async |_| {
             let client = run.hosts.client(Some(chance::millis(500..6000))).await;
+            let mut reader = None;
             while !run.is_ending() {
                 let call = self.calls.replace(self.calls.get() + 1);
                 let key = format!("{}{}", chance::one_of(&LETTERS), call / CALLS_PER_ROUND);
-                let done = if chance::one_in(2) {
-                    self.read(&client, &key).await
-                } else {
-                    self.write(&client, &key, call).await
+                let kind = chance::below(6);
+                let done = match kind {
+                    0 | 1 => self.read(&client, &key, Consistency::Linearizable).await,
+                    2 => self.read_anywhere(run, &mut reader, &key).await,
+                    _ => match self.write(&client, &key, call).await {
+                        Ok(()) if kind == 3 => self.read_anywhere(run, &mut reader, &key).await,
+                        result => result,
+                    },
                 };
                 match done {
-                    Ok(()) => run.count("calls"),
+                    // A stale read does not show that the cluster makes progress.
+                    Ok(()) => run.count_up("calls", (kind != 2).into()),
                     Err(error) => refuse_internal(&error),
                 }
                 sleep(chance::millis(0..150)).await;
@@ -49,9 +55,38 @@ impl Keys {
         join_all((0..CLIENTS).map(client)).await;
     }
 
-    async fn read(&self, client: &Client, key: &str) -> Result<(), ClientError> {
-        let begun = self.history.begin();
-        let found = client.get(Get::new(COLLECTION, key.to_owned())).await?.value;
+    /// Reads with a drawn consistency at a drawn node. The reader never writes, so it does not know the leader.
+    async fn read_anywhere(
+        &self,
+        run: &Run,
+        reader: &mut Option<Client>,
+        key: &str,
+    ) -> Result<(), ClientError> {
+        let client = match reader.take().filter(|_| !chance::one_in(10)) {
+            Some(client) => client,
+            None => Box::pin(run.hosts.client(Some(chance::millis(500..1500)))).await,
+        };
+        let (consistency, situation) = chance::one_of(&[
+            (Consistency::Linearizable, "linearizable_reads_anywhere"),
+            (Consistency::Follower, "follower_reads"),
+            (Consistency::Stale, "stale_reads"),
+        ]);
+        self.read(&client, key, consistency).await?;
+        run.count(situation);
+        *reader = Some(client);
+        Ok(())
+    }
+
+    async fn read(
+        &self,
+        client: &Client,
+        key: &str,
+        consistency: Consistency,
+    ) -> Result<(), ClientError> {
+        // A stale read may return any earlier value, as if it had begun before all other calls.
+        let begun = if consistency == Consistency::Stale { 0 } else { self.history.begin() };
+        let get = Get::new(COLLECTION, key.to_owned()).consistency(consistency);
+        let found = client.get(get).await?.value;
         let number = |value: &[u8]| str::from_utf8(value).unwrap().trim().parse().unwrap();
         self.history.answered(key, begun, Did::Got(found.map(|found| number(&found.value))));
         Ok(())
@@ -88,7 +123,9 @@ impl Keys {
     pub(crate) async fn check(&self, client: &Client) {
         for round in 0..=self.calls.get() / CALLS_PER_ROUND {
             for letter in LETTERS {
-                self.read(client, &format!("{letter}{round}")).await.unwrap();
+                self.read(client, &format!("{letter}{round}"), Consistency::Linearizable)
+                    .await
+                    .unwrap();
             }
         }
         self.history.check().unwrap_or_else(|wrong| panic!("{wrong}"));

@@ -101,7 +101,14 @@ fn one_seed() {
     let name = env::var("PRKDB_SIM_SEED").expect("PRKDB_SIM_SEED");
     std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
     if let Some(scenario) = scenarios::ALL.iter().find(|scenario| scenario.name == name) {
-        end(0, &run::run(scenario.seed, Story::Scenario(scenario), false));
+        end(
+            0,
+            &run::run(
+                number("PRKDB_SCENARIO_SEED", scenario.seed),
+                Story::Scenario(scenario),
+                false,
+            ),
+        );
     }
     let seed = name.rsplit('-').next().unwrap();
     let story = match name.trim_start_matches(ARCHIVE).trim_end_matches(seed) {

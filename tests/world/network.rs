@@ -35,6 +35,31 @@ pub(crate) struct LagOdds {
     pub(crate) of_nodes: u64,
 }
 
+/// One direction of the connections of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Requests,
+    Responses,
+}
+
+/// The node's end of a connection that its client has lost, with the requests that were held back.
+pub(crate) struct LateRequests {
+    socket: UnixStream,
+    bytes: Vec<u8>,
+}
+
+impl LateRequests {
+    /// Delivers the requests, and returns whether the node has responded to them.
+    pub(crate) async fn deliver(mut self) -> bool {
+        /// HTTP/2 frames such as pings are shorter.
+        const RESPONSE_BYTES_MIN: usize = 40;
+        let _would_block = self.socket.read_to_end(&mut Vec::new());
+        let is_sent = self.socket.write_all(&self.bytes).is_ok();
+        tokio::time::sleep(Duration::from_millis(600)).await;
+        is_sent && self.socket.read_exact(&mut [0; RESPONSE_BYTES_MIN]).is_ok()
+    }
+}
+
 /// What is wrong with the network.
 #[derive(Default)]
 struct Faults {
@@ -47,6 +72,8 @@ struct Faults {
     aimed: BTreeMap<u8, (Range<Instant>, Duration)>,
     /// No node can connect to this host, as if its name still had an old address.
     hidden: Option<u8>,
+    /// The clients' connections up to this port hold back the bytes of one direction.
+    held: Option<(u16, Direction)>,
     /// Hosts without power.
     off: BTreeSet<u8>,
     dead: BTreeSet<Process>,
@@ -55,6 +82,14 @@ struct Faults {
 }
 
 impl Faults {
+    fn holds(&self, port: u16, link: (u8, u8)) -> bool {
+        match (self.held, link) {
+            (Some((last, Direction::Requests)), (0, _))
+            | (Some((last, Direction::Responses)), (_, 0)) => port <= last,
+            _ => false,
+        }
+    }
+
     fn passes(&self, from: u8, to: u8) -> bool {
         !self.cut.contains(&(from, to)) && !self.off.contains(&from) && !self.off.contains(&to)
     }
@@ -77,6 +112,7 @@ struct Sockets {
     ends: BTreeMap<RawFd, (SocketAddrV4, SocketAddrV4)>,
     listeners: BTreeMap<SocketAddrV4, Listener>,
     last_port: u16,
+    late: Vec<LateRequests>,
     /// When the last bytes arrive that have lagged between two nodes.
     lag_end: Duration,
     /// Has all bytes that were sent, with their times.
@@ -165,6 +201,21 @@ pub(crate) fn reset(host: u8) {
     FAULTS.send_modify(|faults| *faults.resets.entry(host).or_default() += 1);
 }
 
+/// Holds back one direction of the connections that clients have now, until [`disconnect_clients`]. New connections work.
+pub(crate) fn hold(direction: Direction) {
+    let last_port = sockets().last_port;
+    FAULTS.send_modify(|faults| faults.held = Some((last_port, direction)));
+}
+
+/// Breaks the connections of all clients. Held responses are lost. A connection with held requests stays open for the node, as it
+/// would behind a proxy, and is returned.
+pub(crate) async fn disconnect_clients() -> Vec<LateRequests> {
+    reset(0);
+    FAULTS.send_modify(|faults| faults.held = None);
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    std::mem::take(&mut sockets().late)
+}
+
 /// A host without power neither answers nor refuses.
 pub(crate) fn set_power(host: u8, is_on: bool) {
     FAULTS.send_modify(|faults| {
@@ -233,7 +284,7 @@ pub(crate) fn connect(fd: RawFd, to: SocketAddrV4) -> bool {
     CARRIER.get().unwrap().spawn(async move {
         drop(FAULTS.subscribe().wait_for(passes).await);
         if let Some((far, callee)) = knock(from, to) {
-            join([(near, caller), (far, callee)]).await;
+            join([(near, caller), (far, callee)], from.port()).await;
         }
     });
     true
@@ -250,7 +301,7 @@ fn knock(from: SocketAddrV4, to: SocketAddrV4) -> Option<(UnixStream, Process)> 
 }
 
 /// Carries a connection until it ends or breaks.
-async fn join(ends: [(UnixStream, Process); 2]) {
+async fn join(ends: [(UnixStream, Process); 2], port: u16) {
     let [(mut near, one), (mut far, other)] =
         ends.map(|(end, process)| (tokio::net::UnixStream::from_std(end).unwrap(), process));
     let resets = |faults: &Faults| [one, other].map(|end| faults.resets.get(&end.host).copied());
@@ -261,13 +312,19 @@ async fn join(ends: [(UnixStream, Process); 2]) {
         };
         tells(one, other) || tells(other, one) || resets(faults) != before
     });
-    let (near, far) = (near.split(), far.split());
-    let there = carry(near.0, far.1, (one.host, other.host));
-    let back = carry(far.0, near.1, (other.host, one.host));
+    let (caller, callee) = (near.split(), far.split());
+    let mut held_requests = Vec::new();
+    let mut held_responses = Vec::new();
+    let there = carry(caller.0, callee.1, (one.host, other.host), port, &mut held_requests);
+    let back = carry(callee.0, caller.1, (other.host, one.host), port, &mut held_responses);
     tokio::select! {
         biased;
         _ = breaks => {}
         _ = async { tokio::join!(there, back) } => {}
+    }
+    if !held_requests.is_empty() {
+        let socket = far.into_std().unwrap();
+        sockets().late.push(LateRequests { socket, bytes: held_requests });
     }
 }
 
@@ -291,7 +348,13 @@ fn draw_lag(faults: &Faults, (from, to): (u8, u8)) -> Option<Duration> {
 }
 
 /// Carries one direction of a connection until it is closed. What was sent before still arrives.
-async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, link: (u8, u8)) -> io::Result<()> {
+async fn carry(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    link: (u8, u8),
+    port: u16,
+    held: &mut Vec<u8>,
+) -> io::Result<()> {
     let (mut bytes, mut faults) = (vec![0; 32 << 10], FAULTS.subscribe());
     // Pieces with the times at which they arrive. An empty one is the end.
     let mut underway = VecDeque::<(Instant, Vec<u8>)>::new();
@@ -315,6 +378,10 @@ async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, link: (u8, u8)) ->
                 let (piece, now) = (bytes[..read.unwrap_or(0)].to_vec(), Instant::now());
                 (scheduler::now(), link, &piece).hash(&mut sockets().trace);
                 let faults = faults.borrow();
+                if !piece.is_empty() && faults.holds(port, link) {
+                    held.extend(piece);
+                    continue;
+                }
                 if now >= lags_until {
                     lag = draw_lag(&faults, link).unwrap_or_default();
                     lags_until = now + lag * 2;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
     ARCHIVE, FAULTS, RECOVERY, WIDE, print, run,
-    seeds::{Planted, for_seeds, simulate},
+    seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
 /// A defect must be found within so many seeds.
@@ -26,6 +26,33 @@ fn assert_caught(kind: &str, bug: &str, clients: &str, words: &[&str]) {
         !is_caught.load(Ordering::Relaxed)
     });
     assert!(is_caught.into_inner(), "no seed has found {bug}");
+}
+
+/// A scenario constructs its situation, so one run must find the bug.
+#[test]
+fn scenarios_catch_their_injected_bugs() {
+    for (scenario, bug, words) in [
+        (
+            "shared_batch_is_applied_once_after_a_lost_response",
+            "RangeCheckedBeforeRetry",
+            "is applied twice",
+        ),
+        ("late_attempt_has_no_effect", "OnlyLastBatchRecognised", "is applied twice"),
+        ("late_attempt_has_no_effect", "SequenceNotUsedUp", "a late write replaces a newer one"),
+        (
+            "writes_see_the_keys_of_a_pending_shared_batch",
+            "RunHiddenFromConditions",
+            "world/bursts.rs",
+        ),
+        (
+            "reads_see_an_acknowledged_write_at_a_node_that_is_behind",
+            "FollowerReadIsStale",
+            "misses an acknowledged write",
+        ),
+    ] {
+        let wrong = simulate_named(scenario, Some(Planted { bug, clients: "" })).expect_err(bug);
+        assert!(wrong.contains(words), "{bug} fails otherwise: {wrong}");
+    }
 }
 
 #[test]

@@ -158,7 +158,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
 async fn live(run: &Run) {
     let (operator, keys, streams) = (Operator::default(), Keys::default(), Streams::default());
     run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
-    let bursts = Bursts::default();
+    let bursts = Bursts::new("bursts");
     let awaited = Cell::new("the cluster starts");
     let limit = async {
         sleep(FAULTS_TIME).await;

@@ -1,6 +1,8 @@
 //! Scenarios: fixed sequences of faults and commands. They need no luck, so they outlast changes of the code.
 
 mod members;
+mod reads;
+mod retries;
 
 use std::time::Duration;
 
@@ -53,13 +55,18 @@ macro_rules! scenarios {
         $(
             #[test]
             fn $test() {
-                simulate_named(stringify!($test), None).unwrap();
+                let summary = simulate_named(stringify!($test), None).unwrap();
+                crate::print(&format!("{}: {summary}", stringify!($test)));
             }
         )*
     };
 }
 
 scenarios! {
+    shared_batch_is_applied_once_after_a_lost_response: 101, 3, retries::lost_responses;
+    late_attempt_has_no_effect: 102, 3, retries::late_attempts;
+    writes_see_the_keys_of_a_pending_shared_batch: 103, 1, retries::keys_of_shared_batches;
+    reads_see_an_acknowledged_write_at_a_node_that_is_behind: 104, 3, reads::nodes_that_are_behind;
     transactions_follow_the_next_leader: 1, 3, transactions_follow_the_leader;
     a_stale_backup_from_a_change_of_members_serves: 2, 3, stale_backup_in_a_change_of_members;
     a_time_to_live_goes_down_in_an_idle_shard: 3, 1, time_to_live_in_an_idle_shard;
@@ -97,6 +104,41 @@ async fn start_with_shards(run: &Run, shards: u32) -> Client {
     run.hosts
         .configure(|_, config| (config.replace_after, config.shards) = (REPLACE_AFTER, shards));
     start(run).await
+}
+
+/// Repeats a round until it has counted each of the situations. A round can miss its aim, for example because of an election.
+async fn reach(run: &Run, situations: &[&str], round: impl AsyncFn()) {
+    for _ in 0..4 {
+        log::note(&format!("a round aims at {situations:?}"));
+        Box::pin(round()).await;
+        if situations.iter().all(|situation| run.counted(situation) > 0) {
+            return;
+        }
+    }
+    panic!("the scenario does not reach all of {situations:?}");
+}
+
+/// Waits until a shard has a leader, and returns its host.
+async fn leader_of(client: &Client, shard: u32) -> u8 {
+    loop {
+        match client.latest().list_shards().await.unwrap().shards[shard as usize].leader {
+            0 => sleep(Duration::from_millis(50)).await,
+            leader => return leader.try_into().unwrap(),
+        }
+    }
+}
+
+async fn shard_of(client: &Client, collection: &str, partition: u32) -> u32 {
+    let described = client.latest().describe_collection(collection).await.unwrap();
+    described.partitions[partition as usize].place.as_ref().unwrap().shard
+}
+
+/// Moves a partition, and waits until it is in the shard.
+async fn move_partition(client: &Client, collection: &str, partition: u32, shard: u32) {
+    while shard_of(client, collection, partition).await != shard {
+        let _under_way = client.move_partition(collection, partition, shard).await;
+        sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Two nodes can read the same time from their clocks, so the IDs must also differ without their first part, the time.
@@ -239,14 +281,8 @@ impl Spread {
 
 /// Moves a partition of the table, and waits until it is in a shard.
 async fn move_to(client: &Client, partition: u32, shard: u32) {
-    loop {
-        let described = client.latest().describe_collection(table::COLLECTION).await.unwrap();
-        if described.partitions[partition as usize].place.as_ref().unwrap().shard == shard {
-            return sleep(Duration::from_millis(300)).await;
-        }
-        let _under_way = client.move_partition(table::COLLECTION, partition, shard).await;
-        sleep(Duration::from_millis(50)).await;
-    }
+    move_partition(client, table::COLLECTION, partition, shard).await;
+    sleep(Duration::from_millis(300)).await;
 }
 
 /// A node knows of a move, but its replica of the old shard does not. A stale scan there has each key once.

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     budget::IndexRoom,
+    bug::bug,
     kv::{
         state::{DECOMPRESSED_BYTES_MAX, State, is_indexed},
         window::{ProducerKey, Remembered, Window, WindowVerdict},
@@ -84,6 +85,11 @@ impl Sequencer {
         let (code, message) = match Window::judge(window, header) {
             WindowVerdict::Next => return Ok(()),
             WindowVerdict::Repeat(known) => {
+                if bug!(OnlyLastBatchRecognised)
+                    && window.is_some_and(|it| it.batches().any(|it| it.sequence > sequence))
+                {
+                    return Ok(());
+                }
                 return Err(repeat(partition, known, state, key));
             }
             WindowVerdict::Reused => (

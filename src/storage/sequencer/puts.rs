@@ -81,6 +81,9 @@ impl Sequencer {
         let batch = run.batch().map_err(|error| refused(error.code(), error.to_string()))?;
         let header = batch.header();
         let target = self.target(state, partition)?;
+        if bug!(RangeCheckedBeforeRetry) {
+            run.puts.iter().try_for_each(|put| check_range(state, partition, &put.key))?;
+        }
         if !bug!(RunAppliedTwice) {
             self.check_window(state, partition, &header)?;
         }
@@ -90,6 +93,9 @@ impl Sequencer {
             self.check_index_memory(state, &write)?;
         }
         let verdict = self.accept(state, &target, batch, &header)?;
+        if bug!(RunHiddenFromConditions) {
+            return Ok(verdict);
+        }
         let has_default_ttl = state.has_ttl(partition);
         self.overlay.expect_keys(self.gathering, count);
         for (put, offset) in run.puts.iter().zip(target.base_offset..) {

@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
+use prkdb_storage::bug::bug;
 use prkdb_types::limits::RUN_BYTES_MAX;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -68,7 +69,8 @@ impl Reader {
             *bytes += size;
         }
         self.charge(Direction::Read, shards.len() * REQUEST_BYTES_MIN);
-        let is_stale = consistency == v1::Consistency::Stale;
+        let is_stale = consistency == v1::Consistency::Stale
+            || (consistency == v1::Consistency::Follower && bug!(FollowerReadIsStale));
         for (shard, (ids, gets, bytes)) in by_shard {
             let mut responder = Responder::new(self, Method::ExchangeGet, ids);
             let run = GetRun { route: Arc::clone(&route), shard, is_stale, gets };
