@@ -153,6 +153,8 @@ pub enum Bug {
     TruncationForgotten,
     /// A replica applies committed entries before it has written them itself.
     AppliedUnwritten,
+    /// A follower accepts entries however many it has not applied yet.
+    BacklogUnlimited,
     /// An entry whose predecessor was lost is applied anyway.
     VoidApplied,
     /// An answer without a record leaves the sequence of its write unused.

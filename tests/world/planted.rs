@@ -49,6 +49,11 @@ fn scenarios_catch_their_injected_bugs() {
             "FollowerReadIsStale",
             "misses an acknowledged write",
         ),
+        (
+            "slow_follower_limits_its_backlog_and_catches_up_across_elections",
+            "BacklogUnlimited",
+            "bytes of entries in memory",
+        ),
     ] {
         let wrong = simulate_named(scenario, Some(Planted { bug, clients: "" })).expect_err(bug);
         assert!(wrong.contains(words), "{bug} fails otherwise: {wrong}");

@@ -166,7 +166,7 @@ impl Peer for PeerService {
             return Ok(Response::new(replies.take_until(stop.cancelled_owned()).boxed()));
         }
         let requests = paced::entries(&self.admission.node, opening.to.as_ref(), requests);
-        let replies = self.group(opening.to.as_ref())?.append(requests, stop);
+        let replies = self.group(opening.to.as_ref())?.append(requests, &stop);
         Ok(Response::new(Box::pin(replies.map(|reply| reply.map_err(Status::unavailable)))))
     }
 

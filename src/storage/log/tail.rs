@@ -42,6 +42,8 @@ pub(super) struct TailCache {
 struct Cached {
     entry: Entry,
     bytes: u64,
+    /// A running total of `bytes` that includes this entry. Only differences have a meaning.
+    total_bytes: u64,
     lsn: Lsn,
     /// `None` until its group is cut. The index of entries forgets places at each checkpoint.
     place: Option<LogPosition>,
@@ -58,6 +60,18 @@ impl TailCache {
         self.bytes
     }
 
+    /// Returns the size above which applied entries are evicted.
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    /// Returns the memory of the entries up to and including an index.
+    pub(super) fn bytes_up_to(&self, index: u64) -> u64 {
+        let Some((first, slot)) = self.entries.front().zip(self.slot(index)) else { return 0 };
+        let last = self.entries.get(slot);
+        last.map_or(self.bytes, |last| last.total_bytes - first.total_bytes + first.bytes)
+    }
+
     /// Adds the next entry, which has `bytes` bytes in the log under the number `lsn`.
     pub(super) fn push(&mut self, entry: Entry, bytes: u64, lsn: Lsn) {
         if self.entries.back().is_some_and(|last| last.entry.id.index + 1 != entry.id.index) {
@@ -66,7 +80,8 @@ impl TailCache {
         }
         let bytes = allocated_bytes(&entry, bytes);
         self.bytes += bytes;
-        self.entries.push_back(Cached { entry, bytes, lsn, place: None });
+        let total_bytes = self.entries.back().map_or(0, |last| last.total_bytes) + bytes;
+        self.entries.push_back(Cached { entry, bytes, total_bytes, lsn, place: None });
     }
 
     /// Sets the position of an entry, unless it was truncated meanwhile.

@@ -192,6 +192,12 @@ impl Log {
         self.tail.bytes()
     }
 
+    /// Returns the memory of the cached entries after `applied` and up to `committed`, and the limit of the tail cache.
+    pub fn backlog_bytes(&self, applied: u64, committed: u64) -> (u64, u64) {
+        let bytes = self.tail.bytes_up_to(committed).saturating_sub(self.tail.bytes_up_to(applied));
+        (bytes, self.tail.bytes_max())
+    }
+
     /// Lets the tail cache have at most this many bytes, and no more than its option allows.
     pub(crate) fn limit_tail_cache(&mut self, bytes: u64) {
         self.tail.limit(bytes.min(self.options.tail_cache_bytes), self.synced_lsn);

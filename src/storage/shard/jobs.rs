@@ -70,6 +70,11 @@ impl Shard {
         self.log().committed()
     }
 
+    /// As [`Log::backlog_bytes`](crate::log::Log::backlog_bytes).
+    pub fn backlog_bytes(&self, applied: u64, committed: u64) -> (u64, u64) {
+        self.log().backlog_bytes(applied, committed)
+    }
+
     /// As [`Log::vote`](crate::log::Log::vote).
     pub fn vote(&self) -> Option<Vote> {
         self.log().vote()

@@ -8,7 +8,7 @@ use prkdb_proto::v1;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::Group;
+use super::{Group, backlog};
 use crate::raft::messages;
 
 pub(super) fn failed(error: impl std::fmt::Display) -> String {
@@ -26,7 +26,7 @@ impl Group {
     pub(crate) fn append(
         &self,
         requests: BoxStream<'static, Result<v1::AppendRequest, Status>>,
-        stop: CancellationToken,
+        stop: &CancellationToken,
     ) -> impl Stream<Item = Result<v1::AppendReply, String>> + Send + 'static {
         let shard = self.options.shard;
         let requests = stream::unfold(requests, move |mut requests| async move {
@@ -39,8 +39,14 @@ impl Group {
                 }
             }
         });
-        let requests = Box::pin(requests.take_until(stop.cancelled_owned()));
-        let appended = self.raft.stream_append(requests);
+        // Raft reads the requests in a task of its own, which must not keep waiting after the responses have ended.
+        let stop = stop.child_token();
+        let stop_on_drop = stop.clone().drop_guard();
+        let requests =
+            Box::pin(backlog::limited(self, requests).take_until(stop.cancelled_owned()));
+        let appended = self.raft.stream_append(requests).inspect(move |_| {
+            let _owned = &stop_on_drop;
+        });
         appended.map(|result| Ok(messages::from_appended(&result.map_err(failed)?)))
     }
 
