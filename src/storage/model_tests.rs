@@ -1,5 +1,6 @@
 //! The engine, driven inline on a simulated disk, against a plain map.
 
+mod backlog;
 mod compaction;
 mod engine;
 mod held;

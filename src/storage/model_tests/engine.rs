@@ -68,7 +68,10 @@ impl Engine {
     }
 
     pub(super) fn new() -> Self {
-        let mut engine = Self::without_partitions();
+        Self::without_partitions().with_partitions()
+    }
+
+    pub(super) fn with_partitions(mut self) -> Self {
         let commands = (1..=PARTITIONS)
             .map(|partition| ShardCommand {
                 id: partition.into(),
@@ -83,9 +86,9 @@ impl Engine {
                 })),
             })
             .collect();
-        engine.accept(&WriteRequest::Control { commands, timestamp_ms: 0 });
-        engine.commit();
-        engine
+        self.accept(&WriteRequest::Control { commands, timestamp_ms: 0 });
+        self.commit();
+        self
     }
 
     /// As in a node, the pool outlives a shard: it keeps removed files for the snapshots of an earlier opening.
@@ -127,11 +130,23 @@ impl Engine {
         engine
     }
 
-    pub(super) fn append(&mut self, payload: Payload) -> Option<Applied> {
+    fn write(&mut self, payload: Payload) -> LogId {
         self.last_index += 1;
         let id = LogId { term: self.term, index: self.last_index };
         self.shard.append(vec![Entry { id, is_void: false, payload }]).unwrap();
         self.drive();
+        id
+    }
+
+    /// Syncs the accepted writes as an entry, without committing or applying it.
+    pub(super) fn write_uncommitted(&mut self) {
+        if let Some(write) = self.sequencer.take_entry() {
+            self.write(Payload::Normal(write));
+        }
+    }
+
+    pub(super) fn append(&mut self, payload: Payload) -> Option<Applied> {
+        let id = self.write(payload);
         self.shard.set_committed(Some(id));
         let applied = self.apply(id.index);
         self.check_budget();

@@ -173,7 +173,10 @@ impl Shard {
     /// Returns the bytes of garbage in the segments after the last checkpoint, which only the next one lets be cleaned.
     fn uncovered_garbage(&self, known: &Checkpoints) -> u64 {
         let last = known.applied.and_then(|applied| self.log().segment_of(applied.index));
-        let sealed = self.entry_bytes_before(u64::MAX);
+        // The records of a segment are counted when they are applied. Until then, all of it would look like garbage.
+        let next_index = self.revision() + 1;
+        let unapplied = self.log().segment_of(next_index);
+        let sealed = self.entry_bytes_before(unapplied.unwrap_or(u64::MAX));
         let above =
             sealed.iter().skip_while(|(number, _)| last.is_some_and(|last| *number != last));
         let stream = self.stream();
