@@ -121,7 +121,7 @@ class Segment:
         if crc32c(header[:68], self.seed) != struct.unpack_from("<I", header, 68)[0]:
             raise Damage(f"{where}: the header does not match its checksum")
         form, *fields, zero, header_crc = struct.unpack("<4xBBHIIQQQQQIIII", header)
-        if form != 1 or zero or fields[0] not in KINDS:
+        if form not in (1, 2) or zero or fields[0] not in KINDS:
             raise Damage(f"{where}: format {form}, kind {fields[0]}, reserved {zero}")
         size = HEADER + (fields[2] + 7) // 8 * 8
         entry = Entry(fields, position, size)

@@ -13,6 +13,8 @@ pub enum Bug {
     HighestIdWins,
     /// A recovery removes the records before the gap that it leaves.
     GapTrimsLog,
+    /// Only the last offset of a jump counts as aborted.
+    JumpAbortsOneOffset,
     /// A partition that is created after the catalogue was recovered starts at offset 0.
     NewPartitionWithoutGap,
     /// A node uses its own copy of the catalogue, however old it is.

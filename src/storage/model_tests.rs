@@ -4,6 +4,7 @@ mod backlog;
 mod compaction;
 mod engine;
 mod held;
+mod jumps;
 mod reshape;
 mod retention;
 mod space;

@@ -184,11 +184,11 @@ fn a_newer_format_is_exit_14() {
     let home = used();
     let row = row_of(&dumped(&home), "c");
     let (byte, path) = (number(&row, "byte"), file_of(&home, number(&row, "segment")));
-    edit(&path, |bytes| bytes[byte + 4] = 2);
+    edit(&path, |bytes| bytes[byte + 4] = 3);
     reseal(&path, byte);
     let said = verified(&home);
     assert_eq!(said.code, 14, "{}", said.stderr);
-    assert!(said.stderr.contains("has format 2: it needs a newer prkdb"), "{}", said.stderr);
+    assert!(said.stderr.contains("has format 3: it needs a newer prkdb"), "{}", said.stderr);
     for line in ["repair --to r --yes", "repair --in-place --yes"] {
         assert_eq!(wal(&home, line).code, 14, "{line}");
     }

@@ -2,6 +2,9 @@
 //!
 //! A note is a batch of one record with the leader epoch [`NOTE_EPOCH`]. Its frame takes as many offsets as it leaves
 //! without records, which may be none. Cleaning removes it, since a checkpoint has its effects by then.
+//!
+//! A frame takes at most `u32::MAX` offsets. Two notes can skip any distance as a *jump*: the first is at the partition's end, and
+//! the second takes the last offset before the target. The second note's `is_aborted` applies to the whole distance.
 
 use bytes::Bytes;
 use prkdb_types::{Batch, BatchError, DecompressLimit, ProducerStamp};

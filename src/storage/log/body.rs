@@ -57,6 +57,9 @@ pub(super) fn decode_body_except(
     let id = LogId { term: header.term, index: header.index };
     if header.kind == Kind::Normal {
         let write = decode_write(header, body, body_len, seed, is_discarded)?;
+        if write.has_jump() != header.has_jump {
+            return Err(BodyFault::Shape);
+        }
         let payload = Payload::Normal(Arc::new(write));
         return Ok(Item::Entry(Entry { id, is_void: header.is_void, payload }));
     }

@@ -54,6 +54,8 @@ pub struct Frame {
 
 /// The leader epoch in the batch of a [note](crate::kv::note). The sequencer gives every other batch its term.
 pub(crate) const NOTE_EPOCH: i32 = -2;
+/// The largest target of a jump (`jump-offset`). Later offsets must still fit into the signed numbers of a batch.
+pub(crate) const JUMP_OFFSET_MAX: u64 = 1 << 62;
 
 impl Frame {
     /// Returns whether this is a [note](crate::kv::note), which has no records for readers.
@@ -153,6 +155,22 @@ impl Encoded {
 }
 
 impl Write {
+    /// Returns whether the frame with this number completes a *jump*: it is a note that directly follows a note of the same
+    /// partition, and begins beyond that note's end. No other frame may begin beyond the end of its partition.
+    pub(crate) fn jumps_at(&self, number: usize) -> bool {
+        let Some([.., before, frame]) = self.frames.get(..=number) else { return false };
+        let end = before.base_offset.saturating_add(before.record_count.into());
+        frame.partition == before.partition
+            && frame.base_offset > end
+            && frame.base_offset < JUMP_OFFSET_MAX
+            && frame.is_note()
+            && before.is_note()
+    }
+
+    pub(crate) fn has_jump(&self) -> bool {
+        (1..self.frames.len()).any(|number| self.jumps_at(number))
+    }
+
     /// Returns the size of the body without padding.
     pub fn body_bytes(&self) -> u64 {
         let batches: usize = self.frames.iter().map(|f| FRAME_HEADER_BYTES + f.batch.len()).sum();
@@ -267,6 +285,7 @@ fn encode_plain(kind: Kind, id: LogId, body: &[u8], stamp: Stamp, seed: &Seed) -
     let header = EntryHeader {
         kind,
         is_void: false,
+        has_jump: false,
         body_len: short(body.len()),
         frame_count: 0,
         lsn: stamp.lsn,
@@ -318,6 +337,7 @@ fn encode_write(entry: &Entry, write: &Write, stamp: Stamp, seed: &Seed) -> Enco
     let header = EntryHeader {
         kind: Kind::Normal,
         is_void: entry.is_void,
+        has_jump: write.has_jump(),
         body_len: short(body_len),
         frame_count: short(write.frames.len()),
         lsn: stamp.lsn,

@@ -3,7 +3,7 @@
 //! | at | size | field | |
 //! |---|---|---|---|
 //! | 0 | 4 | magic | `PrkE` |
-//! | 4 | 1 | format | 1 |
+//! | 4 | 1 | format | 2 if the entry has a jump, else 1 |
 //! | 5 | 1 | kind | [`Kind`] |
 //! | 6 | 2 | flags | bit 0: the entry is void |
 //! | 8 | 4 | body length | without padding |
@@ -31,8 +31,9 @@ pub const ENTRY_HEADER_BYTES: usize = 72;
 pub const ENTRY_ALIGNMENT: u64 = 8;
 
 const MAGIC: [u8; 4] = *b"PrkE";
-/// The format this version writes, of entries and of segments.
-pub const FORMAT: u8 = 1;
+/// The newest format of entries. Only an entry with a jump has it, so that older versions can read all other entries.
+pub const FORMAT: u8 = 2;
+const FORMAT_WITHOUT_JUMP: u8 = 1;
 const FLAG_VOID: u16 = 1;
 
 /// Upper bound of LSNs, terms and indexes, so that adding one cannot overflow.
@@ -127,6 +128,8 @@ pub struct EntryHeader {
     pub kind: Kind,
     /// The chain of its sequencer was broken: its frames are ignored.
     pub is_void: bool,
+    /// A partition jumps to a later offset in this entry. Older versions must report a newer format, and not damage.
+    pub has_jump: bool,
     /// Length of the body without padding.
     pub body_len: u32,
     /// Frames in the body.
@@ -199,7 +202,7 @@ impl EntryHeader {
     pub fn encode(&self, seed: &Seed) -> ([u8; ENTRY_HEADER_BYTES], u32) {
         let mut out = [0; ENTRY_HEADER_BYTES];
         out[0..4].copy_from_slice(&MAGIC);
-        out[4] = FORMAT;
+        out[4] = if self.has_jump { FORMAT } else { FORMAT_WITHOUT_JUMP };
         out[5] = self.kind.to_byte();
         out[6..8].copy_from_slice(&(u16::from(self.is_void) * FLAG_VOID).to_le_bytes());
         out[8..12].copy_from_slice(&self.body_len.to_le_bytes());
@@ -236,7 +239,7 @@ impl EntryHeader {
         if expected != found && !bug!(CrcNotChecked) {
             return Err(HeaderFault::Checksum { expected, found });
         }
-        if bytes[4] != FORMAT {
+        if !matches!(bytes[4], FORMAT_WITHOUT_JUMP | FORMAT) {
             return Err(HeaderFault::Format(bytes[4]));
         }
         let kind = Kind::from_byte(bytes[5]).ok_or(HeaderFault::Field)?;
@@ -244,6 +247,7 @@ impl EntryHeader {
         let header = Self {
             kind,
             is_void: flags & FLAG_VOID != 0,
+            has_jump: bytes[4] == FORMAT,
             body_len: u32_at(bytes, 8),
             frame_count: u32_at(bytes, 12),
             lsn: u64_at(bytes, 16),
@@ -261,7 +265,8 @@ impl EntryHeader {
             && [header.lsn, header.term, header.index, header.committed.unwrap_or_default()]
                 .iter()
                 .all(|number| *number < NUMBERS_END)
-            && (kind == Kind::Normal || (header.frame_count == 0 && !header.is_void))
+            && (kind == Kind::Normal
+                || (header.frame_count == 0 && !header.is_void && !header.has_jump))
             && (!kind.is_control() || (header.term == 0 && header.index == 0));
         if is_sound { Ok((header, found)) } else { Err(HeaderFault::Field) }
     }
@@ -295,6 +300,7 @@ mod tests {
         EntryHeader {
             kind: Kind::Normal,
             is_void: true,
+            has_jump: false,
             body_len: 1000,
             frame_count: 3,
             lsn: 17,

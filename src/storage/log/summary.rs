@@ -131,7 +131,7 @@ impl LogSummary {
         {
             for (at, frame) in write.frames.iter().enumerate() {
                 let next = self.next_offsets.entry(frame.partition).or_default();
-                if *next != frame.base_offset {
+                if *next != frame.base_offset && !write.jumps_at(at) {
                     let reason = format!(
                         "partition {} has base offset {}, its next is {next}",
                         frame.partition, frame.base_offset
@@ -139,7 +139,7 @@ impl LogSummary {
                     self.take_back(write.frames.get(..at).unwrap_or_default());
                     return Err(refuse(reason));
                 }
-                *next += u64::from(frame.record_count);
+                *next = frame.base_offset + u64::from(frame.record_count);
             }
             self.chain = Chain { term: id.term, sequence: write.sequence };
         }
@@ -194,7 +194,7 @@ impl LogSummary {
         }
     }
 
-    /// Gives back the offsets of frames that were added last.
+    /// Gives back the offsets of frames that were added last. The first note of a jump has the end from before the jump.
     fn take_back(&mut self, frames: &[Frame]) {
         for frame in frames.iter().rev() {
             self.next_offsets.insert(frame.partition, frame.base_offset);

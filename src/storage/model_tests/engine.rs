@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
+use prkdb_testkit::Rng;
 use prkdb_types::{
     BatchBuilder, Compression, ProducerStamp, ShardCommand,
     batch::{CheckedBatch, KeyRules, Keyless},
@@ -20,7 +21,9 @@ use crate::{
         PrepareMode,
         entry::{Entry, LogId, Payload},
     },
-    sequencer::{Condition, Sequencer, SequencerLimits, Verdict, WriteRequest},
+    sequencer::{
+        Condition, JUMP_OFFSET_MIN, Reshape, Sequencer, SequencerLimits, Verdict, WriteRequest,
+    },
 };
 
 pub(super) const DIR: &str = "/shard";
@@ -143,6 +146,16 @@ impl Engine {
         if let Some(write) = self.sequencer.take_entry() {
             self.write(Payload::Normal(write));
         }
+    }
+
+    /// Syncs the accepted writes, and then truncates their entry as the leader of the next term would.
+    pub(super) fn truncate_accepted(&mut self) {
+        self.write_uncommitted();
+        self.shard.truncate_after(self.shard.applied().0).unwrap();
+        self.last_index = self.shard.revision();
+        self.term += 1;
+        self.sequencer = Sequencer::open(self.term, LIMITS);
+        self.append(Payload::Blank);
     }
 
     pub(super) fn append(&mut self, payload: Payload) -> Option<Applied> {
@@ -300,6 +313,16 @@ pub(super) fn put(
         ttl: None,
         headers: Vec::new(),
     }
+}
+
+pub(super) fn skip(partition: u32, to: u64) -> WriteRequest {
+    WriteRequest::Reshape(Arc::new(Reshape::Skip { partition, to }))
+}
+
+/// Draws the target of the next rewind. Some distances are just too short for a jump.
+pub(super) fn draw_target(rng: &mut Rng, end: u64) -> u64 {
+    let note_max = u64::from(u32::MAX);
+    end.max(JUMP_OFFSET_MIN) + rng.pick(&[1_000_000, note_max, note_max + 1, 1 << 36, 1 << 45])
 }
 
 pub(super) fn delete(key: &[u8]) -> WriteRequest {

@@ -1,4 +1,5 @@
 //! Three shards split and move the partitions of a collection, and equal a map that never moved anything.
+//! Meanwhile partitions jump to later offsets, Raft truncates entries, and shards crash.
 
 mod mover;
 
@@ -14,10 +15,15 @@ use prkdb_types::{
     headers::{Operation, Ttl},
 };
 
-use super::engine::{COLLECTION, Engine};
+use super::engine::{COLLECTION, Engine, draw_target, skip};
 use crate::{
     bug::{Bug, plant},
-    kv::{catalog::CollectionEntry, layout::Layout, lineage::is_annex, tree::NEVER},
+    kv::{
+        catalog::CollectionEntry,
+        layout::{Activity, Layout},
+        lineage::is_annex,
+        tree::NEVER,
+    },
     sequencer::{Answer, Condition, Verdict, WriteRequest},
 };
 
@@ -51,6 +57,9 @@ struct Counts {
     outside: usize,
     power_cuts: usize,
     settled: usize,
+    truncations: usize,
+    /// Jumps of partitions that were being split or moved.
+    busy_jumps: usize,
 }
 
 struct World {
@@ -62,6 +71,8 @@ struct World {
     staged: Vec<Staged>,
     applied: Vec<Staged>,
     keys: BTreeMap<Bytes, Written>,
+    /// The target of the last committed jump, by the number of its partition.
+    floors: BTreeMap<u32, u64>,
     counts: Counts,
 }
 
@@ -91,6 +102,7 @@ impl World {
             staged: Vec::new(),
             applied: Vec::new(),
             keys: BTreeMap::new(),
+            floors: BTreeMap::new(),
             counts: Counts::default(),
         }
     }
@@ -177,6 +189,7 @@ impl World {
         let engine = &mut self.shards[shard];
         match engine.decide(&request) {
             Verdict::Accepted { base_offset, .. } => {
+                assert!(Some(&base_offset) >= self.floors.get(&number), "a skipped offset is used");
                 let default = engine.shard.catalog().partitions.get(&partition).unwrap().ttl_ms;
                 let ttl_ms = own_ttl.or((default > 0).then_some(default));
                 let expires_ms =
@@ -222,6 +235,22 @@ impl World {
         }
     }
 
+    /// Skips offsets as a rewind does. The entry is committed now, or shares the fate of the round's other writes.
+    fn jump(&mut self) {
+        let PartitionPlace { partition, number, shard } = self.rng.pick(&self.row.partitions);
+        let engine = &mut self.shards[shard as usize];
+        if !engine.shard.catalog().serves(partition) {
+            return;
+        }
+        let to = draw_target(&mut self.rng, engine.shard.log_end(partition));
+        engine.accept(&skip(partition, to));
+        if self.rng.below(2) == 0 {
+            engine.commit();
+            self.floors.insert(number, to);
+        }
+        self.counts.busy_jumps += usize::from(self.row.activity(number) != Activity::Idle);
+    }
+
     fn sweep(&mut self, shard: usize) -> bool {
         let engine = &mut self.shards[shard];
         let Some(expired) = engine.shard.expired(engine.now_ms, 8, 1000).pop() else {
@@ -232,13 +261,17 @@ impl World {
         true
     }
 
-    /// Each shard commits what it has accepted, or loses it in a power cut.
+    /// Each shard commits what it has accepted, or loses it in a power cut or a truncation.
     fn end_round(&mut self, has_faults: bool) {
         for mut engine in std::mem::take(&mut self.shards) {
             match self.draw(40) {
                 0 if has_faults => {
                     self.counts.power_cuts += 1;
                     engine = engine.crash();
+                }
+                4 | 5 if has_faults => {
+                    self.counts.truncations += 1;
+                    engine.truncate_accepted();
                 }
                 1..=3 => {
                     engine.commit();
@@ -252,9 +285,10 @@ impl World {
         }
         for staged in std::mem::take(&mut self.staged) {
             if staged.commit < self.shards[staged.shard].commits.len() {
-                self.keys.extend(
-                    staged.records.iter().map(|record| (record.key.clone(), record.clone())),
-                );
+                for record in &staged.records {
+                    let before = self.keys.insert(record.key.clone(), record.clone());
+                    assert!(before.is_none_or(|it| it.offset < record.offset), "a version falls");
+                }
                 self.applied.push(staged);
             }
         }
@@ -321,6 +355,8 @@ impl World {
         let written = self.applied.iter().flat_map(|write| &write.records);
         let written: std::collections::BTreeSet<_> =
             written.map(|it| (it.number, it.offset)).collect();
+        let count: usize = self.applied.iter().map(|write| write.records.len()).sum();
+        assert_eq!(written.len(), count, "two records have the same offset");
         assert!(
             all.iter().all(|(at, (_, value))| value.is_none() || written.contains(at)),
             "a copy is read"
@@ -370,6 +406,8 @@ fn run(seed: u64) -> Counts {
                     let at = world.pick(world.row.partitions.len());
                     world.settle(world.row.partitions[at]);
                 }
+                // A third of the histories keep dense offsets.
+                19 if !seed.is_multiple_of(3) && world.draw(2) == 0 => world.jump(),
                 _ => world.take_step(),
             }
         }
@@ -399,16 +437,25 @@ fn run(seed: u64) -> Counts {
 fn splits_and_moves_change_nothing_that_was_written() {
     let seeds = std::env::var("PRKDB_RESHAPE_SEEDS")
         .map_or(prkdb_testkit::sweep(40), |count| count.parse().unwrap());
-    let mut sums = [0; 7];
+    let mut sums = [0; 9];
     for seed in 0..seeds {
         let it = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed}"));
-        let counts =
-            [it.splits, it.moves, it.cancelled, it.repeats, it.outside, it.power_cuts, it.settled];
+        let counts = [
+            it.splits,
+            it.moves,
+            it.cancelled,
+            it.repeats,
+            it.outside,
+            it.power_cuts,
+            it.settled,
+            it.truncations,
+            it.busy_jumps,
+        ];
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
     assert!(
         sums.iter().all(|sum| *sum > prkdb_testkit::sweep(20)),
-        "splits, moves, cancelled, repeats, outside, power cuts, settled: {sums:?}"
+        "splits, moves, cancelled, repeats, outside, power cuts, settled, truncations, jumps: {sums:?}"
     );
 }
 

@@ -1,5 +1,5 @@
 //! Kafka transactions against a replay of the committed records: with plain writes, repeated ends, expiry, trims,
-//! cleaning, snapshots, power cuts and moves.
+//! cleaning, snapshots, power cuts, moves, jumps and Raft truncations.
 
 mod moves;
 mod readers;
@@ -15,7 +15,7 @@ use prkdb_types::{
     headers::{self, Operation},
 };
 
-use super::engine::Engine;
+use super::engine::{Engine, draw_target, skip};
 use crate::{
     Install,
     bug::{self, Bug},
@@ -43,6 +43,22 @@ struct Written {
     fate: Fate,
 }
 
+/// The records of a partition.
+#[derive(Debug, Default)]
+struct Log {
+    by_offset: BTreeMap<u64, Written>,
+    end: u64,
+    /// Offsets in and around gaps. A reader may hold them from a history that was lost.
+    old_positions: Vec<u64>,
+}
+
+impl Log {
+    fn push(&mut self, record: Written) {
+        self.by_offset.insert(self.end, record);
+        self.end += 1;
+    }
+}
+
 #[derive(Debug, Default)]
 struct Counts {
     commits: usize,
@@ -53,13 +69,22 @@ struct Counts {
     swept: usize,
     /// Transactions that were open in a partition when it changed its shard.
     moved: usize,
+    jumps: JumpCounts,
+}
+
+#[derive(Debug, Default)]
+struct JumpCounts {
+    truncated: usize,
+    in_transactions: usize,
+    in_moves: usize,
+    /// Trims that ended in or beyond a gap.
+    trimmed: usize,
 }
 
 struct World {
     engine: Engine,
     rng: Rng,
-    /// By partition and offset.
-    log: BTreeMap<u32, Vec<Written>>,
+    log: BTreeMap<u32, Log>,
     /// The last end of each producer.
     ended: BTreeMap<i64, EndTransaction>,
     /// The shard to which all partitions are moving.
@@ -75,7 +100,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut engine = Engine::without_partitions();
         moves::host(&mut engine, 1, &Role::default());
-        let log = PARTITIONS.map(|(partition, _)| (partition, Vec::new())).into();
+        let log = PARTITIONS.map(|(partition, _)| (partition, Log::default())).into();
         Self {
             engine,
             rng: Rng::new(seed),
@@ -139,12 +164,40 @@ impl World {
         let place = self.rng.pick(&PARTITIONS);
         let (request, records) = self.batch(place, producer);
         let log = self.log.get_mut(&place.0).unwrap();
-        assert_eq!(self.engine.accept(&request), log.len() as u64);
-        log.extend(records);
+        assert_eq!(self.engine.accept(&request), log.end);
+        records.into_iter().for_each(|record| log.push(record));
         // An entry must fit into one of the small segments.
         if self.engine.sequencer.pending_bytes() > 2000 {
             self.engine.commit();
         }
+    }
+
+    /// Skips offsets as a rewind does. Raft may truncate the entry, together with a batch after the gap.
+    fn jump(&mut self, counts: &mut JumpCounts) {
+        let place @ (partition, _) = self.rng.pick(&PARTITIONS);
+        let from = self.log[&partition].end;
+        let to = draw_target(&mut self.rng, from);
+        let jumps = usize::from(to - from > u32::MAX.into());
+        if self.rng.below(3) == 0 {
+            self.engine.commit();
+            self.engine.accept(&skip(partition, to));
+            let (lost, _) = self.batch(place, None);
+            assert_eq!(self.engine.accept(&lost), to);
+            self.engine.truncate_accepted();
+            counts.truncated += jumps;
+            return;
+        }
+        // A recovery that was interrupted repeats its step.
+        for _ in 0..=self.rng.below(2) {
+            self.engine.accept(&skip(partition, to));
+        }
+        let log = self.log.get_mut(&partition).unwrap();
+        log.end = to;
+        log.old_positions.extend([from, from + 1, from.midpoint(to), to - 1, to]);
+        let is_open = log.by_offset.values().any(|it| matches!(it.fate, Fate::Open(_)));
+        counts.in_transactions += jumps * usize::from(is_open);
+        counts.in_moves += jumps * usize::from(self.target.is_some());
+        self.write(None);
     }
 
     fn decide_end(&mut self, producer: i64) -> EndTransaction {
@@ -166,8 +219,11 @@ impl World {
             assert_eq!(refusal(&self.engine.decide(&late)), Some(ErrorCode::ProducerFenced));
         }
         self.ended.insert(producer, end);
-        for record in
-            self.log.values_mut().flatten().filter(|record| record.fate == Fate::Open(producer))
+        for record in self
+            .log
+            .values_mut()
+            .flat_map(|log| log.by_offset.values_mut())
+            .filter(|record| record.fate == Fate::Open(producer))
         {
             record.fate = if end.is_commit { Fate::Committed } else { Fate::Aborted };
         }
@@ -176,8 +232,10 @@ impl World {
 
     /// Returns whether an open transaction has written a key after its last committed record.
     fn is_pending(&self, partition: u32, key: &[u8]) -> bool {
-        let mut records =
-            self.log[&partition].iter().filter(|it| it.key == key && it.fate != Fate::Aborted);
+        let mut records = self.log[&partition]
+            .by_offset
+            .values()
+            .filter(|it| it.key == key && it.fate != Fate::Aborted);
         records.next_back().is_some_and(|last| last.fate != Fate::Committed)
     }
 
@@ -240,9 +298,7 @@ impl World {
         for place in &PARTITIONS[..3] {
             let keys = self.index(place.0, i64::MIN);
             for (key, (_, version)) in keys {
-                if self.log[&place.0][usize::try_from(version).unwrap()].expires_ms
-                    <= self.engine.now_ms
-                {
+                if self.log[&place.0].by_offset[&version].expires_ms <= self.engine.now_ms {
                     counts.swept +=
                         usize::from(self.sweep(*place, (key.into(), version), Operation::Expired));
                 }
@@ -250,9 +306,13 @@ impl World {
         }
     }
 
-    fn trim(&mut self) {
+    fn trim(&mut self, counts: &mut JumpCounts) {
         self.engine.commit();
-        let (place, to) = (PARTITIONS[2], self.rng.below(self.log[&3].len() + 1) as u64);
+        let place = PARTITIONS[2];
+        let Log { by_offset, end, old_positions } = &self.log[&3];
+        let offsets: Vec<u64> =
+            by_offset.keys().chain(old_positions).chain([end]).copied().collect();
+        let to = self.rng.pick(&offsets);
         let point = self.engine.shard.trim_point(3, to);
         let Some(point) = point.filter(|_| self.target.is_none()) else { return };
         let sweeps = self.engine.shard.trimmed_keys(place, point).flatten();
@@ -263,6 +323,7 @@ impl World {
         let keys: Vec<_> = keys.collect();
         if keys.into_iter().all(|key| self.sweep(place, key, Operation::Trimmed)) {
             self.engine.accept(&WriteRequest::trim(3, point, 0));
+            counts.trimmed += usize::from(to > u32::MAX.into());
         }
     }
 
@@ -313,13 +374,21 @@ fn run(seed: u64, counts: &mut Counts) {
     for _ in 0..700 {
         // The last producer's transactions are long.
         let producer = world.rng.pick(&[1, 1, 1, 1, 2, 2, 2, 2, 2, 3]);
-        match world.rng.below(215) {
+        match world.rng.below(219) {
             0 => (world, counts.snapshots) = (world.replace_replica(), counts.snapshots + 1),
             1..3 => (world, counts.power_cuts) = (world.cut_power(), counts.power_cuts + 1),
-            3..5 => world.trim(),
+            3..5 => world.trim(&mut counts.jumps),
             5..10 => world.expire(counts),
             10..22 => world.clean(),
-            200.. => world.move_on(producer, counts),
+            // A quarter of the histories keep dense offsets.
+            215.. if !seed.is_multiple_of(4) => world.jump(&mut counts.jumps),
+            200.. => {
+                world.move_on(producer, counts);
+                // Trims are possible only in the short time between two moves.
+                if world.target.is_none() && world.rng.below(2) == 0 {
+                    world.trim(&mut counts.jumps);
+                }
+            }
             step => {
                 match step {
                     22..45 => world.end(producer, counts),
@@ -355,7 +424,9 @@ fn the_index_and_the_readers_have_the_committed_records() {
         std::env::var("PRKDB_RUNS").map_or(prkdb_testkit::sweep(40), |text| text.parse().unwrap());
     let (mut counts, mut seeds) = (Counts::default(), Rng::from_env());
     (0..runs).for_each(|_| run(seeds.next_u64(), &mut counts));
-    let Counts { commits, aborts, cleanings, snapshots, power_cuts, swept, moved } = counts;
+    let Counts { commits, aborts, cleanings, snapshots, power_cuts, swept, moved, .. } = counts;
+    let JumpCounts { truncated, in_transactions, in_moves, trimmed } = counts.jumps;
+    assert!(![truncated, in_transactions, in_moves, trimmed].contains(&0), "{counts:?}");
     assert!(
         [commits, aborts, cleanings, snapshots, power_cuts, swept, moved]
             .iter()
@@ -367,9 +438,13 @@ fn the_index_and_the_readers_have_the_committed_records() {
 
 #[test]
 fn planted_defects_of_transactions_are_seen() {
-    for planted in
-        [Bug::EndOfAnyNumber, Bug::ReplacedNotHeld, Bug::SweptPending, Bug::MovedHoldsNothing]
-    {
+    for planted in [
+        Bug::EndOfAnyNumber,
+        Bug::ReplacedNotHeld,
+        Bug::SweptPending,
+        Bug::MovedHoldsNothing,
+        Bug::JumpAbortsOneOffset,
+    ] {
         let _planted = bug::plant(planted);
         let result = std::panic::catch_unwind(|| {
             (0..200).for_each(|seed| run(seed, &mut Counts::default()));

@@ -20,7 +20,7 @@ use crate::{
         role::{Phase, Role},
         state::{DECOMPRESSED_BYTES_MAX, State},
     },
-    log::entry::{FRAME_HEADER_BYTES, Frame},
+    log::entry::{FRAME_HEADER_BYTES, Frame, JUMP_OFFSET_MAX},
 };
 
 /// The most bytes of a step. It may exceed the limit of an entry, since its batch may have filled one by itself.
@@ -30,6 +30,8 @@ const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
 pub const RECOVERY_GAP: u64 = 100_000_000_000;
 /// The smallest gap that hides lost offsets. A truncated log in a cluster uses it, so that a later recovery still continues after it.
 pub const GAP_MIN: u64 = RECOVERY_GAP / 20;
+/// The smallest target of a jump. Older versions cannot read a jump, so skipping to such an offset needs feature level 9.
+pub const JUMP_OFFSET_MIN: u64 = 10_000_000_000_000;
 
 /// A step of a split or a move. Partitions are named by their number in frames.
 #[derive(Clone, Debug)]
@@ -141,6 +143,17 @@ impl Frames {
 
     /// Leaves the offsets up to one without records.
     fn skip_to(&mut self, offset: u64, is_aborted: bool) -> Result<(), Verdict> {
+        if offset >= JUMP_OFFSET_MIN && offset.saturating_sub(self.next_offset) > u32::MAX.into() {
+            if offset > JUMP_OFFSET_MAX {
+                let message = format!(
+                    "cannot skip to offset {offset}, limit {JUMP_OFFSET_MAX} (jump-offset)"
+                );
+                return Err(refused(ErrorCode::InvalidArgument, message));
+            }
+            // If Raft removes the entry, the log restores the partition's end from this note.
+            self.note(&Note::default(), 0)?;
+            self.next_offset = offset - 1;
+        }
         while self.next_offset < offset {
             self.note(
                 &Note { is_aborted, ..Note::default() },

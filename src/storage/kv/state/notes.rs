@@ -1,11 +1,12 @@
 //! Applies the [notes](crate::kv::note) of splits and moves.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use prkdb_types::command::Trim;
 
 use super::{AppliedFrame, RecordSet, State};
 use crate::{
+    bug::bug,
     checkpoint::codec::Take,
     kv::{
         lineage::owner_of,
@@ -33,16 +34,21 @@ impl Listed {
 }
 
 impl State {
-    /// Applies a note, whose offsets are counted already.
+    /// Applies a note. The partition already ends after the offsets that the note has `skipped`.
     pub(super) fn apply_note(
         &mut self,
         collection: u32,
         frame: &Frame,
+        skipped: Range<u64>,
         revision: u64,
     ) -> Result<AppliedFrame, String> {
         let Frame { partition, base_offset, .. } = *frame;
         let unreadable = || format!("a note of partition {partition} cannot be read");
         let note = Note::of(frame).ok_or_else(unreadable)?;
+        if note.is_aborted && !skipped.is_empty() {
+            let from = if bug!(JumpAbortsOneOffset) { base_offset } else { skipped.start };
+            self.transactions.visibility.abort(partition, (from, skipped.end));
+        }
         self.take_transactions(frame, &note, revision).ok_or_else(unreadable)?;
         if let Some(listing) = note.listing {
             self.listed = Some(Listed { partition, end: listing.end, records: listing.records() });

@@ -98,11 +98,7 @@ impl State {
         note: &Note,
         revision: u64,
     ) -> Option<()> {
-        let Frame { partition, base_offset, record_count, .. } = *frame;
-        if note.is_aborted && record_count > 0 {
-            let run = (base_offset, base_offset + u64::from(record_count));
-            self.transactions.visibility.abort(partition, run);
-        }
+        let Frame { partition, base_offset, .. } = *frame;
         for Outcome { first, is_commit } in &note.ended {
             // Its own end may have come first, if it has another partition in this shard.
             let open = self.transactions.of_partition(partition).find(|it| it.head.first == *first);

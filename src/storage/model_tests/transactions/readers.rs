@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prkdb_types::{DecompressLimit, batch::Batches};
 
 use super::{Fate, PARTITIONS, World};
-use crate::{Shard, model_tests::engine::TOMBSTONE_GRACE_MS};
+use crate::{Bounds, Shard, model_tests::engine::TOMBSTONE_GRACE_MS};
 
 /// Reads to the end as a Kafka client does, which gets a batch in place of the last offsets if those have none.
 fn read_on(shard: &Shard, (partition, is_committed): (u32, bool), (next, epoch): &mut (u64, i32)) {
@@ -34,10 +34,10 @@ impl World {
     pub(super) fn index(&self, partition: u32, now_ms: i64) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
         let mut keys = BTreeMap::new();
         for (offset, record) in
-            (0..).zip(&self.log[&partition]).filter(|(_, it)| it.fate == Fate::Committed)
+            self.log[&partition].by_offset.iter().filter(|(_, it)| it.fate == Fate::Committed)
         {
             match record.value.clone().filter(|_| record.expires_ms > now_ms) {
-                Some(value) => keys.insert(record.key.clone(), (value, offset)),
+                Some(value) => keys.insert(record.key.clone(), (value, *offset)),
                 None => keys.remove(&record.key),
             };
         }
@@ -49,14 +49,11 @@ impl World {
         let shard = &self.engine.shard;
         for (partition, collection) in PARTITIONS {
             let (log, bounds) = (&self.log[&partition], shard.stream_bounds(partition));
-            let stable =
-                log.iter().position(|it| matches!(it.fate, Fate::Open(_))).unwrap_or(log.len());
-            assert_eq!(
-                (bounds.high_watermark, shard.log_end(partition)),
-                (stable as u64, log.len() as u64)
-            );
-            let start = usize::try_from(bounds.log_start).unwrap();
-            let waiting = log[start..].iter().filter(|it| it.fate != Fate::Aborted).count();
+            let open = log.by_offset.iter().find(|(_, it)| matches!(it.fate, Fate::Open(_)));
+            let stable = open.map_or(log.end, |(offset, _)| *offset);
+            assert_eq!((bounds.high_watermark, shard.log_end(partition)), (stable, log.end));
+            let records = |end| log.by_offset.range(bounds.log_start..end).map(|(_, it)| it);
+            let waiting = records(log.end).filter(|it| it.fate != Fate::Aborted).count();
             let (mut from, mut read, mut count) = (bounds.log_start, BTreeMap::new(), 0);
             while from < bounds.high_watermark {
                 let fetched = shard.fetch(partition, from, 700).unwrap();
@@ -64,7 +61,7 @@ impl World {
                     let records = batch.unwrap().records(DecompressLimit::new(1 << 20)).unwrap();
                     for record in records.iter().map(Result::unwrap).filter(|it| it.offset >= from)
                     {
-                        let written = &log[usize::try_from(record.offset).unwrap()];
+                        let written = &log.by_offset[&record.offset];
                         assert!(
                             written.fate == Fate::Committed
                                 && record.offset < bounds.high_watermark
@@ -78,7 +75,7 @@ impl World {
                 from = fetched.next_offset;
             }
             // A reader that stops at the stable end has the last committed value of each key before it.
-            let committed = || log[start..stable].iter().filter(|it| it.fate == Fate::Committed);
+            let committed = || records(stable).filter(|it| it.fate == Fate::Committed);
             let mut expected: BTreeMap<_, _> = committed().map(|it| (&it.key, &it.value)).collect();
             read.retain(|_, value| value.is_some());
             expected.retain(|_, value| value.is_some());
@@ -100,6 +97,29 @@ impl World {
             }
         }
         self.check_readers();
+        self.check_old_positions();
+    }
+
+    /// A reader that resumes in or beside a gap gets the next committed record. Partition 3 is not compacted.
+    fn check_old_positions(&self) {
+        let shard = &self.engine.shard;
+        let log = &self.log[&3];
+        let Bounds { log_start, high_watermark } = shard.stream_bounds(3);
+        for &position in
+            log.old_positions.iter().filter(|it| (log_start..high_watermark).contains(it))
+        {
+            let mut from = position;
+            let mut first = None;
+            while first.is_none() && from < high_watermark {
+                let fetched = shard.fetch(3, from, 1).unwrap();
+                assert!(fetched.next_offset > from);
+                from = fetched.next_offset;
+                first = Batches::new(fetched.parts).next().map(|it| it.unwrap().base_offset());
+            }
+            let mut later = log.by_offset.range(position..high_watermark);
+            let expected = later.find(|(_, it)| it.fate == Fate::Committed).map(|(at, _)| *at);
+            assert_eq!(first, expected, "the first record from offset {position}");
+        }
     }
 
     /// Some readers go on from where they were, and new ones begin at the start.

@@ -159,7 +159,7 @@ fn entry(bytes: &[u8], position: usize, seed: u32, prev_crc: u32) -> Result<Entr
     if crc32c(seed, &header[..68]) != u32_at(header, 68) {
         return Err(at("header checksum"));
     }
-    assert_eq!((&header[..4], header[4], u32_at(header, 64)), (&b"PrkE"[..], 1, 0));
+    assert_eq!((&header[..4], u32_at(header, 64)), (&b"PrkE"[..], 0));
     if u32_at(header, 56) != prev_crc {
         return Err(at("chain"));
     }
@@ -168,10 +168,11 @@ fn entry(bytes: &[u8], position: usize, seed: u32, prev_crc: u32) -> Result<Entr
     let body = bytes.get(position + HEADER..position + len).ok_or_else(|| at("length"))?;
     let kind = header[5];
     let frames = size(u32_at(header, 12));
-    let (covered, batches, said) = match kind {
+    let (covered, batches, said, has_jump) = match kind {
         2 => write(body, body_len, frames, position + HEADER)?,
-        _ => (body.to_vec(), Vec::new(), control(kind, &body[..body_len])?),
+        _ => (body.to_vec(), Vec::new(), control(kind, &body[..body_len])?, false),
     };
+    assert_eq!(header[4], if has_jump { 2 } else { 1 }, "{}", at("format"));
     if crc32c(seed, &covered) != u32_at(header, 60) {
         return Err(at("body checksum"));
     }
@@ -203,8 +204,8 @@ fn control(kind: u8, body: &[u8]) -> Result<String, String> {
     })
 }
 
-/// What the body's checksum covers, where the batches are, and words.
-type Body = (Vec<u8>, Vec<(usize, usize)>, String);
+/// What the body's checksum covers, where the batches are, a description, and whether there is a jump.
+type Body = (Vec<u8>, Vec<(usize, usize)>, String, bool);
 
 fn write(body: &[u8], body_len: usize, frames: usize, origin: usize) -> Result<Body, String> {
     let heads = 24 + 24 * frames;
@@ -217,6 +218,9 @@ fn write(body: &[u8], body_len: usize, frames: usize, origin: usize) -> Result<B
     );
     let mut start = heads;
     let mut batches = Vec::new();
+    let mut has_jump = false;
+    // The partition and the end offset of the previous frame, if that is a note.
+    let mut last_note = None;
     for frame in body[24..heads].chunks(24) {
         assert_eq!(u32_at(frame, 20), 0);
         let end = start + size(u32_at(frame, 16));
@@ -237,6 +241,17 @@ fn write(body: &[u8], body_len: usize, frames: usize, origin: usize) -> Result<B
             batch.len()
         )
         .unwrap();
+        let is_note = batch[12..16] == (-2_i32).to_be_bytes();
+        let end_offset = u64_at(frame, 8) + u64::from(u32_at(frame, 4));
+        if let Some((partition, from)) = last_note
+            && is_note
+            && partition == u32_at(frame, 0)
+            && from < u64_at(frame, 8)
+        {
+            has_jump = true;
+            write!(said, " as a jump from {from} to {end_offset}").unwrap();
+        }
+        last_note = is_note.then_some((u32_at(frame, 0), end_offset));
         batches.push((origin + start, origin + end));
         start = end;
     }
@@ -244,7 +259,7 @@ fn write(body: &[u8], body_len: usize, frames: usize, origin: usize) -> Result<B
         return Err("frames do not fill the body".to_owned());
     }
     covered.extend_from_slice(&body[body_len..]);
-    Ok((covered, batches, said))
+    Ok((covered, batches, said, has_jump))
 }
 
 fn seed_of(name: &str) -> u32 {

@@ -189,7 +189,7 @@ fn a_newer_format_is_refused_wherever_it_stands() {
         assert_names(&refused(&disk, options()), ErrorCode::NewerFormat, name);
         // An entry of a newer version, even as the last one, is not a torn tail.
         let last = Segment::decode(name, &bytes).unwrap().entries.pop().unwrap();
-        for (at, value, code) in [(4, 2, ErrorCode::NewerFormat), (5, 99, ErrorCode::Corrupt)] {
+        for (at, value, code) in [(4, 3, ErrorCode::NewerFormat), (5, 99, ErrorCode::Corrupt)] {
             let mut newer = bytes.clone();
             newer[last.position + at] = value;
             reseal_entry(name, &mut newer, last.position);
@@ -206,7 +206,7 @@ fn an_entry_of_a_newer_version_behind_a_torn_one_is_refused_too() {
     let mut bytes = bytes_of(&disk, name);
     let mut entries = Segment::decode(name, &bytes).unwrap().entries;
     let (last, before) = (entries.pop().unwrap(), entries.pop().unwrap());
-    bytes[last.position + 4] = 2;
+    bytes[last.position + 4] = 3;
     reseal_entry(name, &mut bytes, last.position);
     bytes[before.position + 20] ^= 1;
     replace(&disk, name, &bytes).unwrap();

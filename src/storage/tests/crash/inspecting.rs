@@ -238,12 +238,12 @@ fn a_newer_format_is_no_damage() {
     let (name, bytes) =
         files.iter().find(|(name, _)| name.ends_with(&format!("-{segment:010}.log"))).unwrap();
     let mut newer = bytes.clone();
-    newer[usize::try_from(position).unwrap() + 4] = 2;
+    newer[usize::try_from(position).unwrap() + 4] = 3;
     reseal_entry(name, &mut newer, usize::try_from(position).unwrap());
     let file = disk.open(&Path::new(DIR).join(name), Access::ReadWrite).unwrap();
     file.write_at(0, &[std::io::IoSlice::new(&newer)]).unwrap();
     file.sync_all().unwrap();
-    assert!(matches!(look(&disk), Err(StorageError::NewerFormat { found: 2, .. })));
+    assert!(matches!(look(&disk), Err(StorageError::NewerFormat { found: 3, .. })));
 }
 
 /// A batch whose checksum holds and whose first record reaches behind its end.
