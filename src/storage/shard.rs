@@ -2,7 +2,7 @@
 //!
 //! The log has one lock, the applied state another, the index of the streams a third; none is held
 //! across a call to the disk but in the rare cases of a truncation and of a snapshot that is installed.
-//! Readers of keys take none: they follow a published root to a place in a segment.
+//! Readers of keys follow a published root to a place in a segment. They take the state's lock only to request a root.
 //!
 //! - `apply`: the log becomes state.
 //! - `stream`: the batches of a partition from an offset on. `consume`: the same for threads that must not wait.
@@ -159,6 +159,7 @@ impl JudgedShard {
             roots: ArcSwap::default(),
             keep_from: AtomicU64::new(u64::MAX),
             groups_with_readers: AtomicU32::new(0),
+            applies_in_place: AtomicBool::new(false),
             log_time_ms: AtomicI64::new(i64::MIN),
             catalog: ArcSwap::default(),
             metadata: ArcSwapOption::empty(),
@@ -220,6 +221,8 @@ pub struct Shard {
     keep_from: AtomicU64,
     /// Number of further groups that are published to readers as they are applied.
     groups_with_readers: AtomicU32,
+    /// See [`Shard::apply_in_place`].
+    applies_in_place: AtomicBool,
     /// The log's applied time. Readers do not see keys that are expired at this time.
     log_time_ms: AtomicI64,
     catalog: ArcSwap<Catalog>,

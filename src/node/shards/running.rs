@@ -93,6 +93,7 @@ impl Running {
         let Found { dir, id, filling, log: Open { shard, cut_tail, .. }, .. } = found;
         let number = dir.shard();
         shard.draw_on(&node.budget);
+        shard.apply_in_place();
         let Host {
             ref directory,
             ref consensus,

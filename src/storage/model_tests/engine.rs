@@ -111,6 +111,10 @@ impl Engine {
         let files = budget.files().disk(Arc::new(disk.clone()));
         let (shard, _) = Shard::open(files, Path::new(DIR), &options, rng, 0).unwrap();
         shard.draw_on(&budget);
+        // The openings alternate between the modes of a node and of an embedded database.
+        if !term.is_multiple_of(2) {
+            shard.apply_in_place();
+        }
         // With one replica, every recovered entry is committed; a node learns this from Raft.
         let last = shard.log_state().last.map_or(0, |id| id.index);
         let applied = shard.applied().0.map_or(0, |id| id.index);

@@ -206,7 +206,7 @@ impl Shard {
         if published.is_some() {
             return Some(published);
         }
-        // No root was published for lack of readers. This new one has every acknowledged write.
+        // The root was withdrawn. This new one has every acknowledged write.
         self.state().show(collection).map(|root| Guard::from_inner(Some(root)))
     }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use super::{Roots, State};
-use crate::kv::{catalog::Catalog, tree::Root};
+use crate::{
+    kv::{catalog::Catalog, tree::Root},
+    log::entry::Frame,
+};
 
 impl State {
     /// Publishes the changes since the last call: the roots that changed, and after a change of the catalogue also the
@@ -22,7 +25,11 @@ impl State {
         for collection in self.changed_indexes.drain(..) {
             // The collection may have been dropped, or `show` may have published its root.
             if let Some(index) = self.indexes.get_mut(&collection).filter(|it| it.is_changed) {
-                index.published.store(has_readers.then(|| Arc::new(index.tree.root().numbered())));
+                if has_readers {
+                    index.publish_root();
+                } else {
+                    index.withdraw_root();
+                }
                 index.is_changed = false;
             }
         }
@@ -33,12 +40,21 @@ impl State {
         }
     }
 
+    /// Withdraws the published roots of the key indexes that these frames are going to change.
+    pub(crate) fn withdraw_roots(&self, frames: &[Frame]) {
+        for frame in frames {
+            if let Some(partition) = self.partitions.get(&frame.partition)
+                && let Some(index) = self.indexes.get(&partition.collection)
+            {
+                index.withdraw_root();
+            }
+        }
+    }
+
     /// Publishes the root of a collection and returns it.
     pub fn show(&mut self, collection: u32) -> Option<Arc<Root>> {
         let index = self.indexes.get_mut(&collection)?;
-        let root = Arc::new(index.tree.root().numbered());
-        index.published.store(Some(Arc::clone(&root)));
         index.is_changed = false;
-        Some(root)
+        Some(index.publish_root())
     }
 }
