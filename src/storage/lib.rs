@@ -39,10 +39,10 @@ pub use read_ahead::ReadAhead;
 pub use shard::Projection;
 pub use shard::{
     CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetch, Fetched, Found, Inheritance,
-    Install, Installed, JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention,
-    Piece, PieceCursor, PreparedSnapshot, SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, Served, Shard,
-    ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint, TrimmedKeys,
-    adopt, room_for_copy,
+    Install, Installed, JudgedShard, LogRead, Marked, Newest, NotCleaned, PASS_KEYS_MAX,
+    PastRetention, Piece, PieceCursor, PreparedSnapshot, SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, Served,
+    Shard, ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint,
+    TrimmedKeys, adopt, room_for_copy,
 };
 pub use stream::{Bounds, SidecarDone, SidecarJob, counts_towards_size};
 pub use values::ValueReader;

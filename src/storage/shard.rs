@@ -54,7 +54,7 @@ pub use self::{
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot, room_for_copy},
     projection::Projection,
-    read::{Found, Snapshot},
+    read::{Found, Newest, Snapshot},
     reshape::{Piece, PieceCursor},
     retention::{PastRetention, TrimPoint},
     split::Inheritance,

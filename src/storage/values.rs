@@ -49,6 +49,19 @@ impl ValueReader {
         self.kept.clear();
     }
 
+    /// Prefetches records that are about to be read.
+    pub fn prefetch(&self, leaves: impl Iterator<Item = Leaf>) {
+        let mut last_batch = None;
+        for Leaf { segment, position, start, .. } in leaves {
+            // Keys that were loaded in order are neighbours in a batch, and the processor prefetches those itself.
+            if last_batch.replace((segment, position)) != Some((segment, position))
+                && let Some(segment) = self.segments.get(segment.into())
+            {
+                segment.prefetch_record(position.into(), start);
+            }
+        }
+    }
+
     /// Reads the record at a leaf.
     ///
     /// # Errors
@@ -61,10 +74,10 @@ impl ValueReader {
             return kept.read(leaf);
         }
         let segment = known(self.segments.get(u64::from(leaf.segment)), leaf)?;
-        let visit = |record: &RecordView<'_>| found(&segment, leaf, record);
+        let visit = |record: &RecordView<'_>| found(segment, leaf, record);
         let (found, records) = segment.with_record(leaf.position.into(), leaf.start, visit)?;
         let Some(records) = records else { return found };
-        let kept = Kept { segment, position: leaf.position, records };
+        let kept = Kept { segment: Arc::clone(segment), position: leaf.position, records };
         self.kept.truncate(KEPT_MAX - 1);
         while self.cached_bytes() > KEPT_BYTES_MAX {
             self.kept.pop_back();

@@ -37,6 +37,7 @@ mod input;
 mod inputs;
 mod limits;
 mod lock;
+mod many_keys;
 mod misreads;
 mod monitoring;
 mod offsets;

@@ -1,11 +1,11 @@
 //! The service `Kv`: single calls, and the entry points of its streams.
 
-use std::{pin::Pin, sync::Arc};
+use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::Stream;
 use prkdb_proto::v1::{self, kv_server::Kv};
-use prkdb_storage::sequencer::WriteRequest;
+use prkdb_storage::{Newest, kv::tree::PREFETCH_KEYS, sequencer::WriteRequest};
 use prkdb_types::{batch::check_key, command::PartitionPlace};
 use prost::Message as _;
 use tokio::sync::oneshot;
@@ -165,26 +165,56 @@ async fn has_caught_up(context: &Context, route: &Route, keys: &[Bytes]) -> Resu
 pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::GetReply, Failure> {
     check_key(key, context.node.config().max_key)?;
     let handle = context.node.shard(route.shard_of(key)?)?;
-    reader(context, route, &handle)(key)
+    KeyReader::new(context, route, &handle).get(key)
 }
 
-/// Returns a function that reads keys from the current state of a shard.
-pub(super) fn reader(
-    context: &Context,
-    route: &Route,
-    handle: &ShardHandle,
-) -> impl Fn(&[u8]) -> Result<v1::GetReply, Failure> {
-    let revision = handle.shard.revision();
-    let newest = handle.shard.newest([route.collection.id]);
-    let can_reshape = route.collection.can_reshape();
-    move |key| {
+/// Reads keys from one state of a shard.
+pub(super) struct KeyReader<'a> {
+    context: &'a Context,
+    route: &'a Route,
+    handle: &'a ShardHandle,
+    revision: u64,
+    newest: Newest<1>,
+    can_reshape: bool,
+}
+
+impl<'a> KeyReader<'a> {
+    pub(super) fn new(context: &'a Context, route: &'a Route, handle: &'a ShardHandle) -> Self {
+        let revision = handle.shard.revision();
+        let newest = handle.shard.newest([route.collection.id]);
+        Self {
+            context,
+            route,
+            handle,
+            revision,
+            newest,
+            can_reshape: route.collection.can_reshape(),
+        }
+    }
+
+    fn get(&self, key: &[u8]) -> Result<v1::GetReply, Failure> {
+        let Self { context, route, handle, revision, .. } = *self;
         check_key(key, context.node.config().max_key)?;
-        let found = newest.get(0, key)?;
-        if can_reshape {
+        let found = self.newest.get(0, key)?;
+        if self.can_reshape {
             context.node.check_served(route, handle.number, route.of(key).into_iter())?;
         }
         let found = found.map(|found| convert::value(found, route, || handle.now_ms()));
         Ok(v1::GetReply { found, revision })
+    }
+
+    /// Reads each key when the caller takes its result, and prefetches for the following keys.
+    pub(super) fn get_all<T>(
+        &self,
+        requests: &[T],
+        key_of: impl Fn(&T) -> &[u8] + Copy,
+    ) -> impl Iterator<Item = Result<v1::GetReply, Failure>> {
+        requests.chunks(PREFETCH_KEYS).flat_map(move |run| {
+            if run.len() > 1 {
+                self.newest.prefetch(0, &mut run.iter().map(key_of));
+            }
+            run.iter().map(move |request| self.get(key_of(request)))
+        })
     }
 }
 
@@ -206,13 +236,23 @@ pub(super) fn multi_get(
     request: &v1::MultiGetRequest,
 ) -> Result<v1::MultiGetReply, Failure> {
     check_key_count(request)?;
-    let mut replies = Vec::with_capacity(request.keys.len());
-    let mut bytes = 0;
-    for key in &request.keys {
-        let reply = get(context, route, key)?;
-        bytes += reply.found.as_ref().map_or(0, |found| found.value.len());
-        check_values(context, request, bytes)?;
+    let mut replies = vec![v1::GetReply::default(); request.keys.len()];
+    let mut by_shard = BTreeMap::<u32, (Vec<&Bytes>, Vec<&mut v1::GetReply>)>::new();
+    for (key, reply) in request.keys.iter().zip(&mut replies) {
+        check_key(key, context.node.config().max_key)?;
+        let (keys, replies) = by_shard.entry(route.shard_of(key)?).or_default();
+        keys.push(key);
         replies.push(reply);
+    }
+    let mut bytes = 0;
+    for (shard, (keys, replies)) in by_shard {
+        let handle = context.node.shard(shard)?;
+        let reader = KeyReader::new(context, route, &handle);
+        for (result, reply) in reader.get_all(&keys, |key| key).zip(replies) {
+            *reply = result?;
+            bytes += reply.found.as_ref().map_or(0, |found| found.value.len());
+            check_values(context, request, bytes)?;
+        }
     }
     Ok(v1::MultiGetReply { replies })
 }

@@ -5,7 +5,7 @@
 
 use std::{
     cmp::Ordering,
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     ops::Bound,
     sync::{Arc, Weak},
 };
@@ -38,8 +38,12 @@ pub(super) const PAGE_BYTES: usize = 768 << 10;
 pub(super) const ROW_OVERHEAD_BYTES: usize = 72;
 /// A page has at most this many rows.
 pub(super) const PAGE_ROWS: usize = 1000;
+/// A scan of a large index prefetches the records of this many rows at once, when half as many are left.
+const PREFETCH_ROWS: usize = 16;
+/// A scan does not look beyond a longer key, because the memory of the keys ahead is not reserved.
+const PREFETCH_KEY_BYTES_MAX: usize = 512;
 
-/// One shard's part of the range: its next key, and the rest.
+/// One shard's part of the range: its next keys, and the rest.
 struct Part {
     shard: Weak<Shard>,
     values: ValueReader,
@@ -47,7 +51,8 @@ struct Part {
     /// The route and the shard, if the replica is behind a move. The part then has only the keys that belong there.
     behind: Option<(Arc<Route>, u32)>,
     now_ms: i64,
-    next: Option<(Vec<u8>, Leaf)>,
+    next: VecDeque<(Vec<u8>, Leaf)>,
+    prefetches: bool,
 }
 
 /// A scan in progress.
@@ -123,6 +128,7 @@ pub(super) async fn serve_here(
 ) -> Result<Replies<v1::ScanReply>, Failure> {
     let consistency = consistency(request.consistency)?;
     let (from, to) = bounds(&request);
+    let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     let mut parts = Vec::new();
     let mut revisions = Vec::new();
     let places = route.places_between(as_slice(&from), as_slice(&to));
@@ -143,9 +149,10 @@ pub(super) async fn serve_here(
         let rest = snapshot.range(as_slice(&from), as_slice(&to));
         let values = snapshot.values();
         let shard = Arc::downgrade(&handle.shard);
-        parts.push(Part { shard, values, rest, behind, now_ms: handle.now_ms(), next: None });
+        let prefetches = snapshot.is_large() && !request.keys_only && limit > PREFETCH_ROWS as u64;
+        let now_ms = handle.now_ms();
+        parts.push(Part { shard, values, rest, behind, now_ms, next: VecDeque::new(), prefetches });
     }
-    let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     if request.count_only {
         let count: u64 = parts.into_iter().map(|part| part.count() as u64).sum();
         let reply = v1::ScanReply { rows: Vec::new(), count: Some(count.min(limit)), revisions };
@@ -214,12 +221,27 @@ impl Part {
         self.shard.upgrade().map_or(REMOVED_BYTES_MAX, |it| it.removed_bytes_held_by(&self.values))
     }
 
+    /// Refills the next keys. They are empty afterwards only at the end of the range.
     fn advance(&mut self, order: Order) {
+        let count = if self.prefetches { PREFETCH_ROWS } else { 1 };
+        let left = self.next.len();
+        if left > count / 2 {
+            return;
+        }
         let is_own = |(key, _): &(Vec<u8>, Leaf)| belongs(key, self.behind.as_ref());
-        self.next = match order {
-            Order::Forward => self.rest.find(is_own),
-            Order::Reverse => self.rest.rfind(is_own),
-        };
+        while self.next.len() < left + count
+            && self.next.back().is_none_or(|(key, _)| key.len() <= PREFETCH_KEY_BYTES_MAX)
+        {
+            let found = match order {
+                Order::Forward => self.rest.find(is_own),
+                Order::Reverse => self.rest.rfind(is_own),
+            };
+            let Some(found) = found else { break };
+            self.next.push_back(found);
+        }
+        if self.prefetches {
+            self.values.prefetch(self.next.range(left..).map(|(_, leaf)| *leaf));
+        }
     }
 
     fn count(self) -> usize {
@@ -235,7 +257,7 @@ impl Scan {
     /// Returns the part whose key comes next.
     fn next_part(&self) -> Option<usize> {
         let keyed = self.parts.iter().enumerate();
-        let keyed = keyed.filter_map(|(at, part)| Some((at, &part.next.as_ref()?.0)));
+        let keyed = keyed.filter_map(|(at, part)| Some((at, &part.next.front()?.0)));
         let by_key = |a: &(usize, &Vec<u8>), b: &(usize, &Vec<u8>)| a.1.cmp(b.1);
         let chosen = match self.order {
             Order::Forward => keyed.min_by(by_key),
@@ -252,7 +274,7 @@ impl Scan {
         let mut bytes = 0;
         while rows.len() < PAGE_ROWS && bytes < page_bytes && self.left > 0 {
             let Some(part) = self.next_part().and_then(|at| self.parts.get_mut(at)) else { break };
-            let Some((key, leaf)) = part.next.take() else { break };
+            let Some((key, leaf)) = part.next.pop_front() else { break };
             part.advance(self.order);
             let mut row = row(&self.route, &mut part.values, key, leaf, self.keys_only)?;
             (row.expires_at_ms, row.ttl_ms) = expiry(leaf.expires_ms, || part.now_ms);

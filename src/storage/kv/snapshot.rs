@@ -72,7 +72,7 @@ impl ShardSnapshot {
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub fn value(&self, leaf: Leaf) -> Result<Found, StorageError> {
-        values::read(self.segments.get(leaf.segment.into()).as_deref(), leaf)
+        values::read(self.segments.get(leaf.segment.into()).map(AsRef::as_ref), leaf)
     }
 
     /// Returns a reader of its values.

@@ -17,6 +17,7 @@ mod difference;
 mod iter;
 mod keys;
 mod page;
+mod prefetch;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -30,7 +31,7 @@ use prkdb_types::limits;
 
 pub(crate) use self::keys::common_len;
 use self::page::Page;
-pub use self::{build::Builder, iter::Iter};
+pub use self::{build::Builder, iter::Iter, prefetch::PREFETCH_KEYS};
 
 /// For a key that does not expire.
 pub const NEVER: i64 = i64::MAX;

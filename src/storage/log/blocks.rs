@@ -13,6 +13,8 @@ use std::{
 
 use prkdb_types::{batch::HEADER_LEN, crc32c};
 
+use super::mmap::prefetch;
+
 /// Size of a block. The last block of a batch also has the rest, so that no two batches share a slot.
 pub(super) const BLOCK_BYTES: usize = 512;
 /// Slots that are allocated together: those of 256 KiB of a file.
@@ -33,6 +35,15 @@ impl BlockSums {
             let noted = page.and_then(|page| page.get(slot % PAGE_SLOTS));
             noted.is_some_and(|noted| noted.load(Ordering::Relaxed) == sum)
         })
+    }
+
+    /// Prefetches the checksum of the block that begins at `position`.
+    pub(super) fn prefetch(&self, position: u64) {
+        let slot = slot_of(position);
+        let page = self.0.get().and_then(|pages| pages.get(slot / PAGE_SLOTS)?.get());
+        if let Some(sum) = page.and_then(|page| page.get(slot % PAGE_SLOTS)) {
+            prefetch(sum);
+        }
     }
 
     /// Notes the blocks of the batch at `position`, if `verify` accepts it.

@@ -1,4 +1,4 @@
-//! Memory mappings, and the system calls that no safe library offers: the only file with `unsafe`.
+//! Memory mappings, prefetching, and the system calls that no safe library offers: the only file with `unsafe`.
 //!
 //! Mapped files are read-only and in a directory whose lock we hold. Our writers never change a sealed segment, and its
 //! unused tail is trimmed after the mapped length. In the active segment only the written part is read, which is never
@@ -96,6 +96,29 @@ pub(super) fn is_resident(bytes: &[u8]) -> bool {
         }
         states.iter().take(len.div_ceil(page)).all(|state| state & 1 == 1)
     })
+}
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// Starts to load a value into the processor's cache, and does not wait for it. This never causes a page fault.
+#[inline]
+pub(crate) fn prefetch<T: ?Sized>(value: &T) {
+    let start = std::ptr::from_ref(value).cast::<u8>();
+    let end = start.wrapping_add(size_of_val(value));
+    let mut line = start.wrapping_sub(start.addr() % CACHE_LINE_BYTES);
+    while line < end {
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: every x86-64 processor has the instruction. It is a hint, which is valid for any address.
+        unsafe {
+            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(line.cast());
+        }
+        #[cfg(target_arch = "aarch64")]
+        // SAFETY: the instruction is a hint, which is valid for any address, and changes neither memory nor registers.
+        unsafe {
+            std::arch::asm!("prfm pldl1keep, [{}]", in(reg) line, options(nostack, readonly, preserves_flags));
+        }
+        line = line.wrapping_add(CACHE_LINE_BYTES);
+    }
 }
 
 /// A map of a segment that is still written to.

@@ -50,10 +50,10 @@ pub use index::LogPosition;
 pub(super) use index::{Past, Stretch};
 pub use job::{FlushJob, SyncJob};
 pub(super) use met::MetDamage;
-pub(super) use mmap::map_sealed;
 pub use mmap::residency_error;
 #[doc(hidden)]
 pub use mmap::tcp_info;
+pub(super) use mmap::{map_sealed, prefetch};
 pub use prepare::{Done as PrepareDone, PrepareJob, PrepareMode, Prepared};
 pub use reader::{ReadPlan, read_placed};
 pub(super) use recovery::Evidence;

@@ -249,8 +249,8 @@ pub(crate) struct PinnedSegments(Arc<Known>);
 
 impl PinnedSegments {
     /// Returns the segment of that number.
-    pub(crate) fn get(&self, number: u64) -> Option<Arc<Segment>> {
-        self.0.by_number.get(&number).cloned()
+    pub(crate) fn get(&self, number: u64) -> Option<&Arc<Segment>> {
+        self.0.by_number.get(&number)
     }
 
     /// Returns the bytes of the segments that the log has removed since, which stay on the disk for this reference.

@@ -10,10 +10,11 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
+use prkdb_types::batch::HEADER_LEN;
 
 use super::{
-    blocks::BlockSums,
-    mmap::{GrowingMap, is_resident},
+    blocks::{BLOCK_BYTES, BlockSums},
+    mmap::{GrowingMap, is_resident, prefetch},
     segments::Segment,
 };
 use crate::disk::FileViews;
@@ -58,12 +59,29 @@ impl FileViews for ViewCell {
 impl Segment {
     /// Returns whether these bytes are mapped and in the page cache. Does not open a closed segment.
     pub(crate) fn is_in_memory(&self, Range { start, end }: Range<u64>) -> bool {
-        let (views, at) = (self.views.load(), |it| usize::try_from(it).unwrap_or(usize::MAX));
-        let bytes = match self.growing(&views, start) {
-            Some((map, written)) => map.bytes_at(written, start, at(end - start)),
-            None => views.map.get().and_then(|map| map.as_ref()?.get(at(start)..at(end))),
-        };
-        bytes.is_some_and(is_resident)
+        let len = usize::try_from(end - start).unwrap_or(usize::MAX);
+        self.already_mapped(&self.views.load(), start, len).is_some_and(is_resident)
+    }
+
+    /// Prefetches what [`Segment::with_record`] reads of an uncompressed batch: its header, and the record's first block with
+    /// its checksum. Does not open a closed segment.
+    pub(crate) fn prefetch_record(&self, position: u64, start: u32) {
+        let views = self.views.load();
+        let in_batch = HEADER_LEN as u64 + u64::from(start);
+        let block = position + in_batch - in_batch % BLOCK_BYTES as u64;
+        for (from, len) in [(position, HEADER_LEN), (block, BLOCK_BYTES)] {
+            if let Some(bytes) = self.already_mapped(&views, from, len) {
+                prefetch(bytes);
+            }
+        }
+        views.blocks.prefetch(block);
+    }
+
+    fn already_mapped<'v>(&self, views: &'v Views, position: u64, len: usize) -> Option<&'v [u8]> {
+        match self.growing(views, position) {
+            Some((map, written)) => map.bytes_at(written, position, len),
+            None => views.map.get()?.as_ref()?.get(usize::try_from(position).ok()?..)?.get(..len),
+        }
     }
 
     /// Maps a sealed segment before its first read.

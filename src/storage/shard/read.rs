@@ -68,6 +68,11 @@ impl Snapshot {
         keys.without(self.hidden.clone())
     }
 
+    /// Returns whether it has so many keys that a scan should [prefetch](ValueReader::prefetch) their records.
+    pub fn is_large(&self) -> bool {
+        self.root.is_large()
+    }
+
     /// Returns a reader of its values.
     pub fn values(&self) -> ValueReader {
         ValueReader::new(&self.segments)
@@ -91,6 +96,18 @@ impl<const N: usize> Newest<N> {
     pub fn number(&self, collection: usize) -> u64 {
         let root = self.roots.get(collection).and_then(Option::as_ref);
         root.and_then(|root| root.as_ref()).map_or(0, |root| root.number())
+    }
+
+    /// Prefetches the index pages and the records of the first [`PREFETCH_KEYS`](crate::kv::tree::PREFETCH_KEYS) keys, if the
+    /// collection is large.
+    pub fn prefetch(&self, collection: usize, keys: &mut dyn Iterator<Item = &[u8]>) {
+        let root = self.roots.get(collection).and_then(|root| root.as_ref()?.as_ref());
+        let Some(root) = root.filter(|root| root.is_large()) else { return };
+        for leaf in root.prefetch(keys).leaves() {
+            if let Some(segment) = self.segments.get(leaf.segment.into()) {
+                segment.prefetch_record(leaf.position.into(), leaf.start);
+            }
+        }
     }
 
     /// Returns where the latest record of a key is, unless it is expired. Collections are numbered

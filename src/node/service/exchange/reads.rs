@@ -150,11 +150,11 @@ impl Reads {
         handle: &ShardHandle,
         gets: &[v1::GetRequest],
     ) -> (Vec<Result<exchange_reply::Result, Failure>>, usize) {
-        let read = kv::reader(&self.context, route, handle);
+        let reader = kv::KeyReader::new(&self.context, route, handle);
         let mut results = Vec::with_capacity(gets.len());
         let mut bytes = 0;
-        for get in gets {
-            let result = read(&get.key).map(exchange_reply::Result::Get);
+        for result in reader.get_all(gets, |get| &get.key) {
+            let result = result.map(exchange_reply::Result::Get);
             bytes += result.as_ref().map_or(0, |result| self.charge(result));
             results.push(result.map_err(|failure| self.context.node.read_failed(failure)));
             if bytes >= RUN_BYTES_MAX {

@@ -24,6 +24,8 @@
 
 use std::{cmp::Ordering, ops::Range};
 
+use crate::log::prefetch;
+
 /// Keys of a page: at most this many, so that how many are compared is known to the compiler.
 pub(super) const KEYS_MAX: usize = 128;
 
@@ -86,14 +88,33 @@ impl<const SLOT: usize> Keys<SLOT> {
         are_equal(start, self.prefix()).then_some(index)
     }
 
-    fn search_suffix(&self, suffix: &[u8]) -> Result<usize, usize> {
+    /// Prefetches the parts of the buffer that a search or an insertion of a key needs: the prefix, and the key's part or the end.
+    pub(super) fn prefetch(&self, key: &[u8]) {
+        let suffix = key.get(self.prefix_len..).unwrap_or_default();
         let head = head_of(suffix);
+        let first = self.heads_below(head);
+        if self.known_heads().get(first) == Some(&head) {
+            let part = &self.bytes[widened(self.starts[first])..];
+            prefetch(&part[..part.len().min(1 + suffix.len() + SLOT)]);
+        } else if let Some(last) = self.bytes.last() {
+            prefetch(last);
+        }
+        prefetch(self.prefix());
+    }
+
+    #[inline]
+    fn heads_below(&self, head: Head) -> usize {
         // An addition with an overflow check would prevent vectorisation.
         let before = self.heads.iter().fold(0_u32, |count, known| {
             let is_before = u32::from(*known < head);
             count.wrapping_add(is_before)
         });
-        let first = widened(before);
+        widened(before)
+    }
+
+    fn search_suffix(&self, suffix: &[u8]) -> Result<usize, usize> {
+        let head = head_of(suffix);
+        let first = self.heads_below(head);
         // Nearly always the first key with this head is the only one.
         if self.known_heads().get(first) != Some(&head) {
             return Err(first);

@@ -19,6 +19,7 @@ use super::{
     keys::{KEYS_MAX, Keys, common_len},
     slots::{Expiries, LEAF_SLOT_BYTES, LeafSlot, leaf_of, slot_of},
 };
+use crate::log::prefetch;
 
 /// Entries of a leaf page: about 6 KiB with keys of 16 bytes. It holds one more before it is split.
 pub(super) const LEAF_MAX: usize = KEYS_MAX - 1;
@@ -131,6 +132,24 @@ impl Page {
                 Self::Leaf(leaf) => {
                     return leaf.keys.find(key).map(|index| leaf.get(index));
                 }
+            }
+        }
+    }
+
+    /// Prefetches the next step of a lookup. Returns the child that has the key, or `None` in a leaf page.
+    pub(super) fn prefetch_below(&self, key: &[u8]) -> Option<&Self> {
+        match self {
+            Self::Inner(inner) => {
+                let child = &inner.children[inner.child_of(key)];
+                match child {
+                    Self::Inner(page) => prefetch::<InnerPage>(page),
+                    Self::Leaf(page) => prefetch::<LeafPage>(page),
+                }
+                Some(child)
+            }
+            Self::Leaf(leaf) => {
+                leaf.keys.prefetch(key);
+                None
             }
         }
     }

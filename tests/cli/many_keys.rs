@@ -1,0 +1,47 @@
+//! Reads of a key index that is large enough for prefetching.
+
+use futures_util::future::join_all;
+use prkdb_client::{Client, ClientOptions, Get, MultiGet, Read, Scan};
+
+use crate::{serve::Node, support::lines};
+
+const KEYS: u32 = 36_000;
+
+/// Some keys are so long that a scan does not look beyond them.
+fn key(number: u32) -> String {
+    format!("{number:05}{}", "x".repeat(if number % 500 < 2 { 600 } else { 0 }))
+}
+
+fn number(value: &[u8]) -> u32 {
+    str::from_utf8(value).unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn scans_and_runs_of_gets_return_the_right_values_from_a_large_index() {
+    let node = Node::start();
+    let scattered = |at| at * 7919 % KEYS;
+    node.write("keys.csv", lines(KEYS, |at| format!("{},{}", key(scattered(at)), scattered(at))));
+    node.done("batch-put keys.csv");
+    let client = Client::connect(ClientOptions::at(&node.address).unwrap()).await.unwrap();
+
+    let scan = async |scan| {
+        let mut rows = client.scan(scan).await.unwrap();
+        let mut numbers = Vec::new();
+        while let Some(row) = rows.next_row().await.unwrap() {
+            assert_eq!(row.key, key(number(&row.value)));
+            numbers.push(number(&row.value));
+        }
+        numbers.into_iter()
+    };
+    assert!(scan(Scan::new("default").from(key(33_333))).await.eq(33_333..KEYS));
+    assert!(scan(Scan::new("default").reverse().limit(1017)).await.eq((0..KEYS).rev().take(1017)));
+
+    // Half of these keys do not exist.
+    let wanted = || (0..100).map(|at| 2 * scattered(at));
+    let expected = || wanted().map(|number| (number < KEYS).then_some(number));
+    let found = |read: Read| read.value.map(|value| number(&value.value));
+    let get = MultiGet::new("default", wanted().map(|number| key(number).into()).collect());
+    assert!(client.multi_get(get).await.unwrap().into_iter().map(found).eq(expected()));
+    let gets = wanted().map(|number| client.get(Get::new("default", key(number))));
+    assert!(join_all(gets).await.into_iter().map(Result::unwrap).map(found).eq(expected()));
+}
