@@ -48,8 +48,8 @@ pub(super) fn run(shared: &Shared) {
         let mut has_released = false;
         while let Some(job) = shared.shard.next_prepare() {
             rate.sample(shared.clock.monotonic(), shared.observer.written_bytes());
-            let is_calm = rate.bytes_per_second < ZERO_BELOW_BYTES_PER_SECOND && !is_on_reserve;
-            let mode = if is_calm { PrepareMode::Zero } else { PrepareMode::Allocate };
+            let writes_zeros = zeros_help(shared, &rate) && !is_on_reserve;
+            let mode = if writes_zeros { PrepareMode::Zero } else { PrepareMode::Allocate };
             debug!(shard = shared.number, file = %job.path().display(), ?mode, "prepare");
             let result = prepare(shared, &job, mode, &mut rate);
             let reason = result.as_ref().err().map(ToString::to_string);
@@ -99,6 +99,11 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
+/// Zeros make small syncs faster, but they double the bytes that the disk writes.
+fn zeros_help(shared: &Shared, rate: &AppendRate) -> bool {
+    rate.bytes_per_second < ZERO_BELOW_BYTES_PER_SECOND && !shared.group_sizes.are_large()
+}
+
 fn prepare(
     shared: &Shared,
     job: &PrepareJob,
@@ -114,13 +119,13 @@ fn prepare(
 }
 
 /// Returns the function to call between steps of zeros. It leaves the disk to the writer for as long as the step took,
-/// and ends the zeroing when the writer needs the segment or the disk's full rate.
+/// and ends the zeroing when the writer needs the segment, or when zeros no longer help.
 fn pace(shared: &Shared, rate: &mut AppendRate) -> impl FnMut() -> ControlFlow<()> {
     let mut begun = shared.clock.monotonic();
     move || {
         let now = shared.clock.monotonic();
         rate.sample(now, shared.observer.written_bytes());
-        if rate.bytes_per_second >= ZERO_BELOW_BYTES_PER_SECOND || shared.shard.is_short_of_room() {
+        if !zeros_help(shared, rate) || shared.shard.is_short_of_room() {
             return ControlFlow::Break(());
         }
         match shared.prepare.pause(now.saturating_sub(begun).min(PAUSE_MAX)) {

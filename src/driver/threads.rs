@@ -22,6 +22,7 @@ use super::{
     activities::Activities,
     checkpoints::{self, Checkpointer},
     preparer,
+    rate::GroupSizes,
     signal::{Signal, Wake, lock},
     waiters::{Waiters, WhenReached},
     writer::GroupWriter,
@@ -101,6 +102,7 @@ pub(super) struct Shared {
     pub(super) has_no_segment: AtomicBool,
     /// Bytes that were written since the other threads were woken.
     unseen_bytes: AtomicU64,
+    pub(super) group_sizes: GroupSizes,
 }
 
 impl fmt::Debug for Shared {
@@ -128,6 +130,7 @@ impl Shared {
             orders: Mutex::default(),
             has_no_segment: AtomicBool::new(false),
             unseen_bytes: AtomicU64::new(0),
+            group_sizes: GroupSizes::default(),
         }
     }
 
@@ -348,6 +351,7 @@ pub(super) fn flush_all(
             }
         };
         let took = shared.clock.monotonic().saturating_sub(started);
+        shared.group_sizes.add(bytes);
         shared.observer.flushed(bytes, entries, took);
         match reached {
             Ok(lsn) => {
