@@ -178,9 +178,7 @@ impl Cell {
         match (self, units) {
             (Self::Text(text), _) if text.is_empty() => "-".to_owned(),
             (Self::Text(text), _) => one_line(text),
-            (Self::Bytes(bytes), _) if bytes == b"-" => "\\x2d".to_owned(),
-            (Self::Bytes(bytes), _) if bytes.is_empty() => "-".to_owned(),
-            (Self::Bytes(bytes), _) => escape_bytes(bytes),
+            (Self::Bytes(bytes), _) => Self::bytes_text(bytes),
             (Self::Size(bytes), UnitStyle::Readable) => readable_size(*bytes),
             (Self::Rate(bytes), UnitStyle::Readable) => readable_size(*bytes) + "/s",
             (Self::Duration(ms), UnitStyle::Readable) => readable_duration(*ms),
@@ -197,6 +195,15 @@ impl Cell {
             (Self::List(texts), _) if texts.is_empty() => "-".to_owned(),
             (Self::List(texts), _) => one_line(&texts.join(",")),
             (Self::Absent, _) => "-".to_owned(),
+        }
+    }
+
+    /// As [`Cell::text`], for stored bytes.
+    pub fn bytes_text(bytes: &[u8]) -> String {
+        match bytes {
+            b"" => "-".to_owned(),
+            b"-" => "\\x2d".to_owned(),
+            _ => escape_bytes(bytes),
         }
     }
 

@@ -43,6 +43,7 @@ mod monitoring;
 mod offsets;
 mod output;
 mod pipes;
+mod printed;
 mod produce;
 mod reference;
 mod rejected;

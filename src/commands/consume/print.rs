@@ -1,9 +1,6 @@
 //! Prints records.
 
-use std::io::Write as _;
-
 use prkdb_documents::{
-    escape::is_printable,
     failure::{Failure, Result},
     records::{AsObject, FIELDS, Field, RECORDS, Shown},
 };
@@ -11,7 +8,7 @@ use prkdb_types::RecordView;
 
 use super::template::Template;
 use crate::support::{
-    output::{Cell, Format, Output, Rows, escape_bytes, escape_into},
+    output::{Cell, Format, Line, Output, Rows, escape_into},
     stderr::Stderr,
 };
 
@@ -22,8 +19,6 @@ const SHOWN: usize = 5;
 pub(crate) struct Printer {
     collection: String,
     form: Form,
-    /// Buffer for one record.
-    line: Vec<u8>,
 }
 
 enum Form {
@@ -56,7 +51,7 @@ impl Printer {
             let fields = fields.collect();
             Form::Rows { rows, fields }
         };
-        Ok(Self { collection: collection.to_owned(), form, line: Vec::new() })
+        Ok(Self { collection: collection.to_owned(), form })
     }
 
     /// Prints a record.
@@ -92,10 +87,8 @@ impl Printer {
                 let schema = (format == Format::Ndjson).then_some(RECORDS.schema);
                 rows.item(output, &AsObject { schema, fields, shown, preview: usize::MAX })
             }
-            Format::Plain => {
-                self.line.clear();
-                add_line(&shown, &mut self.line, fields);
-                rows.line(output, &self.line)
+            Format::Plain | Format::Csv => {
+                rows.line(output, |line, column| add_field(&shown, line, column))
             }
             _ => {
                 let cells: Vec<Cell> = FIELDS.iter().map(|field| cell(&shown, *field)).collect();
@@ -127,37 +120,17 @@ impl Printer {
     }
 }
 
-fn add_line(shown: &Shown<'_>, line: &mut Vec<u8>, fields: &[Field]) {
-    for (index, field) in fields.iter().enumerate() {
-        if index > 0 {
-            line.push(b'\t');
-        }
-        // Writing to a Vec cannot fail.
-        let _written = match field {
-            Field::Partition => write!(line, "{}", shown.partition),
-            Field::Offset => write!(line, "{}", shown.record.offset),
-            Field::Timestamp => line
-                .write_all(shown.time.text_in(shown.record.timestamp_ms, &mut [0; 24]).as_bytes()),
-            Field::Key => {
-                add_bytes(line, shown.record.key);
-                Ok(())
-            }
-            Field::Value => {
-                add_bytes(line, shown.record.value);
-                Ok(())
-            }
-            Field::Collection => write!(line, "{}", shown.collection),
-            Field::Headers => {
-                let mut text = String::new();
-                add_headers(shown, &mut text);
-                line.write_all(text.as_bytes())
-            }
-        };
+fn add_field(shown: &Shown<'_>, line: &mut Line, column: usize) {
+    match FIELDS.get(column) {
+        Some(Field::Key) => line.stored(shown.record.key.unwrap_or_default()),
+        Some(Field::Value) => line.stored(shown.record.value.unwrap_or_default()),
+        Some(Field::Collection) => line.escaped(shown.collection.as_bytes()),
+        Some(field) => line.cell(&cell(shown, *field)),
+        None => {}
     }
-    line.push(b'\n');
 }
 
-/// Appends headers as `name=value`, separated by commas; a hyphen if there are none.
+/// Appends headers as `name=value`, separated by commas.
 fn add_headers(shown: &Shown<'_>, line: &mut String) {
     let before = line.len();
     for (name, value) in shown.record.headers() {
@@ -167,9 +140,6 @@ fn add_headers(shown: &Shown<'_>, line: &mut String) {
         escape_into(line, name.as_bytes());
         line.push('=');
         escape_into(line, value.unwrap_or_default());
-    }
-    if line.len() == before {
-        line.push('-');
     }
 }
 
@@ -186,17 +156,7 @@ fn cell(shown: &Shown<'_>, field: Field) -> Cell {
         Field::Headers => {
             let mut text = String::new();
             add_headers(shown, &mut text);
-            if text == "-" { Cell::Absent } else { Cell::Text(text) }
+            if text.is_empty() { Cell::Absent } else { Cell::Text(text) }
         }
-    }
-}
-
-/// Appends bytes like a cell of the format `plain`; a hyphen for `None`.
-fn add_bytes(line: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    match bytes {
-        None | Some(b"") => line.push(b'-'),
-        Some(b"-") => line.extend_from_slice(b"\\x2d"),
-        Some(bytes) if is_printable(bytes) => line.extend_from_slice(bytes),
-        Some(bytes) => line.extend_from_slice(escape_bytes(bytes).as_bytes()),
     }
 }

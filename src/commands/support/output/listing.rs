@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use super::{
     cell::{Cell, Column, Kind},
-    escape_bytes, formula, json,
+    formula, json,
+    line::Line,
     object::Object,
-    one_line,
     order::compare,
     table::{self, TableStyle},
     writer::{Format, Output},
@@ -31,6 +31,7 @@ pub struct Rows {
     page: Vec<Row>,
     /// Widths of the columns in the previous part of a table.
     widths: Vec<usize>,
+    line: Line,
     count: u64,
     has_begun: bool,
 }
@@ -92,7 +93,7 @@ impl Output {
             names.map(|name| position(&listing, name)).collect::<Result<_>>()?
         };
         let (page, widths) = (Vec::new(), Vec::new());
-        Ok(Rows { listing, shown, page, widths, count: 0, has_begun: false })
+        Ok(Rows { listing, shown, page, widths, line: Line::new(self), count: 0, has_begun: false })
     }
 
     /// Refuses output formats that only some commands support.
@@ -120,6 +121,19 @@ impl Rows {
         if output.options.limit.is_some_and(|limit| self.count >= limit) {
             return Ok(());
         }
+        if !matches!(output.options.format, Format::Table | Format::Json | Format::Ndjson) {
+            let time = output.options.time;
+            // Records stay as they are stored.
+            let escapes_formulas = output.options.format == Format::Csv
+                && self.listing.columns.iter().all(|it| it.kind != Kind::Bytes);
+            return self.line(output, |line, column| match row.get(column) {
+                Some(cell @ (Cell::Text(_) | Cell::List(_))) if escapes_formulas => {
+                    line.escaped(&formula::as_text(cell.csv(time)));
+                }
+                Some(cell) => line.cell(cell),
+                None => {}
+            });
+        }
         self.count += 1;
         if output.takes_json_lines() {
             let (time, columns) = (output.options.time, self.listing.columns);
@@ -138,29 +152,9 @@ impl Rows {
                 let object = self.object(output, &row, None);
                 self.json_item(output, &object)
             }
-            Format::Ndjson => {
+            _ => {
                 let object = self.object(output, &row, Some(self.listing.schema));
                 output.document(&object)
-            }
-            Format::Csv => {
-                self.header(output)?;
-                let time = output.options.time;
-                // Records stay as they are stored.
-                let has_records = self.listing.columns.iter().any(|it| it.kind == Kind::Bytes);
-                let field = |cell: &Cell| match cell {
-                    Cell::Text(_) | Cell::List(_) if !has_records => {
-                        formula::as_text(cell.csv(time))
-                    }
-                    _ => cell.csv(time),
-                };
-                let fields: Vec<_> = row.iter().map(field).collect();
-                csv_line(output, &fields)
-            }
-            Format::Plain | Format::Raw | Format::Prometheus => {
-                self.header(output)?;
-                let (units, time) = (output.options.units, output.options.time);
-                let cells: Vec<_> = row.iter().map(|cell| cell.text(units, time)).collect();
-                output.line(&cells.join("\t"))
             }
         }
     }
@@ -178,14 +172,14 @@ impl Rows {
         }
     }
 
-    /// Prints a row that is already a line of the format `plain`, with its line break.
+    /// Prints a row in the format `plain` or `csv`. `add_field` gets the index of each printed column. The caller applies `--limit`.
     ///
     /// # Errors
     /// As [`Output::bytes`].
-    pub fn line(&mut self, output: &mut Output, line: &[u8]) -> Result {
+    pub fn line(&mut self, output: &mut Output, add_field: impl Fn(&mut Line, usize)) -> Result {
         self.count += 1;
         self.header(output)?;
-        output.bytes(line)
+        output.bytes(self.line.build(|line| self.shown.iter().for_each(|at| add_field(line, *at))))
     }
 
     /// Flushes all rows so far, since the next one may take a while.
@@ -265,13 +259,10 @@ impl Rows {
             return Ok(());
         }
         self.has_begun = true;
-        let names: Vec<_> = self.columns().iter().map(|column| column.name).collect();
-        if output.options.format == Format::Csv {
-            let fields: Vec<_> = names.iter().map(|name| name.as_bytes().to_vec()).collect();
-            csv_line(output, &fields)
-        } else {
-            output.line(&names.join("\t"))
-        }
+        let columns = self.columns();
+        let add_names =
+            |line: &mut Line| columns.iter().for_each(|it| line.escaped(it.name.as_bytes()));
+        output.bytes(self.line.build(add_names))
     }
 
     fn flush_page(&mut self, output: &mut Output) -> Result {
@@ -299,23 +290,6 @@ impl Rows {
         self.has_begun = true;
         let text = table::render(&self.columns(), &page, style, &mut self.widths);
         output.bytes(text.as_bytes())
-    }
-}
-
-fn csv_line(output: &mut Output, fields: &[Vec<u8>]) -> Result {
-    let for_terminal = |field: &Vec<u8>| match str::from_utf8(field) {
-        Ok(text) => one_line(text).into_bytes(),
-        Err(_) => escape_bytes(field).into_bytes(),
-    };
-    let escaped: Option<Vec<_>> =
-        output.is_terminal.then(|| fields.iter().map(for_terminal).collect());
-    let fields = escaped.as_deref().unwrap_or(fields);
-    let mut writer = csv::WriterBuilder::new().from_writer(Vec::new());
-    // Writing to a Vec cannot fail.
-    let is_written = writer.write_byte_record(&fields.iter().collect()).is_ok();
-    match writer.into_inner() {
-        Ok(line) if is_written => output.bytes(&line),
-        _ => Err(Failure::of(prkdb_types::ErrorCode::Internal, "encode a CSV line").into()),
     }
 }
 

@@ -8,6 +8,7 @@
 //! Commands describe their rows as [`Cell`]s of [`Column`]s.
 
 pub(crate) mod formula;
+mod line;
 mod listing;
 mod order;
 pub(crate) mod table;
@@ -17,6 +18,7 @@ use prkdb_documents::{cell, escape, json, object};
 
 pub use cell::{Cell, Column, Kind, TimeStyle, UnitStyle, readable_duration, readable_size};
 pub use escape::{escape_bytes, escape_into, one_line};
+pub use line::Line;
 pub use listing::Rows;
 pub use object::Object;
 pub use writer::{Format, Output, OutputOptions};

@@ -1,0 +1,113 @@
+//! One line of the formats `plain` and `csv`, in a buffer that is reused for each row.
+
+use prkdb_documents::escape::is_printable;
+
+use super::{Cell, Format, Output, TimeStyle, UnitStyle, escape_bytes, one_line};
+
+/// The fields of a line.
+pub struct Line {
+    bytes: Vec<u8>,
+    has_field: bool,
+    is_csv: bool,
+    is_for_terminal: bool,
+    units: UnitStyle,
+    time: TimeStyle,
+}
+
+impl Line {
+    pub(super) fn new(output: &Output) -> Self {
+        Self {
+            bytes: Vec::new(),
+            has_field: false,
+            is_csv: output.options.format == Format::Csv,
+            is_for_terminal: output.is_terminal,
+            units: output.options.units,
+            time: output.options.time,
+        }
+    }
+
+    /// Returns a complete line with the fields that `add_fields` adds.
+    pub(super) fn build(&mut self, add_fields: impl FnOnce(&mut Self)) -> &[u8] {
+        self.bytes.clear();
+        self.has_field = false;
+        add_fields(self);
+        if self.is_csv && self.bytes.is_empty() {
+            // Readers of CSV skip empty lines.
+            self.bytes.extend_from_slice(b"\"\"");
+        }
+        self.bytes.push(b'\n');
+        &self.bytes
+    }
+
+    /// Adds any value.
+    pub fn cell(&mut self, cell: &Cell) {
+        match cell {
+            Cell::Bytes(bytes) => self.stored(bytes),
+            Cell::Number(number) => self.number(*number),
+            Cell::Time(ms) => self.field(self.time.text_in(*ms, &mut [0; 24]).as_bytes()),
+            _ if self.is_csv => self.escaped(&cell.csv(self.time)),
+            _ => self.field(cell.text(self.units, self.time).as_bytes()),
+        }
+    }
+
+    /// Adds stored bytes, as [`Cell::Bytes`] would without a copy.
+    pub fn stored(&mut self, bytes: &[u8]) {
+        if self.is_csv || (is_printable(bytes) && bytes != b"-") {
+            self.escaped(bytes);
+        } else {
+            self.field(Cell::bytes_text(bytes).as_bytes());
+        }
+    }
+
+    /// Adds text that needs no further escapes in the format `plain`. Empty text is a missing value.
+    pub fn escaped(&mut self, text: &[u8]) {
+        if !self.is_csv {
+            self.field(if text.is_empty() { b"-" } else { text });
+        } else if self.is_for_terminal {
+            self.quoted(
+                str::from_utf8(text).map_or_else(|_| escape_bytes(text), one_line).as_bytes(),
+            );
+        } else {
+            self.quoted(text);
+        }
+    }
+
+    /// Adds a count, an ID or an offset.
+    pub fn number(&mut self, mut number: u64) {
+        let mut digits = [0; 20];
+        let mut first = digits.len();
+        for digit in digits.iter_mut().rev() {
+            *digit = b'0' + (number % 10) as u8;
+            number /= 10;
+            first -= 1;
+            if number == 0 {
+                break;
+            }
+        }
+        self.field(digits.split_at(first).1);
+    }
+
+    /// Adds a field of CSV, in quotes if RFC 4180 requires them.
+    fn quoted(&mut self, text: &[u8]) {
+        // Without an early exit, each instruction checks many bytes.
+        let is_special = |byte| matches!(byte, b',' | b'"' | b'\r' | b'\n');
+        if text.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0 {
+            return self.field(text);
+        }
+        self.field(b"\"");
+        for part in text.split_inclusive(|byte| *byte == b'"') {
+            self.bytes.extend_from_slice(part);
+            if part.ends_with(b"\"") {
+                self.bytes.push(b'"');
+            }
+        }
+        self.bytes.push(b'"');
+    }
+
+    fn field(&mut self, text: &[u8]) {
+        if std::mem::replace(&mut self.has_field, true) {
+            self.bytes.push(if self.is_csv { b',' } else { b'\t' });
+        }
+        self.bytes.extend_from_slice(text);
+    }
+}
