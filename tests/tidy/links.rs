@@ -46,7 +46,7 @@ fn planted_links_lead_nowhere() {
 
 #[test]
 fn every_promise_names_a_test_that_exists() {
-    let page = prose(&root().join("docs/concepts/consistency.md"));
+    let page = prose(&root().join("docs/internals/test-suites.md"));
     let parts: Vec<&str> = page.split('`').collect();
     let named = parts.windows(3).filter_map(|three| match three {
         [file, " ", test] if file.ends_with(".rs") => Some((file, test)),
