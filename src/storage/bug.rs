@@ -13,6 +13,8 @@ pub enum Bug {
     HighestIdWins,
     /// A recovery removes the records before the gap that it leaves.
     GapTrimsLog,
+    /// Only the last offset of a jump counts as aborted.
+    JumpAbortsOneOffset,
     /// A partition that is created after the catalogue was recovered starts at offset 0.
     NewPartitionWithoutGap,
     /// A node uses its own copy of the catalogue, however old it is.
@@ -133,6 +135,14 @@ pub enum Bug {
     RemovalsIgnored,
     /// The retry of a run of puts is applied again.
     RunAppliedTwice,
+    /// After a split, the retry of a run is refused for its keys before it is recognised.
+    RangeCheckedBeforeRetry,
+    /// Conditions and deletes ignore the puts of a run until it is applied.
+    RunHiddenFromConditions,
+    /// A duplicate is accepted as a new write if its producer has written a later batch.
+    OnlyLastBatchRecognised,
+    /// A run of gets with the consistency `follower` does not wait for the leader's read index.
+    FollowerReadIsStale,
     /// A repeat of a transaction is not known.
     RepeatNotKnown,
     /// Version conditions are ignored.
@@ -145,6 +155,8 @@ pub enum Bug {
     TruncationForgotten,
     /// A replica applies committed entries before it has written them itself.
     AppliedUnwritten,
+    /// A follower accepts entries however many it has not applied yet.
+    BacklogUnlimited,
     /// An entry whose predecessor was lost is applied anyway.
     VoidApplied,
     /// An answer without a record leaves the sequence of its write unused.

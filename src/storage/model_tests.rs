@@ -1,8 +1,10 @@
 //! The engine, driven inline on a simulated disk, against a plain map.
 
+mod backlog;
 mod compaction;
 mod engine;
 mod held;
+mod jumps;
 mod reshape;
 mod retention;
 mod space;

@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
+use prkdb_testkit::Rng;
 use prkdb_types::{
     BatchBuilder, Compression, ProducerStamp, ShardCommand,
     batch::{CheckedBatch, KeyRules, Keyless},
@@ -20,7 +21,9 @@ use crate::{
         PrepareMode,
         entry::{Entry, LogId, Payload},
     },
-    sequencer::{Condition, Sequencer, SequencerLimits, Verdict, WriteRequest},
+    sequencer::{
+        Condition, JUMP_OFFSET_MIN, Reshape, Sequencer, SequencerLimits, Verdict, WriteRequest,
+    },
 };
 
 pub(super) const DIR: &str = "/shard";
@@ -68,7 +71,10 @@ impl Engine {
     }
 
     pub(super) fn new() -> Self {
-        let mut engine = Self::without_partitions();
+        Self::without_partitions().with_partitions()
+    }
+
+    pub(super) fn with_partitions(mut self) -> Self {
         let commands = (1..=PARTITIONS)
             .map(|partition| ShardCommand {
                 id: partition.into(),
@@ -83,9 +89,9 @@ impl Engine {
                 })),
             })
             .collect();
-        engine.accept(&WriteRequest::Control { commands, timestamp_ms: 0 });
-        engine.commit();
-        engine
+        self.accept(&WriteRequest::Control { commands, timestamp_ms: 0 });
+        self.commit();
+        self
     }
 
     /// As in a node, the pool outlives a shard: it keeps removed files for the snapshots of an earlier opening.
@@ -105,6 +111,10 @@ impl Engine {
         let files = budget.files().disk(Arc::new(disk.clone()));
         let (shard, _) = Shard::open(files, Path::new(DIR), &options, rng, 0).unwrap();
         shard.draw_on(&budget);
+        // The openings alternate between the modes of a node and of an embedded database.
+        if !term.is_multiple_of(2) {
+            shard.apply_in_place();
+        }
         // With one replica, every recovered entry is committed; a node learns this from Raft.
         let last = shard.log_state().last.map_or(0, |id| id.index);
         let applied = shard.applied().0.map_or(0, |id| id.index);
@@ -127,11 +137,33 @@ impl Engine {
         engine
     }
 
-    pub(super) fn append(&mut self, payload: Payload) -> Option<Applied> {
+    fn write(&mut self, payload: Payload) -> LogId {
         self.last_index += 1;
         let id = LogId { term: self.term, index: self.last_index };
         self.shard.append(vec![Entry { id, is_void: false, payload }]).unwrap();
         self.drive();
+        id
+    }
+
+    /// Syncs the accepted writes as an entry, without committing or applying it.
+    pub(super) fn write_uncommitted(&mut self) {
+        if let Some(write) = self.sequencer.take_entry() {
+            self.write(Payload::Normal(write));
+        }
+    }
+
+    /// Syncs the accepted writes, and then truncates their entry as the leader of the next term would.
+    pub(super) fn truncate_accepted(&mut self) {
+        self.write_uncommitted();
+        self.shard.truncate_after(self.shard.applied().0).unwrap();
+        self.last_index = self.shard.revision();
+        self.term += 1;
+        self.sequencer = Sequencer::open(self.term, LIMITS);
+        self.append(Payload::Blank);
+    }
+
+    pub(super) fn append(&mut self, payload: Payload) -> Option<Applied> {
+        let id = self.write(payload);
         self.shard.set_committed(Some(id));
         let applied = self.apply(id.index);
         self.check_budget();
@@ -285,6 +317,16 @@ pub(super) fn put(
         ttl: None,
         headers: Vec::new(),
     }
+}
+
+pub(super) fn skip(partition: u32, to: u64) -> WriteRequest {
+    WriteRequest::Reshape(Arc::new(Reshape::Skip { partition, to }))
+}
+
+/// Draws the target of the next rewind. Some distances are just too short for a jump.
+pub(super) fn draw_target(rng: &mut Rng, end: u64) -> u64 {
+    let note_max = u64::from(u32::MAX);
+    end.max(JUMP_OFFSET_MIN) + rng.pick(&[1_000_000, note_max, note_max + 1, 1 << 36, 1 << 45])
 }
 
 pub(super) fn delete(key: &[u8]) -> WriteRequest {

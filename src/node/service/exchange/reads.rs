@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
+use prkdb_storage::bug::bug;
 use prkdb_types::limits::RUN_BYTES_MAX;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -68,7 +69,8 @@ impl Reader {
             *bytes += size;
         }
         self.charge(Direction::Read, shards.len() * REQUEST_BYTES_MIN);
-        let is_stale = consistency == v1::Consistency::Stale;
+        let is_stale = consistency == v1::Consistency::Stale
+            || (consistency == v1::Consistency::Follower && bug!(FollowerReadIsStale));
         for (shard, (ids, gets, bytes)) in by_shard {
             let mut responder = Responder::new(self, Method::ExchangeGet, ids);
             let run = GetRun { route: Arc::clone(&route), shard, is_stale, gets };
@@ -148,11 +150,11 @@ impl Reads {
         handle: &ShardHandle,
         gets: &[v1::GetRequest],
     ) -> (Vec<Result<exchange_reply::Result, Failure>>, usize) {
-        let read = kv::reader(&self.context, route, handle);
+        let reader = kv::KeyReader::new(&self.context, route, handle);
         let mut results = Vec::with_capacity(gets.len());
         let mut bytes = 0;
-        for get in gets {
-            let result = read(&get.key).map(exchange_reply::Result::Get);
+        for result in reader.get_all(gets, |get| &get.key) {
+            let result = result.map(exchange_reply::Result::Get);
             bytes += result.as_ref().map_or(0, |result| self.charge(result));
             results.push(result.map_err(|failure| self.context.node.read_failed(failure)));
             if bytes >= RUN_BYTES_MAX {
