@@ -43,6 +43,7 @@ fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
             address: if is_leader { node.advertised().to_owned() } else { replica.member.address },
             is_voter: replica.is_voter,
             is_leader,
+            disk_is_full: node.cluster().has_full_disk(id),
             lag: match replica.matched {
                 _ if is_leader => Some(0),
                 matched => matched.map(|matched| last.saturating_sub(matched)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, Endpoint, ErrorCode, wire::ClusterMember};
+use prkdb_client::{Client, Endpoint, ErrorCode, latest::wire::ClusterMember};
 use prkdb_documents::{
     failure::{Failure, Result},
     values,
@@ -219,7 +219,7 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
 /// Returns the standbys with their lag: the largest one over all shards.
 async fn standbys(client: &Client) -> Result<Vec<(ClusterMember, Option<u64>)>> {
     let failed = |error| session::failure(&error);
-    let members = client.list_members().await.map_err(failed)?;
+    let members = client.latest().list_members().await.map_err(failed)?.members;
     let shards = client.list_shards().await.map_err(failed)?;
     let lags = lags(shards);
     let standbys = members.into_iter().filter(|member| member.is_standby);
@@ -241,6 +241,7 @@ async fn list(session: &mut Session) -> Result {
             _ if member.is_getting_snapshot => "snapshot",
             None => "connecting",
             Some(silent_ms) if silent_ms > SILENCE_MAX_MS => "unreachable",
+            Some(_) if member.disk_is_full => "disk_full",
             Some(_) => "streaming",
         };
         vec![

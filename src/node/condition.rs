@@ -52,6 +52,9 @@ pub(crate) fn not_ready_for_reads(node: &Node) -> Option<String> {
 pub fn lacks_room(handle: &ShardHandle) -> Option<String> {
     let reason =
         if handle.shard.lacks_files() { "too many open files" } else { "the disk is full" };
-    let message = || format!("{reason}: shard {} refuses writes", handle.number);
+    let message = || {
+        let place = if handle.leads_group() { "" } else { " on this node" };
+        format!("{reason}: shard {} refuses writes{place}", handle.number)
+    };
     handle.shard.disk_is_full().then(message)
 }

@@ -62,7 +62,7 @@ pub const PROBLEMS: &[Problem] = &[
     Problem {
         code: "disk_full",
         severities: &["critical", "degraded"],
-        advice: "Free space on the node's disk. One full follower only degrades the cluster.",
+        advice: "Free space on the node's disk. It is critical only if a shard refuses writes.",
     },
     degraded("repairing", "Wait while the node [rebuilds a replica](../guide/repair.md). `prkdb status` reports the cause."),
     degraded("no_room", "There is not enough disk space for [a new copy of a shard](../guide/repair.md#when-two-copies-do-not-fit). Free disk space, or fix the cause that `prkdb status` reports."),
@@ -148,15 +148,15 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
             reasons.push(node.reason(Critical, "no_quorum", shard, message, &hint));
         }
         if let Some(message) = lacks_room(&handle) {
-            // The shard works without one follower: a majority still accepts writes.
-            let voters = handle.replicas().iter().filter(|replica| replica.is_voter).count();
-            let is_needed =
-                handle.is_leading() || node.leader_of_shard(number).is_none() || voters < 3;
+            // Only the leader knows whether the shard needs a full follower.
+            let is_needed = handle.is_leading()
+                || (handle.group.has_vote() && node.leader_of_shard(number).is_none());
             let severity = if is_needed { Critical } else { Degraded };
             let hint =
                 if handle.shard.lacks_files() { crate::budget::FILES_HINT } else { &space_hint };
             reasons.push(node.reason(severity, "disk_full", shard, message, hint));
         }
+        reasons.extend(members::full_quorum(node, &handle));
         reasons.extend(members::blocked_quorum(node, &handle));
         let stalled = lock(&handle.stalls).nodes();
         for other in stalled {

@@ -1,7 +1,5 @@
 //! Problems of a cluster: those that its nodes report, and those that only appear when all nodes are asked.
 
-use std::collections::BTreeSet;
-
 use prkdb_client::{ErrorCode, latest::wire};
 
 use super::{Asked, State};
@@ -80,7 +78,6 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
         all.push(reason);
     }
     all.extend(without_kafka(asked));
-    upgrade_full(&mut all, asked.len());
     all.sort_by_key(|reason| {
         let is_symptom = SYMPTOMS.contains(&reason.code.as_str());
         (std::cmp::Reverse(State::of(reason.severity())), is_symptom, reason.code != NO_QUORUM)
@@ -143,18 +140,6 @@ fn unled(asked: &[Asked]) -> Option<wire::Reason> {
     })
 }
 
-/// Full disks are critical if the nodes with free space are no majority. A single node only knows its own disk.
-fn upgrade_full(reasons: &mut [wire::Reason], nodes: usize) {
-    let is_full = |reason: &&mut wire::Reason| reason.code == ErrorCode::DiskFull.name();
-    let full: BTreeSet<Option<u64>> =
-        reasons.iter_mut().filter(is_full).map(|reason| reason.node).collect();
-    if 2 * full.len() >= nodes {
-        for reason in reasons.iter_mut().filter(is_full) {
-            reason.set_severity(wire::Severity::Critical);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{
@@ -212,23 +197,6 @@ mod tests {
         assert_eq!(found[0].severity(), wire::Severity::Critical);
         assert!(found[0].hint.contains("n3:9090"), "{found:?}");
         assert_eq!(reasons(&[status(1, 0), status(2, 1)]), vec![], "an election is under way");
-    }
-
-    #[test]
-    fn one_full_follower_is_degraded_and_two_of_three_are_critical() {
-        let full = |id| wire::Reason {
-            severity: wire::Severity::Degraded.into(),
-            code: "disk_full".to_owned(),
-            node: Some(id),
-            ..Default::default()
-        };
-        let severities = |full: [Vec<wire::Reason>; 3]| -> Vec<State> {
-            let asked: Vec<Asked> =
-                (1..).zip(full).map(|(id, reasons)| node(id, reasons)).collect();
-            reasons(&asked).iter().map(|reason| State::of(reason.severity())).collect()
-        };
-        assert_eq!(severities([vec![], vec![full(2)], vec![]]), [State::Degraded]);
-        assert_eq!(severities([vec![full(1)], vec![full(2)], vec![]]), [State::Critical; 2]);
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub(super) fn is_full(report: &v1::Introduction) -> bool {
 
 impl super::Cluster<'_> {
     /// Returns whether a node had a full disk at its last report.
-    pub(crate) fn has_full_disk(self, node_id: u64) -> bool {
+    pub fn has_full_disk(self, node_id: u64) -> bool {
         self.introduction_of(node_id).is_some_and(|report| is_full(&report))
     }
 }

@@ -5,7 +5,9 @@ use prkdb_proto::v1::{
     Severity::{Critical, Degraded},
 };
 
-use crate::{Node, cluster::removal_command, shards::ShardHandle};
+use crate::{
+    Node, cluster::removal_command, proposer::quorum_full, raft::SpaceFor, shards::ShardHandle,
+};
 
 /// Reports the members whose address another member has, if this node leads the metadata shard.
 pub(super) fn duplicate_addresses(node: &Node) -> Vec<v1::Reason> {
@@ -25,6 +27,23 @@ pub(super) fn duplicate_addresses(node: &Node) -> Vec<v1::Reason> {
         }
     });
     reasons.collect()
+}
+
+/// Reports a shard that this node leads, and that refuses records because the disks of its followers are full.
+pub(super) fn full_quorum(node: &Node, handle: &ShardHandle) -> Option<v1::Reason> {
+    if !handle.leads_group() || handle.shard.disk_is_full() {
+        return None;
+    }
+    let full = handle.group.full_voter(SpaceFor::Records)?;
+    let failure = quorum_full(handle.number, full);
+    let reason = node.reason(
+        Critical,
+        "disk_full",
+        Some(handle.number),
+        failure.message.into_owned(),
+        &failure.hint,
+    );
+    Some(v1::Reason { node: Some(full), ..reason })
 }
 
 /// Reports a shard that this node leads, and whose quorum depends on a voter without disk space for its next entry.

@@ -44,7 +44,7 @@ use super::{
     fatal::Fatal,
     log_time::SharedLogTime,
     outcome::{Failure, Reply},
-    raft::{Group, Leadership, LeadershipWatch},
+    raft::{Group, Leadership, LeadershipWatch, SpaceFor},
     router::{Metadata, Route, being_created},
 };
 
@@ -114,6 +114,9 @@ impl Proposer {
                     break;
                 }
                 found @ (Leadership::Unconfirmed(_) | Leadership::Following) => {
+                    if found == Leadership::Following {
+                        self.group.forget_full_followers();
+                    }
                     tokio::select! {
                         () = tokio::time::sleep(QUORUM_CHECK_INTERVAL), if found != Leadership::Following => {}
                         () = watch.changed() => {}
@@ -151,7 +154,7 @@ impl Proposer {
         while !term.progress.is_broken() {
             term.resolve();
             if let Some(write) = term.take_held() {
-                let is_full = self.shard.disk_is_full();
+                let is_full = self.is_full();
                 self.decide_write(&mut term, write, is_full);
             }
             let is_saturated = self.group.is_saturated();
@@ -163,7 +166,7 @@ impl Proposer {
             }
             let takes_more = term.blocked.is_none() && term.sequencer.has_room();
             is_late |= !takes_more;
-            if !takes_more && self.shard.disk_is_full() {
+            if !takes_more && self.is_full() {
                 self.refuse_queued();
             }
             tokio::select! {
@@ -244,7 +247,7 @@ impl Proposer {
         if let Some(room) = self.shard.index_room() {
             term.sequencer.limit_index(room);
         }
-        let is_full = self.shard.disk_is_full();
+        let is_full = self.is_full();
         while let Some(write) = next.take() {
             self.decide_write(term, write, is_full);
             count += 1;
@@ -265,14 +268,26 @@ impl Proposer {
         }
     }
 
-    /// Returns whether a full disk can take a small write. An untouched reserve is released when the log needs it.
+    /// Returns whether this leader or a quorum does not have the disk space for records.
+    fn is_full(&self) -> bool {
+        self.shard.disk_is_full() || self.group.full_voter(SpaceFor::Records).is_some()
+    }
+
+    /// Returns whether this leader and a quorum have the disk space for a small write.
     fn has_spare_room(&self) -> bool {
-        let has_reserve = |it: &Arc<DataDir>| !it.lacks_ballast() && !it.uses_ballast();
-        self.directory.as_ref().is_some_and(has_reserve) || self.shard.has_spare_room()
+        (!self.shard.disk_is_full() || has_spare_room(self.directory.as_deref(), &self.shard))
+            && self.group.full_voter(SpaceFor::SmallWrites).is_none()
     }
 
     /// Returns why the full disk refuses a write. If there are other nodes, one of them is about to lead.
     fn no_room(&self) -> Failure {
+        if let Some(node) = self.group.full_voter(SpaceFor::Records) {
+            return if self.shard.disk_is_full() {
+                disk_full(&self.shard)
+            } else {
+                quorum_full(self.number, node)
+            };
+        }
         let is_new = self.full_since.is_none_or(|since| since.elapsed() < TAKE_OVER_TIME);
         if is_new && !self.group.is_alone() { no_leader() } else { disk_full(&self.shard) }
     }
@@ -413,6 +428,21 @@ fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) 
             WriteRequest::End(_) | WriteRequest::Control { .. } | WriteRequest::Catalog { .. }
         ),
     }
+}
+
+/// Returns whether a full disk can take a small write. An untouched reserve is released when the log needs it.
+pub(crate) fn has_spare_room(directory: Option<&DataDir>, shard: &Shard) -> bool {
+    directory.is_some_and(|it| !it.lacks_ballast() && !it.uses_ballast()) || shard.has_spare_room()
+}
+
+/// The failure of a write for which too few voters have disk space. `node` is one of the full voters.
+pub(crate) fn quorum_full(shard: u32, node: u64) -> Failure {
+    let message = format!(
+        "shard {shard} refuses writes: the disk of node {node} is full, and the voters with disk space are not a quorum"
+    );
+    Failure::new(ErrorCode::DiskFull, message).with_hint(format!(
+        "free disk space on node {node}, or truncate or drop a collection; writes then resume automatically"
+    ))
 }
 
 fn disk_full(shard: &Shard) -> Failure {

@@ -12,7 +12,10 @@ use prkdb_proto::v1;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::{connections::PeerConnections, messages, network::unreachable, types::TypeConfig};
+use super::{
+    connections::PeerConnections, messages, network::unreachable, space::FullFollowers,
+    types::TypeConfig,
+};
 use crate::timeouts::{PeerTimeout, Timeouts};
 
 /// A stream of entries restarts without an answer for this time, plus the transfer time on a slow
@@ -69,6 +72,8 @@ pub(super) struct Answers {
     pub(super) unanswered: Arc<Unanswered>,
     pub(super) connections: Arc<PeerConnections>,
     pub(super) address: String,
+    pub(super) replica: u64,
+    pub(super) full_followers: Arc<FullFollowers>,
 }
 
 impl Answers {
@@ -89,7 +94,9 @@ impl Answers {
         self.unanswered.answered();
         match reply {
             Ok(reply) => {
-                Some(messages::to_appended(reply?).map_err(|error| unreachable(error).into()))
+                let reply = reply?;
+                self.full_followers.note(self.replica, &reply);
+                Some(messages::to_appended(reply).map_err(|error| unreachable(error).into()))
             }
             Err(status) => Some(Err(unreachable(format!("{}: {status}", self.address)).into())),
         }

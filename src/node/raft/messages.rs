@@ -137,7 +137,7 @@ pub(super) fn from_appended(result: &StreamAppendResult<TypeConfig>) -> v1::Appe
         Err(StreamAppendError::Conflict(id)) => Reply::Conflict(from_id(id)),
         Err(StreamAppendError::HigherVote(vote)) => Reply::Later(from_ballot(vote)),
     };
-    v1::AppendReply { result: Some(result) }
+    v1::AppendReply { result: Some(result), ..Default::default() }
 }
 
 pub(super) fn to_appended(reply: v1::AppendReply) -> io::Result<StreamAppendResult<TypeConfig>> {

@@ -23,6 +23,7 @@ use crate::{
     raft::Group,
     repeats::{self, Attempt},
     security::{Action, Principal, Resource},
+    shards::ShardHandle,
     timeouts::PeerTimeout,
 };
 
@@ -61,8 +62,12 @@ impl PeerService {
         Ok(Response::new(replies))
     }
 
-    /// Returns the replica that a message is for.
     fn group(&self, to: Option<&v1::ReplicaAddress>) -> Result<Arc<Group>, Status> {
+        Ok(Arc::clone(&self.replica(to)?.group))
+    }
+
+    /// Returns the replica that a message is for.
+    fn replica(&self, to: Option<&v1::ReplicaAddress>) -> Result<Arc<ShardHandle>, Status> {
         let to =
             to.ok_or_else(|| Status::invalid_argument("the message does not specify a replica"))?;
         let node = &self.admission.node;
@@ -76,7 +81,7 @@ impl PeerService {
             )));
         }
         let handle = node.shards().both(to.shard).find(|it| it.group.replica() == to.replica);
-        handle.map(|handle| Arc::clone(&handle.group)).ok_or_else(|| {
+        handle.ok_or_else(|| {
             Status::failed_precondition(format!(
                 "node {} does not have this replica any more",
                 node.node_id()
@@ -166,8 +171,17 @@ impl Peer for PeerService {
             return Ok(Response::new(replies.take_until(stop.cancelled_owned()).boxed()));
         }
         let requests = paced::entries(&self.admission.node, opening.to.as_ref(), requests);
-        let replies = self.group(opening.to.as_ref())?.append(requests, &stop);
-        Ok(Response::new(Box::pin(replies.map(|reply| reply.map_err(Status::unavailable)))))
+        let handle = self.replica(opening.to.as_ref())?;
+        let replies = handle.group.append(requests, &stop);
+        // An idle stream must not keep the files of a deleted replica open.
+        let handle = Arc::downgrade(&handle);
+        Ok(Response::new(Box::pin(replies.map(move |reply| {
+            let mut reply = reply.map_err(Status::unavailable)?;
+            if let Some(handle) = handle.upgrade() {
+                handle.report_space(&mut reply);
+            }
+            Ok(reply)
+        }))))
     }
 
     async fn vote(

@@ -66,6 +66,8 @@ pub struct ShardHandle {
     pub(crate) last_handover: Mutex<Option<(u64, u64)>>,
     /// The voters that make no progress while this replica leads.
     pub(crate) stalls: Mutex<Stalls>,
+    /// Weak, so that a request which still has this handle does not keep the directory locked.
+    pub(super) directory: std::sync::Weak<prkdb_storage::dir::DataDir>,
     /// Cancelled when the shard stops.
     pub(super) stop: CancellationToken,
 }
@@ -112,6 +114,13 @@ impl ShardHandle {
     fn no_room_for_checkpoint(&self) -> Failure {
         self.no_checkpoint(&NoCheckpoint::NoRoom)
             .with_hint("free space on the disk of the data directory")
+    }
+
+    /// Adds the state of this replica's disk to its response to the leader.
+    pub(crate) fn report_space(&self, reply: &mut prkdb_proto::v1::AppendReply) {
+        reply.disk_is_full = self.shard.disk_is_full();
+        reply.has_spare_room = reply.disk_is_full
+            && crate::proposer::has_spare_room(self.directory.upgrade().as_deref(), &self.shard);
     }
 
     /// Returns whether damage was found in this replica.

@@ -211,6 +211,7 @@ impl Running {
             vanished_leader: AtomicU64::new(0),
             last_handover: Mutex::default(),
             stalls: Mutex::default(),
+            directory: Arc::downgrade(directory),
             stop,
         });
         let mut janitors = start_janitors(node, &handle, &handle.stop);

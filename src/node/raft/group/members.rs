@@ -9,6 +9,7 @@ use super::Group;
 use crate::{
     raft::{
         membership::{Member, membership_from_bytes},
+        space::SpaceFor,
         transfer::Transfer,
     },
     timeouts::PeerTimeout,
@@ -101,6 +102,23 @@ impl Group {
             "the new replica has caught up",
         );
         reached.await.is_ok()
+    }
+
+    /// Returns a node with a full disk, if the followers with disk space and this leader are not a quorum.
+    pub(crate) fn full_voter(&self, need: SpaceFor) -> Option<u64> {
+        if !self.links.full_followers.has_any() {
+            return None;
+        }
+        let stored = self.metrics.borrow_watched().membership_config.clone();
+        let id = self.links.full_followers.blocker(stored.membership().get_joint_config(), need)?;
+        Some(stored.membership().get_node(&id)?.node_id)
+    }
+
+    /// Forgets the disk space of the followers, because this replica no longer receives their responses.
+    pub(crate) fn forget_full_followers(&self) {
+        if self.links.full_followers.has_any() {
+            self.links.full_followers.clear();
+        }
     }
 
     /// Returns whether the last change of the members is committed and applied.

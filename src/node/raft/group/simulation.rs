@@ -148,6 +148,7 @@ impl Replica {
             connections: Arc::clone(&options.connections),
             transfers: Arc::default(),
             damage: Arc::default(),
+            full_followers: Arc::default(),
             published: Arc::default(),
             is_saturated: Arc::default(),
             checkpointer: driven.1.clone(),
