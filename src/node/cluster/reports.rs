@@ -108,7 +108,7 @@ impl Cluster<'_> {
                     is_damaged: handle.group.is_damaged(),
                     is_full: handle.shard.disk_is_full(),
                     is_blocked: handle.is_blocked(),
-                    log_bytes: if handle.is_leading() { handle.shard.stats().log_bytes } else { 0 },
+                    log_bytes: if handle.is_leading() { handle.shard.written_bytes() } else { 0 },
                     is_filling: self.repairs.is_filling(&handle)
                         && self.repairs.of(handle.number).is_some(),
                 }

@@ -33,10 +33,10 @@ impl Cluster<'_> {
     /// Begins the repair of a replica that has no room for the snapshot that it needs.
     pub(super) fn watch_room(self, handle: &ShardHandle) {
         match self.unfit_snapshot(handle) {
-            Some(Offered { bytes, .. }) => {
-                let detail = format!(
-                    "it needs the leader's {bytes} bytes, which do not fit beside its own files"
-                );
+            Some(_) => {
+                // The sizes change, so only the obstacle of the repair reports them.
+                let detail =
+                    "it needs a copy from the leader, which does not fit beside its own files";
                 self.begin_repair(handle.number, &Finding::new(Cause::NoRoom, &detail));
             }
             None => self.repairs.forget_unbegun(handle.number, Cause::NoRoom),
