@@ -168,7 +168,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             if voters.before != voters.after
                 && client.latest().list_shards().await.is_ok_and(|list| list.replicas > 0)
             {
-                session.stderr.warning(&format!("as a voter, node {node} keeps only the shards that are placed on it, and deletes its other copies; to place some there, run: prkdb rebalance"));
+                session.stderr.warning(&format!("as a voter, node {node} keeps only the shards that are placed on it, and deletes each other copy once all voters of that shard respond; to place some there, run: prkdb rebalance"));
             }
             let change = Change { node, is_changed: !dry_run, voters };
             print(session, &change, dry_run, &format!("node {node} votes"))

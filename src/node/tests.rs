@@ -267,7 +267,8 @@ fn a_shard_applies_on_the_thread_that_syncs_only_while_it_has_one_replica() {
     let address = absent.local_addr().unwrap().to_string();
     let member = raft::Member { node_id: 2, address, ..raft::Member::default() };
     let change = raft::Change::AddLearners([(2, member)].into());
-    let added = handle.group.change_members(|_| Some(change));
-    running.runtime.block_on(added).unwrap();
+    // The guard keeps the reconciler from removing a replica whose node is not a member.
+    let guard = running.runtime.block_on(handle.group.begin_change()).unwrap();
+    running.runtime.block_on(guard.apply(change)).unwrap();
     assert!((0..10).all(|_| !is_applied_by_flusher()));
 }

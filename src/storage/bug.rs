@@ -21,6 +21,10 @@ pub enum Bug {
     StaleCatalog,
     /// A joining node gets its vote in the metadata shard alone, as if the leader had died at that moment.
     VoteInOneShard,
+    /// The leader of a data shard gives a vote to a standby.
+    StandbyGetsVote,
+    /// The cluster does not raise its feature level above 8, as in the middle of an upgrade.
+    StaysAtLevel8,
     /// No new replica of a data shard gets a vote, so a new shard stays with the node that began it.
     LearnersGetNoVote,
     /// Nodes that are left after a recovery go on talking to the lost ones.

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{
-    Cluster, duplicates, ends::short_logs, intake::has_missing, introduction::PROTOCOL,
-    levels::check_member, reports::serving,
+    Cluster, duplicates, ends::short_logs, intake::has_joining_nodes, introduction::PROTOCOL,
+    levels::check_member,
 };
 use crate::{
     Node,
@@ -34,19 +34,12 @@ const GIVEN_IDS_MAX: usize = 1024;
 /// A node that asks to be a member.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
-    /// The id of its replica of the metadata shard, and before level 2 of all its replicas.
+    /// The ID of its replica of the metadata shard.
     pub(super) replica: u64,
-    replicas: Vec<v1::ReplicaReport>,
     pub(super) member: Member,
-    asked: Instant,
+    pub(super) asked: Instant,
     /// The term of the metadata shard in which this node accepted the request.
-    term: u64,
-}
-
-impl Candidate {
-    pub(super) fn id_in(&self, shard: u32) -> u64 {
-        serving(&self.replicas, shard).unwrap_or(self.replica)
-    }
+    pub(super) term: u64,
 }
 
 /// The nodes that recently asked the leader for membership.
@@ -82,7 +75,12 @@ impl Candidates {
         lock(&self.0)
     }
 
-    /// Refuses to admit a node while the returned guard lives.
+    pub(super) fn is_turned_away(&self, node_id: u64) -> bool {
+        self.known().leaving.contains(&node_id)
+    }
+
+    /// While the returned guard lives, this node does not admit another node, and removes it from the data shards without a
+    /// placement.
     pub(super) fn turn_away(&self, node_id: u64) -> Leaving<'_> {
         let mut known = self.known();
         known.asking.remove(&node_id);
@@ -164,7 +162,7 @@ impl Cluster<'_> {
         if !short_logs(&asks, &acknowledged).is_empty() {
             reply.ends.extend(acknowledged);
         }
-        if !asks.from.as_ref().is_some_and(|from| self.has_successor(from)) {
+        if !asks.from.as_ref().is_some_and(|from| has_successor(&self.members(), from)) {
             reply.replaced_in = self.replaced_in(&asks).await;
         }
         reply.cluster_id = self.node.cluster_id().to_vec().into();
@@ -186,66 +184,29 @@ impl Cluster<'_> {
         let from = asks.from.clone().unwrap_or_default();
         let id = from.node_id;
         self.check_compatible(&from)?;
-        if self.candidates.known().leaving.contains(&id) {
+        if self.candidates.is_turned_away(id) {
             // The membership is not decided yet.
             return Ok(id);
         }
         let members = metadata.group.replicas();
         let own_ids = members.iter().filter(|replica| node_of(self.node, replica) == id);
         let own_ids: Vec<u64> = own_ids.map(|replica| replica.id).collect();
-        // Members are not checked: two of them may be exchanging their addresses.
-        if own_ids.is_empty()
-            && !asks.was_member
-            && let Some(member) = duplicates::holder(&self.members(), &from.address, id)
-        {
-            let (message, hint) = duplicates::taken_address(member);
-            return Err(mismatch(message).with_hint(hint));
-        }
-        if id == 0 {
-            return Ok(self.candidates.free_id(&from.address, self.node.node_id(), &members));
-        }
-        let is_member = own_ids.contains(&asks.replica);
-        if !is_member && self.has_successor(&from) {
-            let message = format!(
-                "node {id} was removed from the cluster or replaced, and a node at another address has its ID"
-            );
-            let hint =
-                "to join again, start it with an empty data directory and an unused --node-id";
-            return Err(mismatch(message).with_hint(hint));
-        }
-        if !own_ids.is_empty() && !is_member {
-            if asks.repairs {
-                // It asks for a replacement, and is checked there.
-                return Ok(id);
+        match decide(asks, &from, &self.members(), &own_ids)? {
+            Decision::AssignId => {
+                return Ok(self.candidates.free_id(&from.address, self.node.node_id(), &members));
             }
-            let message = format!("the cluster knows node {id} with another data directory");
-            let hint = duplicates::replacement_hint(&self.members(), id);
-            return Err(mismatch(message).with_hint(hint));
-        }
-        if !is_member && asks.was_member {
-            let message = format!("node {id} was removed from the cluster");
-            let hint = "to join again, start it with an empty data directory";
-            return Err(mismatch(message).with_hint(hint));
-        }
-        if asks.replica == 0 || !asks.last.is_empty() || !asks.logs.is_empty() {
-            // The cluster has not started yet.
-            return Ok(id);
+            Decision::Confirm => return Ok(id),
+            Decision::Record => {}
         }
         let member = Member { address: from.address, node_id: id, is_standby: asks.is_standby };
-        let candidate = Candidate {
-            replica: asks.replica,
-            replicas: from.replicas,
-            member,
-            asked: Instant::now(),
-            term,
-        };
+        let candidate = Candidate { replica: asks.replica, member, asked: Instant::now(), term };
         let mut known = self.candidates.known();
         if !known.leaving.contains(&id) {
             known.asking.insert(id, candidate);
         }
         drop(known);
         // Members ask too, and need no work.
-        if has_missing(self.node) {
+        if has_joining_nodes(self.node) {
             self.node.wake.all();
         }
         Ok(id)
@@ -267,18 +228,6 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Returns whether a former member's ID now belongs to another machine. A repair of the former would evict the latter.
-    fn has_successor(self, from: &v1::Introduction) -> bool {
-        let mut holders = self.members();
-        holders.retain(|member| member.node_id == from.node_id);
-        let is_other =
-            |member: &v1::Member| member.address != from.address && member.replica != from.replica;
-        from.replica != 0
-            && !from.replicas.iter().any(|replica| replica.shard == 0 && replica.is_filling)
-            && !holders.is_empty()
-            && holders.iter().all(is_other)
-    }
-
     /// Returns which entry this leader cannot send, and why; empty if it can send all.
     fn unreadable(self) -> String {
         let met = self.node.shards().local().find_map(|handle| {
@@ -286,6 +235,69 @@ impl Cluster<'_> {
         });
         met.unwrap_or_default()
     }
+}
+
+/// What the leader does with a request that it does not refuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    AssignId,
+    /// The node may continue, but there is nothing to record yet.
+    Confirm,
+    /// The node is to be a member at its address.
+    Record,
+}
+
+/// Decides a request for membership. `own_ids` has the replicas that shard 0 records for the node's ID.
+fn decide(
+    asks: &v1::AdmitRequest,
+    from: &v1::Introduction,
+    members: &[v1::Member],
+    own_ids: &[u64],
+) -> Result<Decision, Failure> {
+    let id = from.node_id;
+    let has_started = asks.replica != 0 && asks.last.is_empty() && asks.logs.is_empty();
+    let accepted = if has_started { Decision::Record } else { Decision::Confirm };
+    // The address of a member is not checked, because two members may be exchanging their addresses.
+    if own_ids.contains(&asks.replica) {
+        return Ok(accepted);
+    }
+    let (message, hint) = if id != 0 && has_successor(members, from) {
+        (
+            format!(
+                "node {id} was removed from the cluster or replaced, and a node at another address has its ID"
+            ),
+            "to join again, start it with an empty data directory and an unused --node-id"
+                .to_owned(),
+        )
+    } else if !own_ids.is_empty() {
+        if asks.repairs {
+            // The node requests a replacement, and is checked there.
+            return Ok(Decision::Confirm);
+        }
+        (
+            format!("the cluster knows node {id} with another data directory"),
+            duplicates::replacement_hint(members, id),
+        )
+    } else if asks.was_member {
+        (
+            format!("node {id} was removed from the cluster"),
+            "to join again, start it with an empty data directory".to_owned(),
+        )
+    } else if let Some(member) = duplicates::holder(members, &from.address, id) {
+        duplicates::taken_address(member)
+    } else {
+        return Ok(if id == 0 { Decision::AssignId } else { accepted });
+    };
+    Err(mismatch(message).with_hint(hint))
+}
+
+/// Returns whether a former member's ID now belongs to another machine. A repair of the former would evict the latter.
+fn has_successor(members: &[v1::Member], from: &v1::Introduction) -> bool {
+    let mut holders = members.iter().filter(|member| member.node_id == from.node_id).peekable();
+    from.replica != 0
+        && !from.replicas.iter().any(|replica| replica.shard == 0 && replica.is_filling)
+        && holders.peek().is_some()
+        && holders.all(|member| member.address != from.address && member.replica != from.replica)
 }
 
 /// Returns the node of a replica. A replica that was registered alone is on this node.
@@ -322,10 +334,7 @@ mod tests {
     fn a_node_that_leads_again_has_no_candidates_of_its_earlier_term() {
         let candidates = Candidates::default();
         let (member, asked) = (Member::default(), Instant::now());
-        candidates
-            .known()
-            .asking
-            .insert(2, Candidate { replica: 102, replicas: Vec::new(), member, asked, term: 1 });
+        candidates.known().asking.insert(2, Candidate { replica: 102, member, asked, term: 1 });
         assert!(candidates.current(3).is_empty());
     }
 

@@ -2,26 +2,21 @@
 //!
 //! The metadata shard's log names a preferred leader for each shard. [`super::leaders`] moves the leaderships there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use prkdb_proto::v1;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    Cluster,
-    changes::refused,
-    introduction::Unanswered,
-    leaders::hand_over,
-    next_change::{for_next_leader, of_node},
-};
+use super::{Cluster, changes::refused, introduction::Unanswered, leaders::hand_over};
 use crate::{
-    Node,
     catalog::{Turn, levels::LEVEL_OF_LEADERS},
     core::Phase,
     forward::replica_address,
     outcome::Failure,
-    raft::Replica,
     shards::ShardHandle,
     timeouts::PeerTimeout,
 };
@@ -189,17 +184,22 @@ impl Cluster<'_> {
         u64::try_from(self.node.uptime().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Makes this node, which leads the metadata shard, lead for a while all shards that every node has: members
-    /// change in all of them.
+    /// Makes this node, which leads the metadata shard, lead all shards without a placement for a while, and returns
+    /// them. A standby does not get leaderships, so it returns only the metadata shard.
     ///
     /// # Errors
     /// [`prkdb_types::ErrorCode::NotLeader`] if another node leads the metadata shard;
     /// [`prkdb_types::ErrorCode::MemberRefused`] if one does not hand over.
-    pub(super) async fn lead_all(self) -> Result<(), Failure> {
+    pub(super) async fn lead_all(self) -> Result<Vec<Arc<ShardHandle>>, Failure> {
         self.node.check_leads(0)?;
+        if self.is_standby(self.node.node_id()) {
+            return Ok(vec![self.node.shard(0)?]);
+        }
+        let shards = self.node.shards().everywhere()?;
         let until = Instant::now() + self.node.timeouts().of(GATHER_TIME_MAX);
-        for handle in self.node.shards().everywhere()? {
+        for handle in &shards {
             while !handle.is_leading() {
+                self.node.check_leads(0)?;
                 if Instant::now() >= until {
                     let message = format!(
                         "the leader of shard {} did not transfer its leadership",
@@ -211,7 +211,7 @@ impl Cluster<'_> {
                 sleep(GATHER_POLL_INTERVAL).await;
             }
         }
-        Ok(())
+        Ok(shards)
     }
 
     /// Asks the leader of a shard to hand it over to a node.
@@ -228,26 +228,6 @@ impl Cluster<'_> {
                 peer.hand_over(asks).await
             })
             .await;
-    }
-}
-
-/// Takes the next step to transfer a shard that this node leads to another node. If the first start of the cluster was
-/// interrupted, the other node has no vote in the shard yet.
-pub(crate) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
-    if node.shards().has_row(handle.number) {
-        // Its row alone says which nodes vote.
-        return hand_over(node, handle, to).await;
-    }
-    let mut members = node.member_replicas().into_iter();
-    let Some(member) = members.find(|it| it.is_voter && it.member.node_id == to) else { return };
-    let id = node.cluster().reported_replica(to, handle.number).unwrap_or(member.id);
-    let decide = |replicas: &[Replica]| for_next_leader(replicas, id, &member.member);
-    let is_behind = of_node(&handle.replicas(), to).is_some_and(|here| !handle.is_near(here));
-    if is_behind || decide(&handle.group.replicas()).is_none() {
-        return hand_over(node, handle, to).await;
-    }
-    if let Err(reason) = handle.group.change_members(decide).await {
-        tracing::debug!(shard = handle.number, %reason, "cannot transfer the leadership yet");
     }
 }
 

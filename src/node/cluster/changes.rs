@@ -1,6 +1,7 @@
 //! Membership changes that an operator requests.
 //!
-//! Everything is checked before anything changes: a change that would leave too few nodes to continue is refused.
+//! Everything is checked before anything changes: a change that would leave too few nodes to continue is refused. A
+//! command changes only the membership of shard 0, and waits for the reconciler.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,19 +11,19 @@ use tokio::{
     sync::MutexGuard,
     time::{Instant, sleep, timeout},
 };
+use tracing::info;
 
 use super::{
     Cluster,
     admission::{VOTERS_MAX, node_of},
     duplicates,
     leaders::leave,
-    next_change::for_promotion,
+    next_change::of_node,
     spare::Absence,
 };
 use crate::{
-    Node,
     outcome::Failure,
-    raft::{CHANGE_TIME_MAX, Change, ChangeError, Replica},
+    raft::{CHANGE_TIME_MAX, Change, Member, Replica},
     shards::ShardHandle,
     timeouts::PeerTimeout,
 };
@@ -31,32 +32,11 @@ use crate::{
 const TURN_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 /// Time limit for an invited node to start following.
 const ADOPTION_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(8);
-/// Polling interval while waiting for that, or for a majority.
+/// Polling interval while a command waits for the reconciler.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn refused(message: String) -> Failure {
     Failure::new(ErrorCode::MemberRefused, message)
-}
-
-/// Applies an operator's change, which no task repeats. So it waits for a leader that was elected a moment ago, and
-/// for replicas that are busy.
-async fn change_patiently(
-    node: &Node,
-    handle: &ShardHandle,
-    decide: impl Fn(&[Replica]) -> Option<Change>,
-) -> Result<(), ChangeError> {
-    let mut last = ChangeError::TimedOut;
-    let changing = async {
-        loop {
-            match handle.group.change_members(&decide).await {
-                Err(error @ (ChangeError::Unconfirmed(_) | ChangeError::Behind(_))) => last = error,
-                ended => return ended,
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let changed = timeout(node.timeouts().of(CHANGE_TIME_MAX), changing).await;
-    changed.unwrap_or(Err(last))
 }
 
 /// The nodes that vote, before and after a change.
@@ -132,7 +112,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns whether a replica's node answers, with the directory that the cluster knows.
-    async fn answers(self, replica: &Replica) -> bool {
+    pub(super) async fn answers(self, replica: &Replica) -> bool {
         !self.node.is_other(&replica.member)
             || self.ask_member(&replica.member).await.is_some_and(|from| from.replica == replica.id)
     }
@@ -144,13 +124,64 @@ impl<'a> Cluster<'a> {
         absence: Absence,
     ) -> Result<Voters, Failure> {
         let before = self.voters();
-        let mut after = before.clone();
-        after.retain(|voter| *voter != node_id);
-        if after.is_empty() {
+        let rest: BTreeSet<u64> = before.iter().copied().filter(|it| *it != node_id).collect();
+        if rest.is_empty() {
             return Err(refused(format!("node {node_id} is the only voter")));
         }
+        if self.members().iter().all(|it| it.is_standby || it.node_id == node_id) {
+            return Err(refused(format!("all members except node {node_id} are standbys"))
+                .with_hint(format!("first run: prkdb member promote {}", self.node.node_id())));
+        }
         self.check_spare(node_id, absence).await?;
-        Ok(Voters { before, after })
+        let mut learners = self.possible_voters();
+        learners.remove(&node_id);
+        Ok(Voters { before, after: self.with_free_votes(rest, &learners).into_iter().collect() })
+    }
+
+    /// Applies the changes that `decide` returns for the replicas of a node in shard 0.
+    async fn change_record(
+        self,
+        node_id: u64,
+        decide: impl FnOnce(Vec<&Replica>) -> Vec<Change>,
+    ) -> Result<(), Failure> {
+        let metadata = self.node.shard(0)?;
+        let guard = metadata.group.begin_change().await.map_err(|reason| {
+            Failure::new(ErrorCode::NoLeader, format!("cannot change the members: {reason}"))
+        })?;
+        for change in
+            decide(guard.replicas.iter().filter(|it| it.member.node_id == node_id).collect())
+        {
+            guard.apply(change).await.map_err(|reason| {
+                Failure::unknown(format!(
+                    "the membership of node {node_id} may have changed: {reason}"
+                ))
+                .with_hint("prkdb member list")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the local reconciler has removed a node that is turned away from every data shard without a placement.
+    async fn await_departure(self, node_id: u64) -> Result<(), Failure> {
+        let until = Instant::now() + self.node.timeouts().of(CHANGE_TIME_MAX);
+        self.node.wake.all();
+        loop {
+            let mut shards = self.lead_all().await?.into_iter().filter(|it| it.number != 0);
+            let has_node = |it: &ShardHandle| {
+                of_node(&it.group.replicas(), node_id).is_some() || it.group.is_changing()
+            };
+            let Some(shard) = shards.find(|it| has_node(it)).map(|it| it.number) else {
+                return Ok(());
+            };
+            if Instant::now() >= until {
+                let message = format!(
+                    "node {node_id} remains a member, because a quorum of shard {shard} did not confirm its removal"
+                );
+                return Err(Failure::unknown(message)
+                    .with_hint("check prkdb status, and run the command again"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Removes a node from every shard. With `is_dry_run`, only returns the plan.
@@ -200,21 +231,9 @@ impl<'a> Cluster<'a> {
         }
         let _leaving = self.candidates.turn_away(node_id);
         // The metadata shard last: until then the node is a member, and the command can be repeated.
-        for handle in self.node.shards().everywhere()?.into_iter().rev() {
-            for replica in handle.group.replicas() {
-                if node_of(self.node, &replica) != node_id {
-                    continue;
-                }
-                let removed =
-                    change_patiently(self.node, &handle, |_| Some(Change::Remove(replica.id)));
-                removed.await.map_err(|reason| {
-                    let number = handle.number;
-                    let message =
-                        format!("node {node_id} may still belong to shard {number}: {reason}");
-                    Failure::unknown(message)
-                })?;
-            }
-        }
+        self.await_departure(node_id).await?;
+        self.change_record(node_id, |own| own.iter().map(|it| Change::Remove(it.id)).collect())
+            .await?;
         Ok(voters)
     }
 
@@ -254,6 +273,11 @@ impl<'a> Cluster<'a> {
         }
         if is_member {
             self.check_role(from.node_id, is_standby, &from.address)?;
+            drop(turn);
+            if !dry_run {
+                // An earlier attempt may have been interrupted.
+                self.await_replica(&address, from.node_id, &BTreeSet::new()).await?;
+            }
             return Ok((from.node_id, Voters { before: voters, after }, Added::Known));
         }
         // This may be a retry after another leader invited the node.
@@ -385,7 +409,11 @@ impl<'a> Cluster<'a> {
             let mut replicas = handle.replicas().into_iter();
             replicas.any(|replica| node_of(self.node, &replica) == node_id && replica.is_voter)
         };
-        if self.node.shards().are_all(votes) {
+        let is_promoted = || {
+            !self.is_standby(node_id)
+                && self.node.shards().are_all(|it| votes(it) && !it.group.is_changing())
+        };
+        if is_promoted() {
             return Ok(Voters { after: before.clone(), before });
         }
         if !before.contains(&node_id) && before.len() >= VOTERS_MAX {
@@ -394,7 +422,38 @@ impl<'a> Cluster<'a> {
             ))
             .with_hint("remove one of them first: prkdb member remove ID"));
         }
-        for replica in &known {
+        self.check_promotion(node_id, &known).await?;
+        let mut after: BTreeSet<u64> = before.iter().copied().collect();
+        after.insert(node_id);
+        let voters = Voters { before, after: after.into_iter().collect() };
+        if is_dry_run {
+            return Ok(voters);
+        }
+        if self.is_standby(node_id) {
+            info!(node = node_id, "a node is promoted");
+            let promoted =
+                |it: &Replica| (it.id, Member { is_standby: false, ..it.member.clone() });
+            self.change_record(node_id, |own| {
+                vec![Change::Rename(own.into_iter().map(promoted).collect())]
+            })
+            .await?;
+        }
+        let until = Instant::now() + self.node.timeouts().of(CHANGE_TIME_MAX);
+        while !is_promoted() {
+            if Instant::now() >= until {
+                let message =
+                    format!("node {node_id} is promoted, but does not vote in every shard yet");
+                return Err(Failure::unknown(message)
+                    .with_hint("the promotion continues automatically: prkdb member list"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(voters)
+    }
+
+    /// Refuses to promote a node that would delay or stop writes as a voter.
+    async fn check_promotion(self, node_id: u64, known: &[Replica]) -> Result<(), Failure> {
+        for replica in known {
             // An unreachable voter could cost the others their majority.
             if !self.answers(replica).await {
                 let address = self.node.connections().address(&replica.member);
@@ -409,7 +468,7 @@ impl<'a> Cluster<'a> {
         }
         // Only a shard's leader knows how far a replica is.
         let everywhere = self.node.shards().everywhere()?.into_iter();
-        for handle in everywhere.filter(|handle| !is_dry_run || handle.leads_group()) {
+        for handle in everywhere.filter(|handle| handle.leads_group()) {
             let own = handle.replicas().into_iter().find(|own| own.member.node_id == node_id);
             if !own.as_ref().is_some_and(|own| handle.is_near(own)) {
                 let matched = own.and_then(|own| own.matched).unwrap_or(0);
@@ -428,23 +487,6 @@ impl<'a> Cluster<'a> {
                 return Err(refused(message).with_hint("prkdb status"));
             }
         }
-        let mut after: BTreeSet<u64> = before.iter().copied().collect();
-        after.insert(node_id);
-        let voters = Voters { before, after: after.into_iter().collect() };
-        if is_dry_run {
-            return Ok(voters);
-        }
-        for handle in self.node.shards().everywhere()? {
-            let promoted =
-                change_patiently(self.node, &handle, |replicas| for_promotion(replicas, node_id));
-            promoted.await.map_err(|reason| {
-                let number = handle.number;
-                let message = format!(
-                    "node {node_id} may not have become a voter of shard {number}: {reason}"
-                );
-                Failure::unknown(message)
-            })?;
-        }
-        Ok(voters)
+        Ok(())
     }
 }

@@ -15,6 +15,8 @@ const RESPONSE_AGE_MAX: PeerTimeout = PeerTimeout::from_millis(500);
 pub(super) enum Ineligible {
     #[error("it is not a voter")]
     NoVote,
+    #[error("it is a standby")]
+    Standby,
     #[error("it does not respond")]
     Down,
     #[error("it is drained")]
@@ -32,6 +34,7 @@ impl Ineligible {
     pub(super) fn refusal(self, node: u64) -> Failure {
         let hint = match self {
             Self::Drained => format!("prkdb drain {node} --undo"),
+            Self::Standby => format!("prkdb member promote {node}"),
             _ => "prkdb status".to_owned(),
         };
         super::changes::refused(format!("node {node} cannot lead: {self}")).with_hint(hint)
@@ -75,6 +78,9 @@ pub(super) fn check(node: &Node, handle: &ShardHandle, target: &Replica) -> Resu
     let has_responded = target.silence.is_some_and(|it| it <= node.timeouts().of(RESPONSE_AGE_MAX));
     if !target.is_voter {
         return Err(Ineligible::NoVote);
+    }
+    if node.cluster().is_standby(id) {
+        return Err(Ineligible::Standby);
     }
     if node.peers().is_down(id) && !has_responded {
         return Err(Ineligible::Down);

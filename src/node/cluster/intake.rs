@@ -1,204 +1,118 @@
-//! The leader adds joining nodes to every shard: first as learners, then as voters.
+//! The leader of shard 0 records joining nodes as learners, and the new addresses of members. The reconciler does the rest.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use prkdb_storage::bug::bug;
-use tracing::info;
+use futures_util::future::join_all;
 
-use super::{
-    addresses::find_replica,
-    admission::{Candidate, VOTERS_MAX, node_of},
-    next_change::{Joins, for_joins, of_node},
-};
+use super::{addresses::find_replica, admission::Candidate, next_change::of_node};
 use crate::{
     Node,
-    raft::{Change, ChangeError, Replica},
-    shards::ShardHandle,
+    raft::{Change, Member, Replica},
     tasks::{Next, Step, Task, Tasks},
 };
 
 /// Interval of the steps while a node joins.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Adds the nodes that ask for membership to every shard that this node leads.
+/// Records the nodes that request membership, while this node leads shard 0.
 pub(crate) fn admit_candidates(tasks: &mut Tasks) {
-    let task = Task::new("admit nodes", PAUSE);
-    tasks.repeat(task, Goals::new(), |node, goals| Box::pin(admit(node, goals)));
+    tasks.repeat(Task::new("admit nodes", PAUSE), (), |node, ()| Box::pin(admit(node)));
 }
 
-async fn admit(node: &Node, goals: &mut Goals) -> Step {
+async fn admit(node: &Node) -> Step {
     // Skip this while an operator changes the members.
     let Ok(_turn) = node.cluster().member_changes.try_lock() else { return Ok(Next::Pause) };
-    // A shard that fails must not hold up the others.
-    let mut result = Ok(());
-    let in_shard = |shard: u32| move |error: ChangeError| format!("shard {shard}: {error}");
-    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-        let finished = handle.group.finish_abandoned_change().await;
-        result = result.and(finished.map_err(in_shard(handle.number)));
+    let candidates = unrecorded(node);
+    if candidates.is_empty() {
+        return Ok(Next::Change);
     }
-    let candidates = missing(node);
-    if !candidates.is_empty() {
-        node.cluster().lead_all().await?;
+    let probes = candidates.into_iter().map(|candidate| if_reachable(node, candidate));
+    let mut reached: Vec<Candidate> = join_all(probes).await.into_iter().flatten().collect();
+    let metadata = node.shard(0)?;
+    let guard = metadata.group.begin_change().await?;
+    // Another leader may have removed a node in the meantime.
+    reached.retain(|candidate| candidate.term == metadata.current_term());
+    if let Some(change) = change_for(&guard.replicas, &reached) {
+        guard.apply(change).await?;
     }
-    let has_work = !candidates.is_empty() || has_moved(node);
-    if has_work {
-        let reached = reached(node, candidates).await;
-        let caught_up = caught_up(node, &reached, goals);
-        for handle in led_everywhere(node) {
-            let taken = take_in(node, &handle, &reached, &caught_up).await;
-            result = result.and(taken.map_err(in_shard(handle.number)));
-        }
-    }
-    result?;
-    // The holder of a shard's lock may give up in the middle of a change.
-    let is_half_changed = |it: Arc<ShardHandle>| it.leads_group() && it.group.is_half_changed();
-    Ok(Next::pause_if(has_work || node.shards().local().any(is_half_changed)))
+    Ok(Next::Pause)
 }
 
-/// Returns the shards that this node leads, and that every node has.
-fn led_everywhere(node: &Node) -> impl Iterator<Item = Arc<ShardHandle>> {
-    node.shards().local().filter(|it| it.leads_group() && !node.shards().has_row(it.number))
+/// Returns whether this node leads shard 0 while nodes are joining.
+pub(super) fn has_joining_nodes(node: &Node) -> bool {
+    node.check_leads(0).is_ok()
+        && !(unrecorded(node).is_empty() && node.cluster().awaiting_votes().is_empty())
 }
 
-/// Returns whether the membership has an outdated address of this leader.
-fn has_moved(node: &Node) -> bool {
-    led_everywhere(node).filter(|handle| !handle.group.is_alone()).any(|handle| {
-        let replicas = handle.replicas();
-        let known = replicas.iter().find(|replica| replica.id == handle.group.replica());
-        known.is_some_and(|known| known.member.address != node.advertised())
-    })
-}
-
-/// Returns whether nodes are joining.
-pub(super) fn has_missing(node: &Node) -> bool {
-    !missing(node).is_empty()
-}
-
-/// Returns whether the metadata shard has a node, by a change that is committed.
-fn is_member(node: &Node, node_id: u64) -> bool {
-    node.shard(0).is_ok_and(|metadata| {
-        of_node(&metadata.replicas(), node_id).is_some() && metadata.group.is_membership_applied()
-    })
-}
-
-/// Returns whether the committed membership of the metadata shard lists a candidate, and not as a standby.
-fn is_full_member(node: &Node, candidate: &Candidate) -> bool {
-    // A replica never becomes a standby again, so an outdated membership cannot promote one.
-    let is_listed = |it: &Replica| it.id == candidate.replica && !it.member.is_standby;
-    node.shard(0).is_ok_and(|metadata| {
-        metadata.replicas().iter().any(is_listed) && metadata.group.is_membership_applied()
-    })
-}
-
-/// Returns the candidates that lack their final role in some shard.
-fn missing(node: &Node) -> Vec<Candidate> {
-    let term = node.shard(0).map_or(0, |metadata| metadata.current_term());
-    let mut candidates = node.cluster().candidates.current(term);
-    candidates.retain(|candidate| {
-        let is_done = |handle: &ShardHandle| {
-            let replicas = handle.replicas();
-            let voters = replicas.iter().filter(|replica| replica.is_voter).count();
-            of_node(&replicas, candidate.member.node_id).is_some_and(|replica| {
-                let stays_standby = replica.member.is_standby && !is_full_member(node, candidate);
-                // A replica with another id is being replaced, and passes its role on.
-                replica.id != candidate.id_in(handle.number)
-                    || (replica.member.address == candidate.member.address
-                        && (replica.is_voter || stays_standby || voters >= VOTERS_MAX))
-            })
-        };
-        !node.shards().are_all(is_done)
-    });
+/// Returns the candidates that shard 0 does not record, or records with another address.
+fn unrecorded(node: &Node) -> Vec<Candidate> {
+    let Ok(metadata) = node.shard(0) else { return Vec::new() };
+    let replicas = metadata.group.replicas();
+    let mut candidates = node.cluster().candidates.current(metadata.current_term());
+    candidates.retain(|it| change_for(&replicas, std::slice::from_ref(it)).is_some());
     candidates
 }
 
-/// Returns those candidates that answer at their announced address.
-async fn reached(node: &Node, candidates: Vec<Candidate>) -> Vec<Candidate> {
-    let asked = candidates.into_iter().map(async |candidate| {
-        // Another machine may now have this address.
-        let places =
-            [node.connections().address(&candidate.member), candidate.member.address.clone()];
-        let found = find_replica(node, candidate.replica, &places).await?;
-        node.peers().set_address(candidate.member.node_id, found);
-        Some(candidate)
-    });
-    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+async fn if_reachable(node: &Node, candidate: Candidate) -> Option<Candidate> {
+    // Another machine may now have the last known address.
+    let places = [node.connections().address(&candidate.member), candidate.member.address.clone()];
+    let found = find_replica(node, candidate.replica, &places).await?;
+    node.peers().set_address(candidate.member.node_id, found);
+    node.peers().set_down(candidate.member.node_id, false);
+    Some(candidate)
 }
 
-/// By shard and replica, the entry that a replica must have before it gets a vote: the leader's last entry when the
-/// replica had first nearly caught up. A replica that cannot be sent some entry never reaches it, and as a voter it
-/// would delay every write.
-type Goals = BTreeMap<(u32, u64), u64>;
-
-/// Returns the nodes that have caught up in every shard, and have disk space. A vote in one shard alone would make the
-/// cluster depend on a node that is not ready, and that its operator may abandon.
-fn caught_up(node: &Node, reached: &[Candidate], goals: &mut Goals) -> BTreeSet<u64> {
-    goals.retain(|(shard, id), _| reached.iter().any(|candidate| candidate.id_in(*shard) == *id));
-    let mut has_caught_up = |handle: &ShardHandle, replica: &Replica| {
-        handle.is_near(replica) && {
-            let goal = goals.entry((handle.number, replica.id));
-            replica.matched >= Some(*goal.or_insert(handle.group.last_index()))
+/// Returns the next change of shard 0 for some candidates. A request never changes the role of a member.
+fn change_for(replicas: &[Replica], candidates: &[Candidate]) -> Option<Change> {
+    let mut new = BTreeMap::<u64, Member>::new();
+    let mut moved = BTreeMap::new();
+    for Candidate { replica, member, .. } in candidates {
+        if let Some(known) = replicas.iter().find(|it| it.id == *replica) {
+            let member = Member { address: member.address.clone(), ..known.member.clone() };
+            moved.extend((member != known.member).then_some((*replica, member)));
+            continue;
         }
-    };
-    let mut nodes: BTreeSet<u64> = reached.iter().map(|it| it.member.node_id).collect();
-    nodes.retain(|id| !node.cluster().has_full_disk(*id));
-    let Ok(shards) = node.shards().everywhere() else { return BTreeSet::new() };
-    for handle in shards {
-        let mut replicas = handle.replicas();
-        replicas.retain(|replica| replica.is_voter || has_caught_up(&handle, replica));
-        nodes.retain(|id| of_node(&replicas, *id).is_some());
+        // Two nodes at one address may both have sent a request before either was a member.
+        let mut others = replicas.iter().map(|it| &it.member).chain(new.values());
+        if others.all(|it| it.address != member.address)
+            && of_node(replicas, member.node_id).is_none()
+        {
+            new.insert(*replica, member.clone());
+        }
     }
-    nodes
+    if new.is_empty() {
+        (!moved.is_empty()).then_some(Change::Rename(moved))
+    } else {
+        Some(Change::AddLearners(new))
+    }
 }
 
-/// Takes the next step with a shard's replicas.
-async fn take_in(
-    node: &Node,
-    handle: &ShardHandle,
-    reached: &[Candidate],
-    caught_up: &BTreeSet<u64>,
-) -> Result<(), ChangeError> {
-    let shard = handle.number;
-    let nodes = reached.iter().map(|it| it.member.node_id);
-    let full_members = reached.iter().filter(|it| is_full_member(node, it));
-    let joins = Joins {
-        running: reached.iter().map(|it| (it.id_in(shard), it.member.clone())).collect(),
-        own: (handle.group.replica(), node.cluster().own_member()),
-        is_metadata: shard == 0,
-        // A node that a data shard names, and the metadata shard does not, would take that for its removal.
-        admitted: nodes.filter(|id| shard == 0 || is_member(node, *id)).collect(),
-        full_members: full_members.map(|it| it.member.node_id).collect(),
-        caught_up: caught_up.clone(),
-    };
-    let decide = |replicas: &[Replica]| {
-        let voters = replicas.iter().filter(|it| it.is_voter).map(|it| node_of(node, it));
-        let choose = |nodes| {
-            // While every node has every shard, all shards must choose alike.
-            if !node.shards().is_placed() {
-                return nodes;
-            }
-            node.cluster().racks().next_voter(&voters.collect(), &nodes).into_iter().collect()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_adds_a_node_or_changes_its_address_but_never_its_role() {
+        let member = |node_id, address: &str, is_standby| Member {
+            address: address.to_owned(),
+            node_id,
+            is_standby,
         };
-        for_joins(replicas, &joins, choose)
-    };
-    if decide(&handle.group.replicas()).is_none() {
-        return Ok(());
+        let standby = [Replica { id: 20, member: member(2, "b", true), ..Replica::default() }];
+        let change = |replica, member| {
+            let asked = tokio::time::Instant::now();
+            change_for(&standby, &[Candidate { replica, member, asked, term: 1 }])
+        };
+        assert_eq!(change(20, member(2, "b", false)), None);
+        assert_eq!(
+            change(20, member(2, "c", false)),
+            Some(Change::Rename([(20, member(2, "c", true))].into()))
+        );
+        assert_eq!(change(21, member(2, "c", false)), None, "a second replica belongs to a repair");
+        assert_eq!(change(30, member(3, "b", false)), None, "the address belongs to a member");
+        assert_eq!(
+            change(30, member(3, "c", false)),
+            Some(Change::AddLearners([(30, member(3, "c", false))].into()))
+        );
     }
-    let guard = handle.group.begin_change().await?;
-    let Some(change) = decide(&guard.replicas) else { return Ok(()) };
-    match &change {
-        Change::AddLearners(new) => {
-            let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
-            info!(shard, ?nodes, "replicas are added");
-        }
-        Change::Rename(moved) => {
-            info!(shard, replicas = ?moved, "replicas have another address or role");
-        }
-        _ if bug!(VoteInOneShard) && shard != 0 => return Ok(()),
-        _ => {}
-    }
-    guard.apply(change).await
 }

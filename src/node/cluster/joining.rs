@@ -13,7 +13,6 @@ use tracing::warn;
 
 use super::{
     Cluster,
-    admission::VOTERS_MAX,
     bootstrap::{Own, Role, refuse, refuse_twin},
     duplicates,
     ends::{Short, short_logs},
@@ -104,11 +103,12 @@ impl Cluster<'_> {
 
     /// Returns whether this replica has its final role in every shard.
     fn is_settled(self) -> bool {
+        let expects_vote = self.expects_vote();
         self.node.shards().are_all(|handle| {
-            let replicas = handle.replicas();
-            let voters = replicas.iter().filter(|replica| replica.is_voter).count();
-            let own = replicas.iter().find(|replica| replica.id == handle.group.replica());
-            own.is_some_and(|own| own.is_voter || own.member.is_standby || voters >= VOTERS_MAX)
+            handle
+                .replicas()
+                .iter()
+                .any(|it| it.id == handle.group.replica() && (it.is_voter || !expects_vote))
         })
     }
 
@@ -209,8 +209,9 @@ impl Cluster<'_> {
     pub(super) fn asks(self) -> v1::AdmitRequest {
         let (replica, repairs) = (self.own_replica(), self.node.config().repairs);
         let was_member = self.node.shards().local().any(|handle| handle.group.was_member());
-        let is_standby =
-            self.adoption.adopted.borrow().as_ref().is_some_and(|adopted| adopted.is_standby);
+        // A restart loses the invitation, and must not turn a standby into a voter.
+        let invited_as = self.adoption.adopted.borrow().as_ref().map(|adopted| adopted.is_standby);
+        let is_standby = invited_as.unwrap_or(self.node.config().is_standby);
         let from = Some(self.introduction());
         v1::AdmitRequest { from, replica, was_member, is_standby, repairs, ..Default::default() }
     }

@@ -50,14 +50,17 @@ async fn step(node: &Arc<Node>, seen: &mut Seen) -> Step {
         result = result.and(cluster.replace_dead_voter(&dead, &cluster.picture(&layout)).await);
     }
     result.and(Box::pin(keep(node, &layout, &dead)).await)?;
-    Ok(Next::pause_if(!is_quiet(&layout) || layout.spreads || !seen.down_since.is_empty()))
+    Ok(Next::pause_if(!is_quiet(cluster, &layout) || layout.spreads || !seen.down_since.is_empty()))
 }
 
-/// Returns whether each shard has begun and has its number of nodes, and no node is leaving.
-fn is_quiet(layout: &Layout) -> bool {
+/// Returns whether each shard has begun and has its number of nodes, and no node is leaving or is a standby.
+fn is_quiet(cluster: Cluster<'_>, layout: &Layout) -> bool {
     // A recovery leaves rows short if too few nodes are left.
     let is_whole = |row: &Row| row.founder.is_none() && row.nodes.len() >= layout.replicas as usize;
-    layout.rows.values().all(is_whole) && layout.leaving.is_empty()
+    let nodes: BTreeSet<&u64> = layout.rows.values().flat_map(|row| &row.nodes).collect();
+    !nodes.into_iter().any(|node| cluster.is_standby(*node))
+        && layout.rows.values().all(is_whole)
+        && layout.leaving.is_empty()
 }
 
 async fn keep(node: &Arc<Node>, layout: &Layout, dead: &BTreeSet<u64>) -> Result<(), Failure> {
@@ -137,7 +140,7 @@ impl Cluster<'_> {
 
     /// Returns the layout and its picture if they have to change.
     fn next_layout(self, layout: &Layout, dead: &BTreeSet<u64>) -> Option<(Layout, Picture)> {
-        if is_quiet(layout) && dead.is_empty() {
+        if is_quiet(self, layout) && dead.is_empty() {
             return None;
         }
         let (mut next, before) = (layout.clone(), self.picture(layout));

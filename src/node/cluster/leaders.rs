@@ -17,8 +17,7 @@ use super::{
     bootstrap::ask_peers_for_time,
     changes::refused,
     eligibility::{self, Ineligible},
-    intake::has_missing,
-    let_lead,
+    intake::has_joining_nodes,
     next_change::of_node,
     spare::Absence,
 };
@@ -145,14 +144,10 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
         has_work |= wanted.is_some_and(|wanted| wanted != Wanted::Preferred(node.node_id()));
         match wanted {
             None => {}
-            Some(Wanted::AtOnce(next)) => hand_over(node, &handle, next).await,
-            Some(Wanted::Preferred(next)) => returns.give_back(node, &handle, next).await,
-            // It may have become the leader of the metadata shard before it had a vote in this one.
-            Some(Wanted::OfMetadata(next)) => {
-                let _late =
-                    timeout(node.timeouts().of(TRANSFER_TIME_MAX), let_lead(node, &handle, next))
-                        .await;
+            Some(Wanted::AtOnce(next) | Wanted::OfMetadata(next)) => {
+                hand_over(node, &handle, next).await
             }
+            Some(Wanted::Preferred(next)) => returns.give_back(node, &handle, next).await,
         }
     }
     Ok(Next::pause_if(has_work))
@@ -188,7 +183,7 @@ impl Returns {
         let Ok(_turn) = timeout(TURN_TIME_MAX, node.cluster().member_changes.lock()).await else {
             return;
         };
-        if has_missing(node) || node.cluster().is_worse_connected(preferred) {
+        if has_joining_nodes(node) || node.cluster().is_worse_connected(preferred) {
             return;
         }
         let replicas = handle.replicas();
@@ -340,6 +335,9 @@ impl Cluster<'_> {
         let node_id = to.or_else(|| next_leader(self.node, &metadata));
         let node_id = node_id.ok_or_else(|| refused("no other node can lead".to_owned()))?;
         let replicas = self.replicas_of(node_id)?;
+        if self.is_standby(node_id) {
+            return Err(Ineligible::Standby.refusal(node_id));
+        }
         if let Some(replica) = replicas.last().filter(|_| node_id != self.node.node_id()) {
             self.check_accepts(&replica.member).await?;
         }

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use prkdb_proto::v1;
-use prkdb_storage::kv::catalog::Catalog;
+use prkdb_storage::{bug::bug, kv::catalog::Catalog};
 use prkdb_types::ErrorCode;
 use tracing::info;
 
 use super::{
-    Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_missing,
+    Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_joining_nodes,
 };
 use crate::{
     NodeError, VERSION,
@@ -115,12 +115,13 @@ impl Cluster<'_> {
         if others.is_empty()
             || node.phase() != Phase::Serving
             || node.check_leads(0).is_err()
-            || has_missing(node)
+            || has_joining_nodes(node)
         {
             return Ok(());
         }
         let reported = |replica: &Replica| node.peers().level(replica.member.node_id);
-        let lowest = others.iter().map(reported).fold(LEVEL, u32::min);
+        let highest = if bug!(StaysAtLevel8) { 8 } else { LEVEL };
+        let lowest = others.iter().map(reported).fold(highest, u32::min);
         self.require_level(&Turn::take(node).await?, lowest, "a higher feature level").await
     }
 }

@@ -16,7 +16,6 @@
 
 mod addresses;
 mod admission;
-mod arranging;
 mod balance;
 mod bootstrap;
 mod brokers;
@@ -38,6 +37,7 @@ mod next_change;
 mod placing;
 mod plan;
 mod quorum;
+mod reconciler;
 pub(crate) mod recovery;
 mod repair;
 mod replacing;
@@ -49,7 +49,6 @@ mod voting;
 
 pub(super) use addresses::probe_members;
 pub(super) use admission::VOTERS_MAX;
-pub(super) use balance::let_lead;
 pub(super) use bootstrap::{Role, check_peers, meet};
 pub use changes::{Added, Removal, Voters};
 pub(super) use duplicates::removal_command;
@@ -57,7 +56,7 @@ pub(super) use ends::check_directory;
 pub(super) use intake::admit_candidates;
 pub(super) use joining::stay_member;
 pub(super) use layout_upkeep::keep_layout;
-pub(super) use leaders::{keep_leaderships, leave};
+pub(super) use leaders::{hand_over, keep_leaderships, leave};
 pub(super) use levels::{check_stored_level, keep_level};
 pub use placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};

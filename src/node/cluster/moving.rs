@@ -92,13 +92,12 @@ pub(super) async fn delete(node: &Arc<Node>, shard: u32) -> Result<(), NodeError
 impl Cluster<'_> {
     /// Returns why a node is to have a shard that has a row; `None` if it is not to.
     pub(super) fn role_in(self, shard: u32, node: u64) -> Option<Holding> {
-        if self.node.shards().layout()?.rows.get(&shard)?.nodes.contains(&node) {
-            return Some(Holding::Voter);
+        let is_placed_there = self.node.shards().layout()?.rows.get(&shard)?.nodes.contains(&node);
+        if self.is_standby(node) {
+            Some(Holding::Standby)
+        } else {
+            is_placed_there.then_some(Holding::Voter)
         }
-        self.members()
-            .iter()
-            .any(|it| it.node_id == node && it.is_standby)
-            .then_some(Holding::Standby)
     }
 
     /// Returns whether this node is to begin the log of a new shard.

@@ -292,7 +292,8 @@ impl<'a> Cluster<'a> {
         is_dry_run: bool,
     ) -> Result<Retirement, Failure> {
         self.node.check_leads(0)?;
-        let is_standby = self.replicas_of(node_id)?.iter().all(|it| it.member.is_standby);
+        self.replicas_of(node_id)?;
+        let is_standby = self.is_standby(node_id);
         if is_standby || !self.node.shards().is_placed() {
             let voters = self.remove_member(node_id, Removal::ForGood, is_dry_run).await?;
             let warnings =
@@ -361,20 +362,28 @@ impl<'a> Cluster<'a> {
         self.store_layout(&turn, layout, &picture).await
     }
 
-    /// Returns a picture in which other nodes have the replicas of some nodes. All other replicas stay, also on nodes
-    /// that are down.
+    /// Returns a picture in which other nodes have the votes of some nodes, and of all standbys. All other replicas
+    /// stay, also on nodes that are down.
     pub(super) fn without(self, mut picture: Picture, gone: &BTreeSet<u64>) -> Picture {
         let staying = picture
             .shards
             .values()
             .flat_map(|placed| &placed.nodes)
-            .filter(|it| !gone.contains(it));
+            .filter(|it| !gone.contains(it) && !self.is_standby(**it));
         for node in staying {
             // Without room it gets no further replica.
             let rack = self.rack_of(*node).unwrap_or_default();
             picture.hosts.entry(*node).or_insert(Host { rack, can_lead: true, free: 0, total: 0 });
         }
-        picture.evacuated()
+        let mut picture = picture.evacuated();
+        for placed in picture.shards.values_mut() {
+            // A standby keeps its copy in any case, so it does not wait for a replacement.
+            if let Some(other) = placed.nodes.iter().copied().find(|it| !self.is_standby(*it)) {
+                placed.nodes.retain(|it| !self.is_standby(*it));
+                placed.leader = if self.is_standby(placed.leader) { other } else { placed.leader };
+            }
+        }
+        picture
     }
 }
 

@@ -5,13 +5,13 @@
 //!
 //! 1. Every survivor stores a [fence](crate::fence).
 //! 2. Each shard without a majority gets a membership in which its best replica votes alone. Shard 0 is the first.
-//! 3. The leaders remove the lost nodes.
+//! 3. The leaders remove the lost nodes. If only standbys are left, this node is promoted.
 //! 4. The leader of shard 0 makes catalogue, shards and groups agree (`settle`, `rows`), skips the offsets of lost records
 //!    (`offsets`), and stores that the recovery has ended.
 //!
 //! Before the first step, and in a dry run, it computes the result of step 4 from the logs that will survive (`preview`).
 //!
-//! Joins, repairs and moves then restore the votes and the copies, as at any other time.
+//! The reconciler, repairs and moves then restore the votes and the copies, as at any other time.
 
 pub(crate) mod alone;
 mod contents;
@@ -148,7 +148,7 @@ impl Recovery<'_> {
                 }
                 Action::Force { .. } => force(node, &survivors, &self.lost, *shard).await?,
             }
-        } else if let Some((shard, tidy)) = plan.untidy {
+        } else if let Some((shard, tidy)) = survivors.untidy(&self.lost, node.node_id()) {
             ask(node, survivors.leader(shard)?, (fence, shard), Step::Tidy(tidy)).await?;
         } else {
             (1..survivors.shards()).try_for_each(|shard| survivors.leader(shard).map(drop))?;

@@ -20,7 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::state::{Repair, Repairs};
 use super::{
-    Cluster, bootstrap::refuse, founding, moving, replacing::STEP_TIME_MAX, reports::Fitness,
+    Cluster, bootstrap::refuse, founding, moving, reconciler::reconcile, replacing::STEP_TIME_MAX,
+    reports::Fitness,
 };
 use crate::{
     Node, NodeError,
@@ -56,9 +57,9 @@ pub(super) enum Question {
 pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
     let keep = async |shard| {
         let (mut wakeups, mut leaderless_since) = (node.wake.subscribe(), None);
-        while let Some(arranged) = stop.run_until_cancelled(node.cluster().arrange(shard)).await {
+        while let Some(reconciled) = stop.run_until_cancelled(reconcile(&node, shard)).await {
             let next = match keep_replica(&node, shard, &mut leaderless_since, &stop).await {
-                Ok(next) => next.map_or(arranged, Next::After),
+                Ok(next) => next.map_or(reconciled, Next::After),
                 Err(error) => return fatal.raise(error),
             };
             stop.run_until_cancelled(next.due(PAUSE, &mut wakeups)).await;

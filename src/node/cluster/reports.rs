@@ -206,11 +206,6 @@ impl Cluster<'_> {
         self.node.peers().report(node_id).map(report).unwrap_or_default()
     }
 
-    /// Returns the id of another node's replica of a shard, if it has reported one.
-    pub(super) fn reported_replica(self, node_id: u64, shard: u32) -> Option<u64> {
-        serving(&self.report_of(node_id).replicas, shard)
-    }
-
     /// Returns whether a node has reported that it repairs its replica of a shard.
     pub(super) fn is_repairing(self, node_id: u64, shard: u32) -> bool {
         let mut replicas = self.report_of(node_id).replicas.into_iter();

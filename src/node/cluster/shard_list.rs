@@ -89,7 +89,6 @@ impl Cluster<'_> {
         });
         let catalog = handle.shard.catalog();
         let partitions = catalog.partitions.keys().filter(|number| !is_annex(**number)).count();
-        let is_changing = handle.group.is_half_changed() || !handle.group.is_membership_applied();
         v1::ClusterShard {
             shard: handle.number,
             leader: node.leader_of_shard(handle.number).unwrap_or(0),
@@ -99,7 +98,7 @@ impl Cluster<'_> {
             partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
             log_bytes: handle.shard.stats().log_bytes,
             replicas: replicas.collect(),
-            state: if is_changing { "moving" } else { "" }.to_owned(),
+            state: if handle.group.is_changing() { "moving" } else { "" }.to_owned(),
         }
     }
 

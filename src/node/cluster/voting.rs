@@ -1,9 +1,10 @@
-//! The leader of the metadata shard passes its votes to other nodes, so that no rack and no dead node has too many.
+//! The leader of the metadata shard chooses its voters, and passes votes on so that no rack and no dead node has too many.
 //!
 //! Every node has that shard, so only the vote moves: the old voter stays a member, and follows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join_all;
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 
@@ -11,12 +12,81 @@ use super::{
     Cluster, VOTERS_MAX,
     admission::node_of,
     changes::refused,
-    next_change::for_passed_vote,
+    next_change::{for_passed_vote, of_node},
     plan::{Picture, Racks},
 };
 use crate::{VERSION, catalog::levels::LEVEL_OF_VOTES, outcome::Failure, raft::ChangeError};
 
 impl Cluster<'_> {
+    /// Returns whether shard 0 records a node as a standby. The flag in a data shard is only a copy.
+    pub(crate) fn is_standby(self, node_id: u64) -> bool {
+        of_node(&self.node.member_replicas(), node_id).is_some_and(|it| it.member.is_standby)
+    }
+
+    /// Returns whether this node is to vote in every shard without a placement.
+    pub(crate) fn expects_vote(self) -> bool {
+        let members = self.node.member_replicas();
+        match members.iter().find(|it| it.id == self.own_replica()) {
+            Some(own) if own.member.is_standby => false,
+            Some(own) if own.is_voter => true,
+            _ => members.iter().filter(|it| it.is_voter).count() < VOTERS_MAX,
+        }
+    }
+
+    /// Returns the learners of shard 0 that can take a free vote once they have caught up.
+    pub(super) fn possible_voters(self) -> BTreeSet<u64> {
+        let learners = self
+            .node
+            .other_replicas()
+            .into_iter()
+            .filter(|it| !it.is_voter && !it.member.is_standby);
+        let can_vote = |id: &u64| {
+            self.is_up(*id) && !self.has_full_disk(*id) && !self.candidates.is_turned_away(*id)
+        };
+        learners.map(|it| it.member.node_id).filter(can_vote).collect()
+    }
+
+    /// As [`Cluster::possible_voters`], but empty unless a vote is free.
+    pub(super) fn awaiting_votes(self) -> BTreeSet<u64> {
+        if self.node.voters_of_shard(0).len() < VOTERS_MAX {
+            self.possible_voters()
+        } else {
+            BTreeSet::new()
+        }
+    }
+
+    /// Returns the voters of shard 0 after its free votes have gone to some of `nodes`.
+    pub(super) fn with_free_votes(
+        self,
+        mut voters: BTreeSet<u64>,
+        nodes: &BTreeSet<u64>,
+    ) -> BTreeSet<u64> {
+        let racks = if self.node.shards().is_placed() { self.racks() } else { Racks::default() };
+        while voters.len() < VOTERS_MAX
+            && let Some(next) = racks.next_voter(&voters, nodes)
+        {
+            voters.insert(next);
+        }
+        voters
+    }
+
+    /// Returns the nodes that await a vote, respond, and have caught up in all shards without a placement. An earlier vote
+    /// would make the cluster depend on a node that is not ready, and that its operator may abandon.
+    pub(super) async fn qualified_for_votes(self) -> Result<BTreeSet<u64>, Failure> {
+        // Only the leader of a shard knows the progress of its replicas.
+        let shards = &self.lead_all().await?;
+        let checks = self.awaiting_votes().into_iter().map(|id| async move {
+            for handle in shards {
+                let replica = of_node(&handle.replicas(), id)?.clone();
+                if !replica.is_voter && !handle.group.catches_up(&replica).await {
+                    return None;
+                }
+            }
+            self.answers(of_node(&self.node.member_replicas(), id)?).await.then_some(id)
+        });
+        Ok(join_all(checks).await.into_iter().flatten().collect())
+    }
+
     /// Returns the racks of the members that can vote.
     pub(super) fn racks(self) -> Racks {
         let members = self.node.member_replicas();

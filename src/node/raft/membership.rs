@@ -30,14 +30,6 @@ impl fmt::Display for Member {
 /// The replicas of a shard, as openraft has them.
 pub(crate) type ReplicaSet = Membership<u64, Member>;
 
-/// Returns whether a change is under way in which one node gets a vote and another loses it. In a removal no node gets
-/// one, and in a repair the vote stays on its node.
-pub(crate) fn passes_vote_to_another_node(set: &ReplicaSet) -> bool {
-    let [old, new] = set.get_joint_config().as_slice() else { return false };
-    let node = |id: &u64| set.get_node(id).map(|member| member.node_id);
-    new.difference(old).any(|to| old.difference(new).any(|from| node(from) != node(to)))
-}
-
 /// Encodes a membership for the log of a cluster.
 pub(crate) fn membership_to_bytes(set: &ReplicaSet, cluster_id: [u8; 16]) -> Bytes {
     let configs = set
@@ -136,17 +128,6 @@ mod tests {
         assert_eq!(own(2).membership(&bytes).unwrap(), joint);
         let members = prkdb_proto::membership::Members::decode(&bytes).unwrap();
         assert_eq!((members.voters, members.learners), (vec![1, 2, 3], vec![4]));
-    }
-
-    #[test]
-    fn a_passed_vote_is_told_from_a_removal_and_a_repair() {
-        let passes = |voters: &[&[u64]]| passes_vote_to_another_node(&set(voters, &[1, 2, 3]));
-        assert!(passes(&[&[1, 2], &[1, 3]]));
-        assert!(!passes(&[&[1, 2]]) && !passes(&[&[1, 2], &[1]]) && !passes(&[&[1], &[1, 2]]));
-        let members = [(1, 1), (2, 2), (3, 2)]
-            .map(|(id, node_id)| (id, Member { node_id, ..Member::default() }));
-        let repair = Membership::new(vec![[1, 2].into(), [1, 3].into()], BTreeMap::from(members));
-        assert!(!passes_vote_to_another_node(&repair.unwrap()));
     }
 
     #[test]

@@ -31,6 +31,12 @@ pub(super) async fn serves(node: &Node) {
             tokio::time::sleep(PAUSE).await;
         }
     }
+    let id = node.node_id();
+    if node.cluster().is_standby(id) && !node.config().is_standby {
+        tracing::warn!(
+            "node {id} is a standby in this cluster, and does not vote; to change that, run: prkdb member promote {id}"
+        );
+    }
 }
 
 /// Returns why a shard that is on every node has not caught up here.
@@ -119,10 +125,8 @@ fn missing(node: &Node) -> Option<String> {
         if replicas.is_empty() {
             return Some(format!("waiting to be a replica of shard {number}"));
         }
-        let own = replicas.iter().find(|replica| replica.id == handle.group.replica());
-        let is_standby = own.is_some_and(|own| own.member.is_standby);
         // Until then this node cannot replace another one that dies.
-        if !is_standby && !handle.group.has_vote() && voters(&handle) < cluster::VOTERS_MAX {
+        if node.cluster().expects_vote() && !handle.group.has_vote() {
             let is_full = node.cluster().has_full_disk(node.node_id());
             let cause = if is_full { ": the disk is full" } else { "" };
             return Some(format!("waiting to become a voter of shard {number}{cause}"));

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     catalog::{Definition, define_here, write_commands},
-    cluster::{let_lead, recovery},
+    cluster::{hand_over, recovery},
     context::Admission,
     forward::figures,
     outcome::{Failure, to_status},
@@ -240,7 +240,7 @@ impl Peer for PeerService {
         let shard = to.map_or(0, |to| to.shard);
         let handle = self.admission.node.shard(shard).map_err(|failure| to_status(&failure))?;
         if handle.leads_group() {
-            let_lead(&self.admission.node, &handle, node).await;
+            hand_over(&self.admission.node, &handle, node).await;
         }
         Ok(Response::new(v1::HandOverReply {}))
     }

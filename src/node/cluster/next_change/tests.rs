@@ -1,4 +1,4 @@
-//! The next change for joins, promotions, votes and rows.
+//! The next change in each kind of shard.
 
 use super::*;
 
@@ -17,122 +17,141 @@ fn replicas(voters: &[u64], learners: &[u64]) -> Vec<Replica> {
     voters.iter().chain(learners).map(replica).collect()
 }
 
+/// Replica 10 leads, and all replicas have caught up. `record` has the replicas of shard 0.
+fn situation(kind: Kind, record: &[Replica], voters: &[u64], learners: &[u64]) -> Situation {
+    let recorded =
+        |it: &Replica| (it.id / 10, Recorded { member: it.member.clone(), is_voter: it.is_voter });
+    let seen = |Replica { id, member, is_voter, .. }| Seen {
+        id,
+        node: id / 10,
+        member,
+        rack: String::new(),
+        is_voter,
+        responds: true,
+        is_near: true,
+    };
+    Situation {
+        kind,
+        record: record.iter().map(recorded).collect(),
+        replicas: replicas(voters, learners).into_iter().map(seen).collect(),
+        own: 10,
+        is_recovering: false,
+    }
+}
+
+fn everywhere(record: &[Replica], voters: &[u64], learners: &[u64]) -> Situation {
+    let reported = record.iter().map(|it| (it.id / 10, it.id)).collect();
+    situation(Kind::Everywhere(reported), record, voters, learners)
+}
+
+fn placed(nodes: &[u64], voters: &[u64], learners: &[u64]) -> Situation {
+    let record = replicas(&[10, 20, 30, 40, 50], &[90]);
+    situation(Kind::Placed(nodes.iter().copied().collect()), &record, voters, learners)
+}
+
+impl Situation {
+    fn with_down(mut self, down: &[u64]) -> Self {
+        self.replicas.iter_mut().for_each(|it| it.responds = !down.contains(&it.id));
+        self
+    }
+
+    fn with_promotion(mut self) -> Self {
+        self.record.insert(9, Recorded { member: member(9), is_voter: true });
+        self
+    }
+
+    fn change(&self) -> Option<Change> {
+        self.next_action().map(|action| match action {
+            Action::Change(change) => change,
+            Action::TransferLeadership => panic!("the leader is to lose its vote"),
+        })
+    }
+}
+
 #[test]
-fn a_joining_node_is_a_learner_until_it_has_caught_up_everywhere() {
-    let mut joins =
-        Joins { running: [(20, member(2))].into(), own: (10, member(1)), ..Joins::default() };
-    let next = |learners, joins: &Joins| for_joins(&replicas(&[10], learners), joins, |all| all);
-    assert_eq!(next(&[], &joins), None, "the metadata shard does not have it yet");
-    joins.admitted.insert(2);
-    assert_eq!(next(&[], &joins), Some(Change::AddLearners([(20, member(2))].into())));
-    assert_eq!(next(&[20], &joins), None);
-    joins.caught_up.extend([2, 9]);
-    assert_eq!(next(&[20, 90], &joins), Some(Change::AddVoters([20].into())));
-    joins.own.1.address = "elsewhere".to_owned();
-    assert_eq!(next(&[20], &joins), Some(Change::Rename([joins.own.clone()].into())));
+fn a_member_gets_a_replica_and_then_the_vote_that_it_has_in_shard_0() {
+    let joining = replicas(&[10], &[20]);
+    assert_eq!(
+        everywhere(&joining, &[10], &[]).change(),
+        Some(Change::AddLearners([(20, member(2))].into()))
+    );
+    assert_eq!(everywhere(&joining, &[10], &[20]).change(), None);
+    let joined = replicas(&[10, 20], &[90]);
+    let waiting = everywhere(&joined, &[10], &[20, 90]);
+    assert_eq!(waiting.change(), Some(Change::AddVoters([20].into())));
+    assert_eq!(waiting.with_down(&[20]).change(), None);
+    assert_eq!(everywhere(&joined, &[10, 20], &[21, 90]).change(), None, "21 belongs to a repair");
 }
 
 #[test]
 fn all_replicas_of_a_promoted_node_stop_being_standbys() {
-    let joins = Joins { own: (10, member(1)), full_members: [9].into(), ..Joins::default() };
-    let next = for_joins(&replicas(&[10], &[90, 91]), &joins, |all| all);
-    assert_eq!(next, Some(Change::Rename([(90, member(9)), (91, member(9))].into())));
+    let promoted = everywhere(&replicas(&[10], &[]), &[10], &[90, 91]).with_promotion();
+    assert_eq!(promoted.change(), Some(Change::Rename([(90, member(9)), (91, member(9))].into())));
 }
 
 #[test]
-fn a_join_gives_no_vote_beyond_the_limit_and_none_to_a_second_replica() {
-    let joins = Joins { own: (10, member(1)), caught_up: [2, 99].into(), ..Joins::default() };
-    let next = |voters, learners| for_joins(&replicas(voters, learners), &joins, |all| all);
-    assert_eq!(next(&[10, 20], &[21]), None);
-    let full: Vec<u64> = (1..).map(|node| node * 10).take(VOTERS_MAX).collect();
-    assert_eq!(next(&full, &[990]), None);
+fn a_standby_loses_its_vote_after_the_recovery_if_the_others_are_a_quorum() {
+    let voting = everywhere(&replicas(&[10, 20], &[90]), &[10, 20, 90], &[]);
+    assert_eq!(voting.change(), Some(Change::Demote(90)));
+    assert_eq!(voting.clone().with_down(&[20]).change(), None);
+    assert_eq!(Situation { is_recovering: true, ..voting.clone() }.change(), None);
+    assert_eq!(Situation { own: 90, ..voting }.next_action(), Some(Action::TransferLeadership));
 }
 
 #[test]
-fn a_joining_node_is_not_added_at_the_address_of_a_member() {
-    let joins = Joins {
-        running: [(30, Member { node_id: 3, ..member(2) })].into(),
-        own: (10, member(1)),
-        is_metadata: true,
-        admitted: [3].into(),
-        ..Joins::default()
-    };
-    assert_eq!(for_joins(&replicas(&[10], &[20]), &joins, |all| all), None);
-    assert!(for_joins(&replicas(&[10], &[]), &joins, |all| all).is_some());
+fn a_learner_of_shard_0_loses_its_vote_only_if_that_shard_has_five_voters() {
+    assert_eq!(everywhere(&replicas(&[10], &[20]), &[10, 20], &[]).change(), None);
+    let six = everywhere(&replicas(&[10, 20, 30, 40, 50], &[60]), &[10, 20, 30, 40, 50, 60], &[]);
+    assert_eq!(six.change(), Some(Change::Demote(60)));
 }
 
 #[test]
-fn the_next_leader_gets_a_replica_and_then_a_vote() {
-    let next = |voters, learners| for_next_leader(&replicas(voters, learners), 20, &member(2));
-    assert_eq!(next(&[10], &[]), Some(Change::AddLearners([(20, member(2))].into())));
-    assert_eq!(next(&[10], &[20]), Some(Change::AddVoters([20].into())));
-    assert_eq!(next(&[10, 20], &[21]), None);
-}
-
-// After an interrupted promotion, the node got a vote but remained a standby in this shard.
-#[test]
-fn a_standby_that_becomes_the_next_leader_is_promoted() {
-    let members = BTreeMap::from([(90, member(9))]);
-    let next = |voters, learners| for_next_leader(&replicas(voters, learners), 90, &member(9));
-    assert_eq!(next(&[10, 90], &[]), Some(Change::Rename(members.clone())));
-    assert_eq!(next(&[10], &[90]), Some(Change::Promote { new: 90, members }));
+fn a_former_member_is_demoted_and_then_removed() {
+    let record = replicas(&[10], &[]);
+    assert_eq!(everywhere(&record, &[10, 20], &[]).change(), Some(Change::Demote(20)));
+    assert_eq!(everywhere(&record, &[10], &[20]).change(), Some(Change::Remove(20)));
 }
 
 #[test]
-fn a_promotion_renames_all_replicas_of_a_node_and_gives_one_a_vote() {
-    let members = BTreeMap::from([(90, member(9)), (91, member(9))]);
-    let next = |voters, learners| for_promotion(&replicas(voters, learners), 9);
-    assert_eq!(next(&[10, 90], &[91]), Some(Change::Rename(members.clone())));
-    assert_eq!(next(&[10], &[90, 91]), Some(Change::Promote { new: 91, members }));
-    assert_eq!(next(&[10], &[]), None);
+fn a_promoted_standby_keeps_its_copy_until_all_voters_of_the_placement_respond() {
+    let standby = placed(&[1, 2, 3], &[10, 20, 30], &[90]);
+    assert_eq!(standby.change(), None);
+    let promoted = standby.with_promotion();
+    assert_eq!(promoted.change(), Some(Change::Remove(90)));
+    assert_eq!(promoted.with_down(&[30]).change(), None);
+    assert_eq!(placed(&[1, 9], &[10], &[90]).change(), None, "a placement does not promote");
 }
 
 #[test]
 fn no_vote_is_passed_during_a_repair_or_to_a_standby() {
     let next = |learners, to| for_passed_vote(&replicas(&[10, 20], learners), 2, to);
-    assert_eq!(next(&[30], 3), Ok(Change::PassVote { new: 30, old: 20 }));
+    assert_eq!(next(&[30], 3), Ok(Change::Move { new: 30, old: Some(20) }));
     assert_eq!([next(&[21, 30], 3), next(&[30, 31], 3), next(&[90], 9)], [Err(2), Err(3), Err(9)]);
-}
-
-/// Each replica has the id of its node, and node 1 leads.
-fn next(voters: &[u64], learners: &[u64], down: &[u64], row: &[u64]) -> Option<Arrangement> {
-    let seen = |id: &u64| Seen {
-        id: *id,
-        node: *id,
-        is_voter: voters.contains(id),
-        is_up: !down.contains(id),
-        is_near: !down.contains(id),
-        ..Seen::default()
-    };
-    let replicas: Vec<Seen> = voters.iter().chain(learners).map(seen).collect();
-    for_row(&replicas, 1, &row.iter().copied().collect())
 }
 
 #[test]
 fn a_vote_moves_only_to_a_replica_that_has_caught_up() {
-    let swap = |old| Some(Arrangement::Change(Change::Move { new: 4, old }));
-    assert_eq!(next(&[1, 2, 3], &[], &[], &[1, 2, 4]), None);
-    assert_eq!(next(&[1, 2, 3], &[4], &[4], &[1, 2, 4]), None);
-    assert_eq!(next(&[1, 2, 3], &[4], &[], &[1, 2, 4]), swap(Some(3)));
-    assert_eq!(next(&[1, 2, 3], &[4], &[3], &[1, 4, 5]), swap(Some(3)), "the dead one first");
-    assert_eq!(next(&[1, 2], &[4], &[], &[1, 4, 5]), swap(None), "the shard grows first");
-    assert_eq!(
-        next(&[1, 2, 3], &[4], &[], &[1, 2, 3]),
-        Some(Arrangement::Change(Change::Remove(4))),
-        "cancelled"
-    );
+    let swap = |old| Some(Change::Move { new: 40, old });
+    let moving = |nodes| placed(nodes, &[10, 20, 30], &[40]);
+    assert_eq!(placed(&[1, 2, 4], &[10, 20, 30], &[]).change(), None);
+    assert_eq!(moving(&[1, 2, 4]).with_down(&[40]).change(), None);
+    assert_eq!(moving(&[1, 2, 4]).change(), swap(Some(30)));
+    assert_eq!(moving(&[1, 4, 5]).with_down(&[30]).change(), swap(Some(30)), "the dead one first");
+    assert_eq!(placed(&[1, 4, 5], &[10, 20], &[40]).change(), swap(None), "the shard grows first");
+    assert_eq!(moving(&[1, 2, 3]).change(), Some(Change::Remove(40)), "cancelled");
 }
 
 #[test]
 fn a_leader_leaves_last_and_no_removal_costs_the_majority() {
+    let five = [10, 20, 30, 40, 50];
     assert_eq!(
-        next(&[1, 2, 3], &[4], &[], &[2, 3, 4]),
-        Some(Arrangement::Change(Change::Move { new: 4, old: None }))
+        placed(&[2, 3, 4], &[10, 20, 30], &[40]).change(),
+        Some(Change::Move { new: 40, old: None })
     );
+    assert_eq!(placed(&[2, 3, 4], &five, &[]).change(), Some(Change::Demote(50)));
     assert_eq!(
-        next(&[1, 2, 3, 4, 5], &[], &[], &[2, 3, 4]),
-        Some(Arrangement::Change(Change::Remove(5)))
+        placed(&[2, 3, 4], &[10, 20, 30, 40], &[]).next_action(),
+        Some(Action::TransferLeadership)
     );
-    assert_eq!(next(&[1, 2, 3, 4], &[], &[], &[2, 3, 4]), Some(Arrangement::HandOver));
-    assert_eq!(next(&[1, 2, 3, 4, 5], &[], &[2, 3], &[1, 2, 3]), None);
+    assert_eq!(placed(&[1, 2, 3], &five, &[]).with_down(&[20, 30]).change(), None);
 }

@@ -57,8 +57,6 @@ pub(super) struct Plan {
     /// Set unless all survivors have one that allows the other steps.
     pub(super) fence: Option<Fence>,
     pub(super) actions: BTreeMap<u32, Action>,
-    /// The next shard whose members have to change.
-    pub(super) untidy: Option<(u32, Tidy)>,
     /// The lost nodes that are still members.
     pub(super) removed: Vec<u64>,
     pub(super) is_done: bool,
@@ -229,7 +227,12 @@ impl Survivors {
                 replicas.push(membership::Replica { id, address, node_id, is_standby });
             }
         };
-        add(winner, best.state.id, false);
+        // A standby keeps its role, and votes only until the reconciler has replaced it.
+        add(
+            winner,
+            best.state.id,
+            members.get(&winner.member.node_id).is_some_and(|it| it.is_standby),
+        );
         // A member that is missing in a shard which every node has would take that for its removal.
         if shard == 0 || self.all().all(|it| !it.said.is_placed) {
             for (node, replica) in self.replicas(shard) {
@@ -360,24 +363,19 @@ impl Survivors {
         })
     }
 
-    /// Returns a shard that has lost nodes, or calls a node a standby that has taken over in some shard.
-    fn untidy(&self, lost: &BTreeSet<u64>) -> Option<(u32, Tidy)> {
-        let all: Vec<MembershipRecord> =
-            (0..self.shards()).map(|shard| self.membership(shard)).collect();
-        let votes = |node: u64| {
-            all.iter().any(|members| {
-                let mut own = members.replicas.iter().filter(|it| it.node_id == node);
-                own.any(|it| members.configs.iter().any(|voters| voters.replicas.contains(&it.id)))
-            })
-        };
-        (0..).zip(&all).find_map(|(shard, members)| {
-            let nodes = members.replicas.iter();
-            let gone: Vec<u64> =
-                nodes.clone().map(|it| it.node_id).filter(|id| lost.contains(id)).collect();
-            let promoted: Vec<u64> = nodes
-                .filter(|it| it.is_standby && votes(it.node_id))
-                .map(|it| it.node_id)
-                .collect();
+    /// Returns the next shard whose members have to change. If only standbys are left, `successor` is promoted.
+    pub(super) fn untidy(&self, lost: &BTreeSet<u64>, successor: u64) -> Option<(u32, Tidy)> {
+        (0..self.shards()).find_map(|shard| {
+            let (gone, left): (Vec<_>, Vec<_>) = self
+                .membership(shard)
+                .replicas
+                .into_iter()
+                .partition(|it| lost.contains(&it.node_id));
+            let gone: Vec<u64> = gone.iter().map(|it| it.node_id).collect();
+            let takes_over = shard == 0 && left.iter().all(|it| it.is_standby);
+            // The node that received the command may have been removed without knowing it.
+            let promoted = left.iter().map(|it| it.node_id).min_by_key(|id| *id != successor);
+            let promoted = Vec::from_iter(promoted.filter(|_| takes_over));
             (!gone.is_empty() || !promoted.is_empty())
                 .then_some((shard, Tidy { lost: gone, promoted }))
         })
@@ -432,7 +430,6 @@ impl Plan {
         let removed: Vec<u64> = members.into_keys().filter(|id| lost.contains(id)).collect();
         Ok(Self {
             fence: survivors.next_fence(lost, &actions),
-            untidy: survivors.untidy(lost),
             is_done: actions.is_empty() && removed.is_empty() && !survivors.is_unsettled(),
             actions,
             removed,

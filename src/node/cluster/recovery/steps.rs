@@ -261,7 +261,8 @@ async fn tidy(node: &Node, shard: u32, Tidy { lost, promoted }: &Tidy) -> Result
             handle.group.replicas().into_iter().filter(|it| promoted.contains(&it.member.node_id));
         let members: BTreeMap<_, _> =
             standbys.map(|it| (it.id, Member { is_standby: false, ..it.member })).collect();
-        if !members.is_empty() {
+        // A concurrent recovery may have promoted another standby.
+        if !members.is_empty() && handle.group.replicas().iter().all(|it| it.member.is_standby) {
             guard.apply(Change::Rename(members)).await?;
         }
         Ok(())

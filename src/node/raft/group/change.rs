@@ -13,10 +13,7 @@ use tokio::{
 use tracing::info;
 
 use super::{Group, Leadership, Replica};
-use crate::{
-    raft::membership::{Member, passes_vote_to_another_node},
-    timeouts::PeerTimeout,
-};
+use crate::{raft::membership::Member, timeouts::PeerTimeout};
 
 /// The time limit of a guard, from the wait for it to its last change: a majority must answer.
 pub(crate) const CHANGE_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(10);
@@ -29,12 +26,7 @@ pub(crate) enum Change {
     Rename(BTreeMap<u64, Member>),
     /// Gives the learners of joining nodes a vote.
     AddVoters(BTreeSet<u64>),
-    /// Renames the replicas of a standby, and then gives one of them a vote.
-    Promote {
-        new: u64,
-        members: BTreeMap<u64, Member>,
-    },
-    /// Gives a learner a vote. With `old`, it is the vote of that replica, which is removed.
+    /// Gives a learner a vote. With `old`, it is the vote of that replica, which stays as a learner.
     Move {
         new: u64,
         old: Option<u64>,
@@ -44,11 +36,8 @@ pub(crate) enum Change {
         new: u64,
         old: BTreeSet<u64>,
     },
-    /// Passes a vote of the metadata shard to another node. The old voter stays as a learner.
-    PassVote {
-        new: u64,
-        old: u64,
-    },
+    /// Takes the vote of a replica, which stays as a learner.
+    Demote(u64),
     Remove(u64),
 }
 
@@ -81,18 +70,15 @@ impl Change {
     /// Returns the replicas that must have caught up first.
     fn successors<'a>(&self, replicas: &'a [Replica]) -> Vec<&'a Replica> {
         let is_successor = |it: &&Replica| match self {
-            Self::AddLearners(_) | Self::Rename(_) | Self::Remove(_) => false,
+            Self::AddLearners(_) | Self::Rename(_) | Self::Demote(_) | Self::Remove(_) => false,
             Self::AddVoters(new) => new.contains(&it.id),
-            Self::Promote { new, .. }
-            | Self::Move { new, .. }
-            | Self::Replace { new, .. }
-            | Self::PassVote { new, .. } => *new == it.id,
+            Self::Move { new, .. } | Self::Replace { new, .. } => *new == it.id,
         };
         replicas.iter().filter(is_successor).collect()
     }
 
-    /// Returns the requests that make this change. `own` is the leader's replica.
-    fn requests(self, replicas: &[Replica], own: u64) -> Vec<Request> {
+    /// Returns the request that makes this change. `own` is the leader's replica.
+    fn request(self, replicas: &[Replica], own: u64) -> Request {
         let votes = |id: &u64| replicas.iter().any(|it| it.id == *id && it.is_voter);
         // Relative to the voters at that moment, so that no other change is undone.
         let give = |new: BTreeSet<u64>, old: BTreeSet<u64>| {
@@ -111,24 +97,19 @@ impl Change {
                 ChangeMembers::Batch(vec![add, ChangeMembers::RemoveVoters(old)])
             }
         };
-        let add = |new| (give(new, BTreeSet::new()), true);
-        vec![match self {
+        match self {
             Self::AddLearners(members) => (ChangeMembers::AddNodes(members), true),
             Self::Rename(members) => (ChangeMembers::SetNodes(members), true),
-            Self::AddVoters(new) => add(new),
-            Self::Promote { new, members } => {
-                return vec![(ChangeMembers::SetNodes(members), true), add([new].into())];
-            }
-            Self::Move { new, old: None } => add([new].into()),
-            Self::Move { new, old: Some(old) } => (give([new].into(), [old].into()), false),
+            Self::AddVoters(new) => (give(new, BTreeSet::new()), true),
+            Self::Move { new, old } => (give([new].into(), old.into_iter().collect()), true),
             Self::Replace { new, old } if old.iter().any(votes) => {
                 (give([new].into(), old.into_iter().filter(votes).collect()), false)
             }
             Self::Replace { old, .. } => (ChangeMembers::RemoveNodes(old), false),
-            Self::PassVote { new, old } => (give([new].into(), [old].into()), true),
+            Self::Demote(id) => (ChangeMembers::RemoveVoters([id].into()), true),
             Self::Remove(id) if votes(&id) => (ChangeMembers::RemoveVoters([id].into()), false),
             Self::Remove(id) => (ChangeMembers::RemoveNodes([id].into()), false),
-        }]
+        }
     }
 }
 
@@ -163,33 +144,19 @@ impl Group {
         Ok(Changing { group: self, replicas: self.replicas(), deadline, _alone: alone })
     }
 
-    /// Takes the right to change the members, and applies the change that `decide` returns for the replicas.
-    pub(crate) async fn change_members(
-        &self,
-        decide: impl FnOnce(&[Replica]) -> Option<Change>,
-    ) -> Result<(), ChangeError> {
-        let guard = self.begin_change().await?;
-        let Some(change) = decide(&guard.replicas) else { return Ok(()) };
-        guard.apply(change).await
-    }
-
     /// Finishes a change of voters that was begun by a leader that died, or that its caller has not waited for.
     pub(crate) async fn finish_abandoned_change(&self) -> Result<(), ChangeError> {
         let Ok(_alone) = self.changing.try_lock() else { return Ok(()) };
         self.finish_change(Instant::now() + self.timeouts().of(CHANGE_TIME_MAX)).await
     }
 
-    /// Replicas that lose their vote are removed, unless the change was [`Change::PassVote`].
+    /// Replicas that lose their vote stay as learners. The reconciler or their repair decides what becomes of them.
     async fn finish_change(&self, deadline: Instant) -> Result<(), ChangeError> {
         if !self.is_half_changed() {
             return Ok(());
         }
-        let retain = self.options.shard == 0 && {
-            let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
-            passes_vote_to_another_node(metrics.membership_config.membership())
-        };
         info!(shard = self.options.shard, "finishing an interrupted change of voters");
-        self.request((ChangeMembers::AddVoterIds(BTreeSet::new()), retain), deadline).await
+        self.request((ChangeMembers::AddVoterIds(BTreeSet::new()), true), deadline).await
     }
 
     async fn request(
@@ -217,9 +184,19 @@ impl Changing<'_> {
         }
         let node = |id: &u64| Some(self.replicas.iter().find(|it| it.id == *id)?.member.node_id);
         match &change {
-            Change::AddLearners(_) | Change::Rename(_) | Change::Remove(_) => {}
+            Change::AddLearners(new) => {
+                let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
+                info!(shard, ?nodes, "replicas are added");
+            }
+            Change::Rename(members) => {
+                info!(shard, replicas = ?members, "replicas have another address or role")
+            }
+            Change::Demote(id) => info!(shard, node = node(id), "a replica loses its vote"),
+            Change::Remove(id) => info!(shard, node = node(id), "a replica is removed"),
             Change::AddVoters(new) => info!(shard, replicas = new.len(), "replicas get a vote"),
-            Change::Promote { new, .. } => info!(shard, node = node(new), "a node is promoted"),
+            Change::Move { new, old: Some(old) } if shard == 0 => {
+                info!(from = node(old), to = node(new), "a vote of shard 0 is passed on");
+            }
             Change::Move { new, old } => {
                 info!(
                     shard,
@@ -232,14 +209,7 @@ impl Changing<'_> {
                 let node = node(new);
                 info!(shard, node, replica = new, "a new replica takes the place of the old one");
             }
-            Change::PassVote { new, old } => {
-                assert_eq!(shard, 0, "the next leader of another shard would remove the old voter");
-                info!(from = node(old), to = node(new), "a vote of shard 0 is passed on");
-            }
         }
-        for request in change.requests(&self.replicas, group.replica()) {
-            group.request(request, self.deadline).await?;
-        }
-        Ok(())
+        group.request(change.request(&self.replicas, group.replica()), self.deadline).await
     }
 }

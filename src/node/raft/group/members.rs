@@ -74,6 +74,24 @@ impl Group {
             .collect()
     }
 
+    /// Returns the replicas of the applied membership, without their progress; `None` if it is a joint configuration.
+    pub(crate) fn applied_replicas(&self) -> Option<Vec<Replica>> {
+        let set = self.options.own.membership(&self.shard.applied().1?.1).ok()?;
+        let [voters] = set.get_joint_config().as_slice() else { return None };
+        let replicas = set.nodes().map(|(id, member)| Replica {
+            id: *id,
+            member: member.clone(),
+            is_voter: voters.contains(id),
+            ..Replica::default()
+        });
+        Some(replicas.collect())
+    }
+
+    /// Returns whether a change of the members has begun, and is not completely applied yet.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.is_half_changed() || !self.is_membership_applied()
+    }
+
     /// Returns whether a replica has nearly caught up: as a voter or leader, a lagging replica would delay every write
     /// until it has. Only the leader knows.
     pub(crate) fn is_near(&self, replica: &Replica) -> bool {

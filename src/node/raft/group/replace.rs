@@ -11,7 +11,7 @@ use super::{Change, ChangeError, Group, Replica};
 use crate::{raft::membership::Member, timeouts::PeerTimeout};
 
 /// A voter that has been silent for longer does not count towards a majority.
-const SILENCE_MAX: PeerTimeout = PeerTimeout::from_secs(2);
+pub(crate) const SILENCE_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 
 /// How far a replacement is.
 #[derive(Clone, Debug, PartialEq, Eq)]

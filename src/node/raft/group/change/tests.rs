@@ -1,6 +1,6 @@
 //! What each change asks of Raft, and the invariants that it asserts.
 
-use ChangeMembers::{AddVoterIds, Batch, RemoveNodes, RemoveVoters, SetNodes};
+use ChangeMembers::{AddVoterIds, Batch, RemoveNodes, RemoveVoters};
 
 use super::*;
 
@@ -14,43 +14,38 @@ fn replicas() -> [Replica; 5] {
     })
 }
 
-fn requests(change: Change) -> Vec<Request> {
-    change.requests(&replicas(), 10)
+fn request(change: Change) -> Request {
+    change.request(&replicas(), 10)
 }
 
 #[test]
 fn a_vote_is_passed_on_in_one_request() {
     let swap = |new| Batch(vec![AddVoterIds([new].into()), RemoveVoters([20].into())]);
-    assert_eq!(requests(Change::Move { new: 30, old: Some(20) }), [(swap(30), false)]);
-    assert_eq!(requests(Change::Replace { new: 21, old: [20].into() }), [(swap(21), false)]);
-    assert_eq!(requests(Change::PassVote { new: 30, old: 20 }), [(swap(30), true)]);
+    assert_eq!(request(Change::Move { new: 30, old: Some(20) }), (swap(30), true));
+    assert_eq!(request(Change::Replace { new: 21, old: [20].into() }), (swap(21), false));
 }
 
 #[test]
 fn a_learner_is_removed_or_replaced_without_a_change_of_voters() {
-    let removal = [(RemoveNodes([30].into()), false)];
-    assert_eq!(requests(Change::Remove(30)), removal);
-    assert_eq!(requests(Change::Replace { new: 31, old: [30].into() }), removal);
-    assert_eq!(requests(Change::Remove(20)), [(RemoveVoters([20].into()), false)]);
+    let removal = (RemoveNodes([30].into()), false);
+    assert_eq!(request(Change::Remove(30)), removal);
+    assert_eq!(request(Change::Replace { new: 31, old: [30].into() }), removal);
 }
 
 #[test]
-fn a_standby_catches_up_and_is_renamed_before_it_votes() {
-    let members = BTreeMap::from([(30, Member::default())]);
-    let change = Change::Promote { new: 30, members: members.clone() };
-    let replicas = replicas();
-    assert_eq!(change.successors(&replicas), [&replicas[3]]);
-    assert_eq!(requests(change), [(SetNodes(members), true), (AddVoterIds([30].into()), true)]);
+fn a_voter_stays_as_a_learner_after_a_demotion_but_not_after_a_removal() {
+    assert_eq!(request(Change::Demote(20)), (RemoveVoters([20].into()), true));
+    assert_eq!(request(Change::Remove(20)), (RemoveVoters([20].into()), false));
 }
 
 #[test]
 #[should_panic(expected = "at most one vote")]
 fn a_node_gets_no_second_vote() {
-    requests(Change::AddVoters([21].into()));
+    request(Change::AddVoters([21].into()));
 }
 
 #[test]
 #[should_panic(expected = "hands over first")]
 fn a_leader_does_not_pass_its_own_vote_on() {
-    requests(Change::Move { new: 30, old: Some(10) });
+    request(Change::Move { new: 30, old: Some(10) });
 }
