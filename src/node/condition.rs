@@ -36,6 +36,9 @@ pub(crate) fn not_ready_for_reads(node: &Node) -> Option<String> {
             Some(if reason.is_empty() { "replaying log".to_owned() } else { reason })
         }
         Phase::Stopping => Some("stopping".to_owned()),
+        Phase::Serving if let Err(claimed) = node.cluster().check_unclaimed() => {
+            Some(claimed.message.into_owned())
+        }
         Phase::Serving if !*node.has_caught_up.borrow() => Some(node.awaited()),
         // A shard that is on some nodes only must not take all nodes out of a load balancer.
         Phase::Serving => {

@@ -216,7 +216,7 @@ impl Context {
         if self.node.phase() == Phase::Replaying {
             return Err(self.node.not_open());
         }
-        Ok(())
+        self.node.cluster().check_unclaimed()
     }
 
     /// As [`Context::route`], with every change of the catalogue that was acknowledged before the call.

@@ -68,7 +68,7 @@ async fn probe_all(node: &Node, silent_since: &mut BTreeMap<u64, Instant>) -> St
             (node.connections().address(&replica.member), &replica.member.address);
         let since = silent_since.get(&replica.id).copied();
         let at_last = async {
-            let answer = cluster.introduce(&last).await.map(|reply| reply.from);
+            let answer = cluster.probe(&replica.member).await.map(|reply| reply.from);
             let from = answer.as_ref().ok().and_then(Option::as_ref);
             let broker = from.filter(|_| is_broker && last == *advertised);
             let broker = broker.and_then(|from| cluster.note_broker(from));

@@ -1,9 +1,13 @@
 //! Keeps an empty node from beginning a cluster at an address where the members of another one expect a node.
 //!
-//! Members call an absent member several times a second. An empty node listens for them before it begins.
+//! Members call an absent member several times a second. An empty node listens for them before it begins. If
+//! they reach it later, it refuses clients for as long as they keep calling.
 
 use std::{
-    sync::{Mutex, OnceLock},
+    sync::{
+        Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -11,9 +15,12 @@ use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
+use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep, sleep_until};
+use tracing::warn;
 
-use super::Cluster;
+use super::{Cluster, lone};
+use crate::outcome::Failure;
 
 /// Interval at which a member calls those that are down.
 const CALL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,6 +36,11 @@ pub(super) struct Callers {
     empty_since: OnceLock<Instant>,
     /// The id and the address of the member that called last, and when.
     last: Mutex<Option<(u64, String, Instant)>>,
+    /// This process has bootstrapped its cluster.
+    has_bootstrapped: AtomicBool,
+    has_client_writes: AtomicBool,
+    /// Another cluster has claimed the address since the bootstrap. This keeps the lock out of the path of requests.
+    was_claimed: AtomicBool,
 }
 
 impl Cluster<'_> {
@@ -42,11 +54,51 @@ impl Cluster<'_> {
         self.callers.empty_since.get().is_none() && !self.node.shards().is_open()
     }
 
-    /// Notes the introduction of a node that calls this one.
-    pub(crate) fn note_caller(self, peer: &v1::Introduction) {
-        if peer.replica != 0 && !self.node.shards().is_open() && !bug!(CallersIgnored) {
+    /// Notes that this process bootstraps a cluster.
+    pub(crate) fn note_bootstrap(self) {
+        // No cluster knows a port that the system has just chosen.
+        self.callers.has_bootstrapped.store(self.node.config().listen.port() != 0, Relaxed);
+    }
+
+    /// Notes the request of a node that introduces itself.
+    pub(crate) fn note_caller(self, request: &v1::IntroduceRequest) {
+        let peer = request.from.as_ref().filter(|it| it.replica != 0 && !bug!(CallersIgnored));
+        let Some(peer) = peer else { return };
+        let is_expected = request.member_address == self.node.advertised();
+        let is_own_cluster = *peer.cluster_id == self.node.cluster_id();
+        if is_expected && is_own_cluster {
+            self.resume_join(&peer.address);
+        }
+        // Only a leader can stop a cluster that is in use, so a forgotten standby cannot.
+        let is_claim = is_expected
+            && !is_own_cluster
+            && self.callers.has_bootstrapped.load(Relaxed)
+            && (request.is_from_leader || !self.callers.has_client_writes.load(Relaxed))
+            && (!self.node.shards().is_open() || lone::origin(self.node).is_some());
+        if is_claim || !self.node.shards().is_open() {
             *lock(&self.callers.last) = Some((peer.node_id, peer.address.clone(), Instant::now()));
         }
+        if is_claim && !self.callers.was_claimed.swap(true, Relaxed) {
+            warn!(
+                reason = self.expected_by_member(),
+                "this node has bootstrapped a second cluster, and refuses clients"
+            );
+        }
+    }
+
+    /// Refuses a client while another cluster expects one of its members at this address.
+    pub(crate) fn check_unclaimed(self) -> Result<(), Failure> {
+        let reason = self.callers.was_claimed.load(Relaxed).then(|| self.expected_by_member());
+        reason.flatten().map_or(Ok(()), |reason| Err(Failure::new(ErrorCode::Replaying, reason)))
+    }
+
+    /// As [`Cluster::check_unclaimed`], and notes that the cluster is in use.
+    pub(crate) fn accept_client_write(self) -> Result<(), Failure> {
+        self.check_unclaimed()?;
+        if !self.callers.has_client_writes.load(Relaxed) {
+            self.callers.has_client_writes.store(true, Relaxed);
+        }
+        Ok(())
     }
 
     /// Waits until members that expect this node have had the time to call it.
@@ -62,7 +114,7 @@ impl Cluster<'_> {
         let last = lock(&self.callers.last).clone();
         let (id, address, _) = last.filter(|(.., at)| at.elapsed() < SILENCE_TIME)?;
         Some(format!(
-            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address}, or restore a backup of that node; to bootstrap an empty cluster, stop that node"
+            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node; to run a separate cluster here, stop that node"
         ))
     }
 
@@ -72,7 +124,7 @@ impl Cluster<'_> {
         let calls =
             members.filter(|it| self.node.peers().is_down(it.node_id)).map(async |member| {
                 sleep(CALL_INTERVAL).await;
-                while self.introduce(&self.node.connections().address(&member)).await.is_err() {
+                while self.probe(&member).await.is_err() {
                     sleep(CALL_INTERVAL).await;
                 }
             });

@@ -152,7 +152,25 @@ impl Cluster<'_> {
 
     /// Exchanges introductions with the node at an address.
     pub(super) async fn introduce(self, address: &str) -> Result<v1::IntroduceReply, Unanswered> {
-        let request = v1::IntroduceRequest { from: Some(self.introduction()) };
+        self.exchange(address, v1::IntroduceRequest::default()).await
+    }
+
+    /// As [`Cluster::introduce`], at the last address of a member. The node there learns that this cluster expects it.
+    pub(super) async fn probe(self, member: &Member) -> Result<v1::IntroduceReply, Unanswered> {
+        let request = v1::IntroduceRequest {
+            from: None,
+            member_address: member.address.clone(),
+            is_from_leader: self.node.check_leads(0).is_ok(),
+        };
+        self.exchange(&self.node.connections().address(member), request).await
+    }
+
+    async fn exchange(
+        self,
+        address: &str,
+        mut request: v1::IntroduceRequest,
+    ) -> Result<v1::IntroduceReply, Unanswered> {
+        request.from = Some(self.introduction());
         let reply = self
             .call(address, self.node.timeouts().of(INTRODUCTION_TIME_MAX), async |mut peer| {
                 peer.introduce(request).await

@@ -101,6 +101,17 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Continues a join whose invitation a restart has lost. The node at `address` already lists this one as a member, so
+    /// the role is recorded.
+    pub(super) fn resume_join(self, address: &str) {
+        let request = v1::AdoptRequest {
+            address: address.to_owned(),
+            node_id: self.node.node_id(),
+            is_standby: true,
+        };
+        let _not_waiting = self.adopt_into(request);
+    }
+
     /// Returns whether this replica has its final role in every shard.
     fn is_settled(self) -> bool {
         let expects_vote = self.expects_vote();
@@ -225,6 +236,10 @@ pub(crate) fn stay_member(tasks: &mut Tasks, fatal: Fatal) {
 }
 
 async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
+    if let Err(error) = super::check_lone(node).await {
+        fatal.raise(error);
+        return Ok(Next::Never);
+    }
     let others = node.cluster().others();
     // Only a shard's leader knows the log ends of its replicas, and every node needs them.
     let leads = !node.shards().is_placed()

@@ -49,6 +49,11 @@ impl fmt::Debug for Submission {
 impl Node {
     /// Hands a write to a shard. Never blocks; the reply is called once, or dropped if the outcome is unknown.
     pub fn submit(&self, shard: u32, mut write: Submission) {
+        if write.from != Flow::Node
+            && let Err(failure) = self.cluster().accept_client_write()
+        {
+            return (write.reply)(Err(failure));
+        }
         if self.quotas().has_full_space() {
             crate::quotas::refuse_if_full(self, &mut write);
         }

@@ -240,6 +240,9 @@ pub(crate) async fn boot(
         cluster::check_peers(node).await?;
     }
     let (opened, begins) = open::open_replicas(node, &directory, role).await?;
+    if begins {
+        node.cluster().note_bootstrap();
+    }
     let membership = opened.first().and_then(|metadata| metadata.log.shard.applied().1);
     let is_restored = membership
         .is_some_and(|(_, bytes)| prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()));
@@ -254,6 +257,7 @@ pub(crate) async fn boot(
         truncated::finish_recovery(node).await?;
     }
     readiness::serves(node).await;
+    Box::pin(cluster::check_lone(node)).await?;
     readiness::catches_up(node).await;
     if is_restored
         && let Err(failure) =

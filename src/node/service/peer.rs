@@ -103,13 +103,13 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::IntroduceReply>, Status> {
         self.admit(&request)?;
         let node = &self.admission.node;
+        node.cluster().note_caller(request.get_ref());
         let mut fence = None;
         if let Some(peer) = request.into_inner().from {
             if peer.replica == 0 && node.fencing().number() > 0 {
                 fence = Some(v1::Fence::clone(&node.fencing().get()));
             }
             node.peers().announce(peer.node_id, &peer.address);
-            node.cluster().note_caller(&peer);
             // Of a process that is no member, for example a second one with a member's id, nothing is kept.
             if peer.replica != 0 && peer.cluster_id == node.cluster_id().as_slice() {
                 node.peers().note_call(peer);
