@@ -270,10 +270,6 @@ async fn await_removal(client: &Client, limit: Duration, nodes: &[u64]) -> Resul
 async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
     let ReplaceArgs { node, wait, dry_run } = args;
     let client = session.client().await?;
-    let members = client.latest().list_members().await.unwrap_or_default().members;
-    if members.iter().any(|member| member.node == node && member.is_standby) {
-        session.stderr.warning(&format!("node {node} is a standby, and becomes a voter if it rejoins with --join or --peers; to keep its role, start it with --standby, and run: prkdb replication add HOST:PORT"));
-    }
     if !dry_run {
         session
             .confirmation
@@ -311,19 +307,24 @@ async fn wait_for_vote(
     session.output.confirmation(&format!("node {node} has everything after {took:.1} s"))
 }
 
-/// Waits until a node votes in every shard that it is to have, and has all entries that were committed at that time.
+/// Waits until a node votes in every shard in which it is to vote, and has all entries that were committed at that time.
 async fn votes(client: &Client, node: u64) {
     let mut wanted: Option<Vec<u64>> = None;
     loop {
         // The asked node may be stopping, or taking over the leadership: try again.
         let ListShardsReply { mut shards, replicas, .. } =
             client.latest().list_shards().await.unwrap_or_default();
+        let members = client.list_members().await.unwrap_or_default();
+        let is_standby = members.iter().any(|member| member.node == node && member.is_standby);
+        let has_no_vote = shards.first().is_some_and(|metadata| {
+            metadata.replicas.iter().filter(|it| it.is_voter && it.node != node).count()
+                >= MAX_VOTERS
+        });
         shards.retain(|it| {
             replicas == 0 || it.shard == 0 || it.replicas.iter().any(|own| own.node == node)
         });
         let has = shards.iter().map(|shard| {
-            let is_full = shard.replicas.iter().filter(|it| it.is_voter).count() >= MAX_VOTERS;
-            let may_follow = is_full && (replicas == 0 || shard.shard == 0);
+            let may_follow = is_standby || (has_no_vote && (replicas == 0 || shard.shard == 0));
             let own = shard
                 .replicas
                 .iter()

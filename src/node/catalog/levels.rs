@@ -24,6 +24,8 @@ pub(crate) const LEVEL_OF_LOG_ENDS: u32 = 3;
 pub(crate) const LEVEL_OF_KAFKA_JOBS: u32 = 4;
 /// The level that lets a voter of the metadata shard pass its vote on, and stay a member.
 pub(crate) const LEVEL_OF_VOTES: u32 = 5;
+/// The level that stores the IDs of former members.
+pub(crate) const LEVEL_OF_FORMER_MEMBERS: u32 = 9;
 /// The level that lets a new shard give up its replicas, and begin again.
 pub(crate) const LEVEL_OF_NEW_BEGINNINGS: u32 = 5;
 /// The level whose nodes keep to the fence of a recovery.

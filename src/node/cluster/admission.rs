@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{
-    Cluster, duplicates, ends::short_logs, intake::has_joining_nodes, introduction::PROTOCOL,
-    levels::check_member,
+    Cluster, duplicates, ends::short_logs, former::Former, intake::has_joining_nodes,
+    introduction::PROTOCOL, levels::check_member,
 };
 use crate::{
     Node,
@@ -88,15 +88,24 @@ impl Candidates {
         Leaving(self, node_id)
     }
 
-    /// Returns an id that no member has, the same one for the same address. `own` is the id of this node.
-    pub(super) fn free_id(&self, address: &str, own: u64, members: &[Replica]) -> u64 {
+    /// Returns an ID that no member has, and that no other address has had. `own` is the ID of this node.
+    pub(super) fn free_id(
+        &self,
+        address: &str,
+        own: u64,
+        members: &[Replica],
+        former: &Former,
+    ) -> u64 {
         let taken = |id: u64| members.iter().any(|replica| id_of(own, replica) == id);
         let mut known = self.known();
-        if let Some(id) = known.given.get(address).copied().filter(|id| !taken(*id)) {
+        // Another machine may have used a given ID since, and may have been removed.
+        let given = known.given.get(address).copied().filter(|id| *id > former.highest_id());
+        if let Some(id) = former.ids_at(address).chain(given).find(|id| !taken(*id)) {
             return id;
         }
         let highest = members.iter().map(|replica| id_of(own, replica));
-        let highest = highest.chain(known.given.values().copied()).max().unwrap_or(0);
+        let highest =
+            highest.chain(known.given.values().copied()).fold(former.highest_id(), u64::max);
         if known.given.len() >= GIVEN_IDS_MAX {
             known.given.clear();
         }
@@ -193,12 +202,19 @@ impl Cluster<'_> {
         let own_ids: Vec<u64> = own_ids.map(|replica| replica.id).collect();
         match decide(asks, &from, &self.members(), &own_ids)? {
             Decision::AssignId => {
-                return Ok(self.candidates.free_id(&from.address, self.node.node_id(), &members));
+                return Ok(self.candidates.free_id(
+                    &from.address,
+                    self.node.node_id(),
+                    &members,
+                    &Former::read(self.node),
+                ));
             }
             Decision::Confirm => return Ok(id),
             Decision::Record => {}
         }
-        let member = Member { address: from.address, node_id: id, is_standby: asks.is_standby };
+        let is_standby = asks.is_standby
+            || (own_ids.is_empty() && Former::read(self.node).returns_as_standby(id));
+        let member = Member { address: from.address, node_id: id, is_standby };
         let candidate = Candidate { replica: asks.replica, member, asked: Instant::now(), term };
         let mut known = self.candidates.known();
         if !known.leaving.contains(&id) {
@@ -323,11 +339,25 @@ mod tests {
     fn a_node_gets_an_id_that_nobody_has_and_keeps_it() {
         let candidates = Candidates::default();
         let members = [member(1), member(7)];
-        assert_eq!(candidates.free_id("a:1", 1, &members), 8);
-        assert_eq!(candidates.free_id("b:1", 1, &members), 9);
-        assert_eq!(candidates.free_id("a:1", 1, &members), 8);
+        assert_eq!(candidates.free_id("a:1", 1, &members, &Former::default()), 8);
+        assert_eq!(candidates.free_id("b:1", 1, &members, &Former::default()), 9);
+        assert_eq!(candidates.free_id("a:1", 1, &members, &Former::default()), 8);
         // The node is already a member, and another one is starting at its old address.
-        assert_eq!(candidates.free_id("a:1", 1, &[member(1), member(7), member(8)]), 10);
+        assert_eq!(
+            candidates.free_id("a:1", 1, &[member(1), member(7), member(8)], &Former::default()),
+            10
+        );
+    }
+
+    #[test]
+    fn the_id_of_a_former_member_goes_only_to_its_address() {
+        let mut former = Former::default();
+        former.add(3, "c:1".to_owned(), false);
+        let free_id =
+            |address, members| Candidates::default().free_id(address, 1, members, &former);
+        let members = [member(1), member(3)];
+        assert_eq!([free_id("c:1", &members[..1]), free_id("d:1", &members[..1])], [3, 4]);
+        assert_eq!(free_id("c:1", &members), 4, "the ID is a member again");
     }
 
     #[test]
@@ -341,6 +371,6 @@ mod tests {
     #[test]
     fn the_id_of_a_node_that_was_alone_is_not_given_away() {
         // The first release named no node in its log.
-        assert_eq!(Candidates::default().free_id("a:1", 3, &[member(0)]), 4);
+        assert_eq!(Candidates::default().free_id("a:1", 3, &[member(0)], &Former::default()), 4);
     }
 }

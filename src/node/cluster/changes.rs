@@ -17,6 +17,7 @@ use super::{
     Cluster,
     admission::{VOTERS_MAX, node_of},
     duplicates,
+    former::Former,
     leaders::leave,
     next_change::of_node,
     spare::Absence,
@@ -196,6 +197,8 @@ impl<'a> Cluster<'a> {
         removal: Removal,
         is_dry_run: bool,
     ) -> Result<Voters, Failure> {
+        // The catalogue's lock is always taken before `member_changes`.
+        let catalog_turn = if is_dry_run { None } else { Former::lock(self.node).await? };
         let turn = self.gather_shards(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
         if removal == Removal::OfStandby && !known.iter().all(|replica| replica.member.is_standby) {
@@ -228,6 +231,15 @@ impl<'a> Cluster<'a> {
             return Err(refused(format!(
                 "node {node_id} is the leader, and no other node can take over"
             )));
+        }
+        if let Some((catalog_turn, Replica { member, .. })) =
+            catalog_turn.zip(known.into_iter().next())
+        {
+            let returns_as_standby = member.is_standby && removal == Removal::ToComeBack;
+            Former::change(self.node, catalog_turn, |it| {
+                it.add(node_id, member.address, returns_as_standby)
+            })
+            .await?;
         }
         let _leaving = self.candidates.turn_away(node_id);
         // The metadata shard last: until then the node is a member, and the command can be repeated.
@@ -299,6 +311,9 @@ impl<'a> Cluster<'a> {
             return Ok((node_id, voters, Added::New));
         }
         drop(turn);
+        if !is_standby {
+            Former::clear_standby_mark(self.node, node_id).await?;
+        }
         // A node with a new disk is added when its new replicas follow, and not while only its lost ones are listed.
         let known = self.node.shards().local().flat_map(|handle| handle.group.replicas());
         let is_lost = |id: &u64| from.replicas.iter().all(|running| running.replica != *id);
@@ -331,7 +346,12 @@ impl<'a> Cluster<'a> {
             }
             None if wanted == 0 => {
                 let replicas = self.node.shard(0)?.replicas();
-                Ok(self.candidates.free_id(&from.address, self.node.node_id(), &replicas))
+                Ok(self.candidates.free_id(
+                    &from.address,
+                    self.node.node_id(),
+                    &replicas,
+                    &Former::read(self.node),
+                ))
             }
             None if *from.cluster_id != self.node.cluster_id()
                 && self.replicas_of(wanted).is_ok() =>
@@ -402,6 +422,9 @@ impl<'a> Cluster<'a> {
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], [`ErrorCode::NodeUnreachable`];
     /// [`ErrorCode::MemberRefused`] for a node that lags, and at the limit of voters.
     pub async fn promote_member(self, node_id: u64, is_dry_run: bool) -> Result<Voters, Failure> {
+        if !is_dry_run && self.is_standby(node_id) {
+            Former::clear_standby_mark(self.node, node_id).await?;
+        }
         let _turn = self.gather_shards(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
         let before = self.voters();

@@ -20,7 +20,8 @@ pub(crate) fn removal_command(member: &v1::Member) -> String {
     format!("prkdb {subject} remove {}", member.node_id)
 }
 
-/// Returns how to give the ID of a member to a node with a new disk. `member replace` could turn a standby into a voter.
+/// Returns how to give the ID of a member to a node with a new disk. Below feature level 9, `member replace` could
+/// turn a standby into a voter.
 pub(super) fn replacement_hint(members: &[v1::Member], id: u64) -> String {
     if members.iter().any(|member| member.node_id == id && member.is_standby) {
         format!(

@@ -24,6 +24,7 @@ mod changes;
 mod duplicates;
 mod eligibility;
 mod ends;
+mod former;
 mod founding;
 mod intake;
 mod introduction;

@@ -1,0 +1,111 @@
+//! Remembers removed members, so that the cluster does not assign their IDs to other machines, and so that a replaced
+//! standby returns as a standby. An entry has no effect while its ID is a member.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Node,
+    catalog::{Turn, levels::LEVEL_OF_FORMER_MEMBERS},
+    outcome::Failure,
+    rows::{cluster_property, cluster_record},
+};
+
+const PROPERTY: &str = "former";
+/// The number of entries. Those with the lowest IDs are dropped first.
+const ENTRIES_MAX: usize = 1000;
+
+/// The stored list of former members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Former {
+    /// The cluster that stored the list. A restored backup is another cluster.
+    cluster: [u8; 16],
+    nodes: BTreeMap<u64, Entry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Entry {
+    address: String,
+    returns_as_standby: bool,
+}
+
+impl Former {
+    pub(super) fn read(node: &Node) -> Self {
+        let cluster = node.cluster_id();
+        let stored = cluster_property(&node.catalog(), PROPERTY)
+            .and_then(|text| serde_json::from_str::<Self>(text).ok());
+        stored
+            .filter(|it| it.cluster == cluster)
+            .unwrap_or(Self { cluster, nodes: BTreeMap::new() })
+    }
+
+    /// Takes the catalogue's lock; `None` if the list cannot be written at this feature level, or during a recovery.
+    pub(super) async fn lock(node: &Node) -> Result<Option<Turn<'_>>, Failure> {
+        if node.is_recovering() || !node.cluster().has_level(LEVEL_OF_FORMER_MEMBERS) {
+            return Ok(None);
+        }
+        Turn::take(node).await.map(Some)
+    }
+
+    /// Changes the stored list.
+    pub(super) async fn change(
+        node: &Node,
+        turn: Turn<'_>,
+        change: impl FnOnce(&mut Self),
+    ) -> Result<(), Failure> {
+        let mut former = Self::read(node);
+        change(&mut former);
+        let text = serde_json::to_string(&former).expect("the list has only numbers and strings");
+        turn.write(vec![cluster_record(&node.catalog(), PROPERTY, text)]).await
+    }
+
+    /// Lets a replaced standby return as a voter. The caller must not hold `member_changes`.
+    pub(super) async fn clear_standby_mark(node: &Node, id: u64) -> Result<(), Failure> {
+        if Self::read(node).returns_as_standby(id)
+            && let Some(turn) = Self::lock(node).await?
+        {
+            let clear = |former: &mut Self| {
+                former.nodes.entry(id).and_modify(|entry| entry.returns_as_standby = false);
+            };
+            Self::change(node, turn, clear).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, id: u64, address: String, returns_as_standby: bool) {
+        self.nodes.insert(id, Entry { address, returns_as_standby });
+        if self.nodes.len() > ENTRIES_MAX {
+            self.nodes.pop_first();
+        }
+    }
+
+    pub(super) fn returns_as_standby(&self, id: u64) -> bool {
+        self.nodes.get(&id).is_some_and(|entry| entry.returns_as_standby)
+    }
+
+    /// Returns the IDs that an address has had, the highest first.
+    pub(super) fn ids_at(&self, address: &str) -> impl Iterator<Item = u64> {
+        self.nodes
+            .iter()
+            .rev()
+            .filter(move |(_, entry)| entry.address == address)
+            .map(|(id, _)| *id)
+    }
+
+    pub(super) fn highest_id(&self) -> u64 {
+        self.nodes.keys().next_back().copied().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_keeps_the_highest_ids() {
+        let mut former = Former::default();
+        (1..=1002).rev().for_each(|id| former.add(id, "a:1".to_owned(), false));
+        assert!(former.ids_at("a:1").eq((3..=1002).rev()));
+    }
+}
