@@ -9,14 +9,37 @@ pub(super) const NO_QUORUM: &str = "no_quorum";
 /// Codes of problems that follow from others.
 pub(super) const SYMPTOMS: [&str; 2] = ["leaderless_shard", "leader_unreachable"];
 
+/// Returns what to do if a node has lost its data. That depends on its role, and on whether the other voters are a quorum.
+fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
+    let replies = asked.iter().filter_map(|it| it.answer.as_ref().ok());
+    let leads = |reply: &&wire::StatusReply| {
+        reply.node.as_ref().is_some_and(|it| it.role() == wire::Role::Leader)
+    };
+    let down: Vec<u64> = asked.iter().filter(|it| it.answer.is_err()).map(|it| it.id).collect();
+    match replies.filter(|reply| !reply.voters.is_empty()).max_by_key(leads) {
+        Some(reply) if reply.standbys.contains(&node.id) => format!(
+            "start it with --standby and an empty data directory, and run: prkdb replication add {}",
+            node.address
+        ),
+        Some(reply)
+            if 2 * reply.voters.iter().filter(|id| down.contains(id)).count()
+                >= reply.voters.len() =>
+        {
+            let lost: Vec<String> = down.iter().map(u64::to_string).collect();
+            format!("run: prkdb recover --lost {} --dry-run", lost.join(","))
+        }
+        _ => format!("run: prkdb member replace {}", node.id),
+    }
+}
+
 /// Returns the problem of a node that is not running, or is still starting.
-fn node_down(node: &Asked, failure: &crate::failure::Failure) -> wire::Reason {
+fn node_down(node: &Asked, failure: &crate::failure::Failure, asked: &[Asked]) -> wire::Reason {
     let (state, hint) = if failure.code() == ErrorCode::Replaying.name() {
         ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
     } else {
         (
             "does not respond",
-            format!("start the node; if its data is lost: prkdb member replace {}", node.id),
+            format!("start the node; if its data is lost, {}", remedy_for_loss(node, asked)),
         )
     };
     wire::Reason {
@@ -44,7 +67,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
                 hint: "stop it before clients write there; then start it with an empty directory and --join".to_owned(),
                 ..Default::default()
             }],
-            Err(failure) => vec![node_down(node, failure)],
+            Err(failure) => vec![node_down(node, failure, asked)],
         };
         for reason in found {
             if !all.contains(&reason) {
@@ -197,6 +220,24 @@ mod tests {
         assert_eq!(found[0].severity(), wire::Severity::Critical);
         assert!(found[0].hint.contains("n3:9090"), "{found:?}");
         assert_eq!(reasons(&[status(1, 0), status(2, 1)]), vec![], "an election is under way");
+    }
+
+    #[test]
+    fn the_hint_for_a_node_that_is_down_follows_its_role() {
+        let hint = |voters: &[u64], standbys: &[u64]| {
+            let reply = wire::StatusReply {
+                voters: voters.to_vec(),
+                standbys: standbys.to_vec(),
+                ..Default::default()
+            };
+            let down =
+                Asked::new(2, "n2:9090".into(), Err(Failure::unhealthy("connection refused")));
+            let asked = [Asked::new(1, "n1:9090".into(), Ok(reply)), down, node(3, vec![])];
+            reasons(&asked).remove(0).hint
+        };
+        assert!(hint(&[1], &[2, 3]).ends_with("prkdb replication add n2:9090"));
+        assert!(hint(&[2], &[1, 3]).ends_with("prkdb recover --lost 2 --dry-run"));
+        assert!(hint(&[1, 2, 3], &[]).ends_with("prkdb member replace 2"));
     }
 
     #[test]

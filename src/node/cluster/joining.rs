@@ -263,7 +263,8 @@ async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
 /// Cancel safety: the cluster asks again.
 pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
     loop {
-        node.waits(format!("waiting for a cluster: prkdb replication add {}", node.advertised()));
+        let own = node.advertised();
+        node.waits(format!("waiting for a cluster: prkdb replication add {own} for a standby, or prkdb member add {own} for a voter"));
         let Adopted { address, node_id, .. } = node.cluster().adoption.wait().await;
         match find_cluster(node, &address, node_id).await {
             Err(error) if error.code() == ErrorCode::Unreachable => {

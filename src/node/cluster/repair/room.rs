@@ -127,8 +127,12 @@ pub(super) async fn make(
         return Ok(None);
     };
     let blocked = |why: &str, pause| {
-        let reason =
+        let mut reason =
             format!("a copy needs {needed} bytes, but only {free} are free: free disk space{why}");
+        if cluster.is_standby(node.node_id()) {
+            reason += ". To discard the outdated copy instead, restart this standby with an empty data directory, and run: prkdb replication add ";
+            reason += node.advertised();
+        }
         cluster.repairs.block(shard, Some(reason));
         Ok(Some(pause))
     };
