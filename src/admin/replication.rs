@@ -25,7 +25,12 @@ pub(super) async fn stop(node: &Node, target: &str) -> Result<v1::StopReplicatio
     // Of two standbys at one address, the one that responds there is not meant.
     let displaced = node.cluster().displaced().into_iter().map(|(member, _)| member);
     let members: Vec<v1::Member> = displaced.chain(members).collect();
-    let Some(standby) = members.iter().find(is_target) else {
+    let mut standby = members.iter().find(is_target);
+    if standby.is_none() && target.parse::<u64>().is_err() {
+        let responding = Box::pin(node.cluster().member_at(target)).await;
+        standby = members.iter().find(|it| it.is_standby && Some(it.node_id) == responding);
+    }
+    let Some(standby) = standby else {
         let failure = Failure::new(ErrorCode::NodeNotFound, format!("{target} is not a standby"));
         return Err(failure.with_hint("prkdb replication list"));
     };

@@ -123,6 +123,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let (id, text) = match session.writing(client.stop_replication(&target)).await {
                 Ok(id) => (Some(id), format!("removed standby {id}")),
                 Err(error) if if_exists && error.code() == ErrorCode::NodeNotFound => {
+                    warn_of_other_names(session, &client, &target).await?;
                     (None, format!("{target} is not a standby"))
                 }
                 Err(error) => return Err(session::failure(&error).into()),
@@ -141,6 +142,21 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             session.output.done(&document, "the standbys have all entries")
         }
     }
+}
+
+/// Lists the standbys after an address has matched none, because a stopped standby cannot be found by another name.
+async fn warn_of_other_names(session: &Session, client: &Client, target: &str) -> Result {
+    let members = client.list_members().await.map_err(|error| session::failure(&error))?;
+    let standbys = members.iter().filter(|member| member.is_standby);
+    let standbys: Vec<String> =
+        standbys.map(|it| format!("{} ({})", it.node, it.address)).collect();
+    if !standbys.is_empty() && target.parse::<u64>().is_err() {
+        session.stderr.warning(&format!(
+            "no standby responds at {target}; these standbys remain: {}",
+            standbys.join(", ")
+        ));
+    }
+    Ok(())
 }
 
 /// Adds the default port to an address; leaves an id unchanged.

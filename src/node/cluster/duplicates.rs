@@ -45,6 +45,20 @@ pub(super) fn taken_address(member: &v1::Member) -> (String, String) {
 }
 
 impl Cluster<'_> {
+    /// Returns the ID of the node of this cluster that responds at an address, which may be another name of its host.
+    pub async fn member_at(self, address: &str) -> Option<u64> {
+        let there = self.node_at(address).await?;
+        if *there.cluster_id == self.node.cluster_id() {
+            return Some(there.node_id);
+        }
+        // A node with a new disk has only its address.
+        Some(
+            holder(&self.members(), &there.address, 0)
+                .filter(|_| there.cluster_id.is_empty())?
+                .node_id,
+        )
+    }
+
     /// Returns each member that is down while another member has the same address, with the ID of that other member.
     pub fn displaced(self) -> Vec<(v1::Member, u64)> {
         let members = self.members();
