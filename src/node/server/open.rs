@@ -29,7 +29,10 @@ pub(super) async fn replace_identity(node: &Node, damaged: DirError) -> Result<R
     if !config.repairs || !has_cluster || config.node_id == 0 {
         return Err(damaged.into());
     }
+    let cause = format!("{damaged}, so this node needs its peers or a backup");
+    node.awaited_because.store(Some(Arc::new(cause)));
     let role = cluster::meet(node).await?;
+    node.awaited_because.store(None);
     let Role::Join { cluster_id, node_id, needs_entries: true, .. } = role else {
         return Err(damaged.into());
     };
