@@ -268,7 +268,7 @@ fn directory(dir: &Path, server: &Server) -> Vec<Check> {
         Ok(metadata) => metadata,
     };
     vec![
-        identity(dir),
+        identity(dir, server),
         permissions(dir, &metadata),
         lock(dir),
         logs(dir, server),
@@ -287,10 +287,13 @@ fn open(dir: &Path) -> std::result::Result<OfflineDir, Failure> {
         .map_err(|error| Failure::of(error.code(), error.to_string()))
 }
 
-fn identity(dir: &Path) -> Check {
+fn identity(dir: &Path, server: &Server) -> Check {
     const NAME: &str = "data-dir";
     if let Ok(None) = DataDir::first_name(&RealDisk, dir) {
         return Check::new(NAME, Status::Ok, "empty: the first start fills it");
+    }
+    if let Err(Stop::Failed(failure)) = (server.check_fence)(dir) {
+        return Check::failed(NAME, &failure);
     }
     match open(dir) {
         Ok(open) => {

@@ -21,6 +21,8 @@ pub struct Server {
     pub serve: fn(&Global, &Args, Option<&Path>) -> Result,
     /// Checks a node's configuration file.
     pub check_file: fn(&Path) -> Result,
+    /// Checks that a recovery has not declared the node of a data directory lost, and that its fence is intact.
+    pub check_fence: fn(&Path) -> Result,
     /// Checks the logs in the directory of the stopped node with this id; returns a summary if there are any.
     pub read_logs: fn(&Path, u64) -> Result<Option<String>>,
 }

@@ -29,7 +29,7 @@ pub(super) fn run(node: &Config, global: &Global) -> Result {
         }
         Checked::Read(logs) => ("checked", logs.iter().map(lines).collect(), logs),
     };
-    check_fence(&node.data_dir).map_err(|error| config::failure(&error))?;
+    fence(&node.data_dir)?;
     let format = global.output.unwrap_or(Format::Plain);
     let has_int_strings = global.json_int_strings;
     let mut output =
@@ -60,6 +60,11 @@ pub(crate) fn read_logs(dir: &Path, node_id: u64) -> Result<Option<String>> {
     judge(dir, &logs)?;
     let bytes = logs.iter().map(|log| log.read.bytes).sum();
     Ok(Some(format!("{} are sound, {}", logs.len(), readable_size(bytes))))
+}
+
+/// Checks the fence files of a data directory, as a start does.
+pub(crate) fn fence(dir: &Path) -> Result {
+    Ok(check_fence(dir).map_err(|error| config::failure(&error))?)
 }
 
 /// Returns an error if a log is damaged.

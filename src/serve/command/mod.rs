@@ -16,5 +16,9 @@ mod supervisor;
 use prkdb_commands::serve::Server;
 
 /// The functions that the command line needs of the node.
-pub(crate) const SERVER: Server =
-    Server { serve: start::run, check_file: start::check_file, read_logs: check::read_logs };
+pub(crate) const SERVER: Server = Server {
+    serve: start::run,
+    check_file: start::check_file,
+    check_fence: check::fence,
+    read_logs: check::read_logs,
+};
