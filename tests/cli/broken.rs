@@ -148,7 +148,11 @@ fn a_second_signal_ends_a_node_that_waits_and_loses_nothing() {
         stream.read_exact(&mut [0; 9]).unwrap();
         node.signal(signal);
         wait_until("the node stops", || node.log().contains("\"stopping\""));
-        node.signal(signal);
+        // A signal that follows immediately is a duplicate.
+        wait_until("the node accepts a second signal", || {
+            node.signal(signal);
+            node.log().contains("second signal")
+        });
         assert_eq!(node.ended(), Some(code), "{}", node.log());
         let home = std::mem::replace(&mut node.home, crate::support::Home::new());
         assert_eq!(Node::start_in(home).run("get k").text(), "v\n");

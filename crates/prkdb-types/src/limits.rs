@@ -76,6 +76,10 @@ pub const MAX_COLLECTION_NAME: usize = 249;
 /// The longest time to live: 100 years of 365 days. A value that must last longer needs no time to live.
 pub const MAX_TTL_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
+/// Signals within this time count as one, because `timeout` signals both its child and its process group.
+#[doc(hidden)]
+pub const SAME_SIGNAL: std::time::Duration = std::time::Duration::from_millis(500);
+
 const _: () = assert!(MAX_KEY_DEFAULT <= MAX_KEY_CEILING);
 const _: () = assert!(MAX_VALUE_DEFAULT <= MAX_VALUE_CEILING);
 const _: () = assert!(MAX_MESSAGE_DEFAULT >= MAX_VALUE_DEFAULT + MIB);

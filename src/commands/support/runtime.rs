@@ -19,8 +19,6 @@ use crate::support::session::Session;
 pub(crate) const CLEARING_UP: Duration = Duration::from_secs(5);
 /// Time to wait for the reader of stdout after a signal.
 const STUCK: Duration = Duration::from_secs(2);
-/// Signals within this time count as one.
-const SAME_REQUEST: Duration = Duration::from_millis(500);
 
 /// Runs a command on the calling thread.
 ///
@@ -139,7 +137,7 @@ impl Signals {
     pub async fn second(&mut self, first: tokio::time::Instant) -> u8 {
         loop {
             let code = self.next().await;
-            if first.elapsed() >= SAME_REQUEST {
+            if first.elapsed() >= prkdb_types::limits::SAME_SIGNAL {
                 return code;
             }
         }

@@ -201,7 +201,7 @@ async fn live(
         },
         // The node must acknowledge nothing more, so end the drain.
         error = fatal.raised() => Err(error),
-        again = signals.next() => {
+        again = signals.second() => {
             warn!(signal = again, "second signal: stopping at once");
             exit_at_once(again)
         }

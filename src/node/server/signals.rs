@@ -64,6 +64,17 @@ impl Signals {
         })
     }
 
+    /// Waits for a signal that is not a duplicate of the one that has just arrived.
+    pub(super) async fn second(&mut self) -> i32 {
+        let first = tokio::time::Instant::now();
+        loop {
+            let signal = self.next().await;
+            if first.elapsed() >= prkdb_types::limits::SAME_SIGNAL {
+                return signal;
+            }
+        }
+    }
+
     /// Waits for the next one and returns its number.
     ///
     /// Cancel safety: a signal is not lost.
