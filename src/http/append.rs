@@ -210,7 +210,10 @@ fn place(
     }
     batch::check_value(record.value.as_ref().map_or(0, Vec::len), config.max_value)?;
     if let Some(key) = &record.key {
-        batch::check_key(key, config.max_key)?;
+        batch::check_key(
+            key,
+            prkdb_types::limits::key_limit(config.max_key, record.value.is_some()),
+        )?;
         if is_bound {
             batch::check_partition(partition, partitions.of(key))?;
         }

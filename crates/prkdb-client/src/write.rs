@@ -366,7 +366,12 @@ async fn unary(
 
 /// Refuses a write that the server would refuse, since a message above its limit ends the stream for all callers.
 fn check_size(link: &Link, write: &Write, operation: &Operation) -> Result<(), Fault> {
-    check_record(link, write.key(), write.value_bytes())?;
+    if matches!(operation, Operation::Delete(_)) {
+        check_key(write.key(), prkdb_types::limits::MAX_KEY_CEILING)
+            .map_err(|error| Fault::Final(error.into()))?;
+    } else {
+        check_record(link, write.key(), write.value_bytes())?;
+    }
     check_message(link, operation)
 }
 

@@ -76,6 +76,14 @@ pub const MAX_COLLECTION_NAME: usize = 249;
 /// The longest time to live: 100 years of 365 days. A value that must last longer needs no time to live.
 pub const MAX_TTL_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
+/// Returns the longest key that a request may have. The configured limit applies only to puts, so that longer keys can
+/// still be read and deleted after the limit was lowered.
+#[doc(hidden)]
+#[inline]
+pub fn key_limit(configured: usize, is_put: bool) -> usize {
+    if is_put { configured } else { configured.max(MAX_KEY_CEILING) }
+}
+
 /// Signals within this time count as one, because `timeout` signals both its child and its process group.
 #[doc(hidden)]
 pub const SAME_SIGNAL: std::time::Duration = std::time::Duration::from_millis(500);

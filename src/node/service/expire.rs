@@ -8,7 +8,12 @@ use std::sync::Arc;
 
 use prkdb_proto::v1;
 use prkdb_storage::{kv::tree::NEVER, sequencer::WriteRequest};
-use prkdb_types::{ErrorCode, batch::check_key, headers::Ttl, limits::MAX_TTL_MS};
+use prkdb_types::{
+    ErrorCode,
+    batch::check_key,
+    headers::Ttl,
+    limits::{MAX_KEY_CEILING, MAX_TTL_MS},
+};
 
 use super::kv;
 use crate::context::Context;
@@ -44,7 +49,7 @@ pub(super) async fn serve(
 ) -> Result<v1::ExpireReply, Failure> {
     let route = context.current_route(Action::Write, &request.collection).await?;
     super::stream::check_same(&route, request.collection_id)?;
-    check_key(&request.key, context.node.config().max_key)?;
+    check_key(&request.key, MAX_KEY_CEILING)?;
     if !route.is_keyed() {
         let message = format!("collection '{}' has no key index", request.collection);
         return Err(Failure::new(ErrorCode::InvalidArgument, message));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use prkdb_proto::v1::{self, kv_server::Kv};
 use prkdb_storage::{Newest, kv::tree::PREFETCH_KEYS, sequencer::WriteRequest};
-use prkdb_types::{batch::check_key, command::PartitionPlace};
+use prkdb_types::{batch::check_key, command::PartitionPlace, limits::MAX_KEY_CEILING};
 use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -163,7 +163,7 @@ async fn has_caught_up(context: &Context, route: &Route, keys: &[Bytes]) -> Resu
 
 /// Reads one key from this replica.
 pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::GetReply, Failure> {
-    check_key(key, context.node.config().max_key)?;
+    check_key(key, MAX_KEY_CEILING)?;
     let handle = context.node.shard(route.shard_of(key)?)?;
     KeyReader::new(context, route, &handle).get(key)
 }
@@ -194,7 +194,7 @@ impl<'a> KeyReader<'a> {
 
     fn get(&self, key: &[u8]) -> Result<v1::GetReply, Failure> {
         let Self { context, route, handle, revision, .. } = *self;
-        check_key(key, context.node.config().max_key)?;
+        check_key(key, MAX_KEY_CEILING)?;
         let found = self.newest.get(0, key)?;
         if self.can_reshape {
             context.node.check_served(route, handle.number, route.of(key).into_iter())?;
@@ -239,7 +239,7 @@ pub(super) fn multi_get(
     let mut replies = vec![v1::GetReply::default(); request.keys.len()];
     let mut by_shard = BTreeMap::<u32, (Vec<&Bytes>, Vec<&mut v1::GetReply>)>::new();
     for (key, reply) in request.keys.iter().zip(&mut replies) {
-        check_key(key, context.node.config().max_key)?;
+        check_key(key, MAX_KEY_CEILING)?;
         let (keys, replies) = by_shard.entry(route.shard_of(key)?).or_default();
         keys.push(key);
         replies.push(reply);

@@ -15,7 +15,7 @@ mod snapshots;
 use std::sync::Arc;
 
 use prkdb_proto::v1::{self, txn_server::Txn};
-use prkdb_types::{ErrorCode, batch::check_key};
+use prkdb_types::{ErrorCode, batch::check_key, limits::MAX_KEY_CEILING};
 use prost::Message as _;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -77,7 +77,7 @@ impl TxnService {
         request: v1::BeginTxnRequest,
     ) -> Result<v1::BeginTxnReply, Failure> {
         context.authorise(Action::Read, Resource::Collection(&request.collection))?;
-        check_key(&request.key, context.node.config().max_key)?;
+        check_key(&request.key, MAX_KEY_CEILING)?;
         let (key, consistency) =
             (std::slice::from_ref(&request.key), v1::Consistency::Linearizable);
         let place = kv::wait_to_read(context, &request.collection, key, consistency)
@@ -128,7 +128,7 @@ impl TxnService {
         let mut values = kept.snapshot.values();
         let (mut items, mut bytes) = (Vec::with_capacity(request.keys.len()), 0);
         for key in &request.keys {
-            check_key(key, context.node.config().max_key)?;
+            check_key(key, MAX_KEY_CEILING)?;
             let place = route.of(key)?;
             check_shard(&kept, place.shard)?;
             context.node.check_served(&route, kept.shard, std::iter::once(place))?;

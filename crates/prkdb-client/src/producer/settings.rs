@@ -100,7 +100,7 @@ impl Settings {
 
     fn check_keyed(&self, record: &Record<'_>) -> Result<(), InputError> {
         if let Some(key) = record.key.filter(|key| !key.is_empty()) {
-            check_key(key, self.key_bytes_max)?;
+            check_key(key, limits::key_limit(self.key_bytes_max, record.value.is_some()))?;
             if let Some(partition) = record.partition
                 && !self.partitions.has_client_partitioner
             {

@@ -348,7 +348,7 @@ impl KeyRules<'_> {
         }
         let missing = || InputError::new(ErrorCode::KeyEmpty, "the record has no key");
         let key = key.ok_or_else(missing)?;
-        check_key(key, self.bytes_max)?;
+        check_key(key, crate::limits::key_limit(self.bytes_max, value.is_some()))?;
         check_partition(self.number, (self.partition_of)(key))
     }
 }

@@ -122,7 +122,8 @@ impl Pipeline<'_> {
         };
         let key = record.key.as_deref().unwrap_or_default();
         let value = record.value.as_deref().unwrap_or_default();
-        over("key", key, self.options.max_key)
+        let max_key = usize::try_from(self.options.max_key).unwrap_or(usize::MAX);
+        over("key", key, prkdb_types::limits::key_limit(max_key, record.value.is_some()) as u64)
             .or_else(|| over("value", value, self.options.max_value))
             .or_else(|| self.link.refusal(record))
     }

@@ -163,6 +163,7 @@ impl Gathered<'_> {
         let node = &self.context.node;
         for change in &part.changes {
             if let Some(value) = &change.value {
+                check_key(&change.key, node.config().max_key)?;
                 convert::check_value(node, value)?;
             }
             // A client that has missed a split may be repeating a commit, so the sequencer decides.
@@ -226,7 +227,7 @@ impl Gathered<'_> {
         key: &Bytes,
         is_known: impl Fn(u32) -> bool,
     ) -> Result<u32, Failure> {
-        check_key(key, self.context.node.config().max_key)?;
+        check_key(key, limits::MAX_KEY_CEILING)?;
         route.check_keyed()?;
         let place = if route.collection.has_ranges() {
             route.place(route.known_partition_of(key, is_known))?
