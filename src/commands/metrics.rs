@@ -45,7 +45,7 @@ const NAMES: Listing = Listing {
 
 /// Arguments of `metrics`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
@@ -74,6 +74,12 @@ struct NamesArgs {}
 /// # Errors
 /// 4 if the node does not answer.
 pub async fn run(session: &mut Session, args: Args) -> Result {
+    if args.command.is_some()
+        && (args.node.is_some() || args.pattern.is_some() || args.watch.is_on())
+    {
+        let message = "metrics names does not accept --node, --match or --watch";
+        return Err(prkdb_documents::failure::Failure::usage(message).into());
+    }
     let mut readings = Readings::default();
     repeat(session, args.watch, async |session| show(session, &args, &mut readings).await).await
 }
