@@ -8,7 +8,7 @@ use prkdb_documents::{
     values,
 };
 
-use super::{output::Format, session::Session};
+use super::{output::Format, session::Session, stderr};
 
 /// Moves to the top left corner of a terminal and clears it.
 const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
@@ -55,15 +55,15 @@ pub(crate) async fn repeat(
     }
     // Such a terminal has no escape sequences: print the tables one below the other.
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+    // Warnings about the settings apply for as long as the command runs.
+    let lasting = if stderr::stderr_is_terminal() { stderr::take_warnings() } else { Vec::new() };
     loop {
         if is_screen && !is_dumb {
-            session.output.bytes(CLEAR)?;
+            begin_screen(session, &lasting)?;
         }
         match show(session).await {
             Ok(()) | Err(Stop::Quiet(exit::UNHEALTHY | exit::DEGRADED)) => {}
             Err(Stop::Failed(failure)) if failure.is_transient() => {
-                // Clear the screen first, so that the warning stays visible.
-                session.output.flush()?;
                 session.stderr.warning(&failure.message());
             }
             Err(stop) => return Err(stop),
@@ -71,4 +71,14 @@ pub(crate) async fn repeat(
         session.output.flush()?;
         tokio::time::sleep(every).await;
     }
+}
+
+/// Clears the screen, and repeats the warnings that still apply. Anything that is printed afterwards stays visible.
+fn begin_screen(session: &mut Session, warnings: &[String]) -> Result {
+    session.output.bytes(CLEAR)?;
+    session.output.flush()?;
+    for warning in warnings {
+        session.stderr.warning(warning);
+    }
+    Ok(())
 }

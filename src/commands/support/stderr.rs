@@ -2,12 +2,24 @@
 //!
 //! It never prints results, and ignores errors: if stderr is closed, nobody can be notified.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    sync::{Mutex, PoisonError},
+};
 
 use anstyle::{AnsiColor, Style};
 use prkdb_documents::failure::Failure;
 
 use crate::support::{global::ColorChoice, output::one_line};
+
+/// The number of warnings that are kept for [`take_warnings`].
+const KEPT_WARNINGS_MAX: usize = 32;
+static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Returns the warnings since the last call, for a command that clears the screen.
+pub(crate) fn take_warnings() -> Vec<String> {
+    std::mem::take(&mut WARNINGS.lock().unwrap_or_else(PoisonError::into_inner))
+}
 
 /// Settings of the output to stderr.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +64,11 @@ impl Stderr {
 
     /// Prints a warning, also with `--quiet`.
     pub fn warning(&self, message: &str) {
+        let mut kept = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+        if kept.len() < KEPT_WARNINGS_MAX {
+            kept.push(message.to_owned());
+        }
+        drop(kept);
         self.line("warning:", AnsiColor::Yellow, &one_line(message));
     }
 
