@@ -6,7 +6,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicI64, AtomicU16, Ordering},
     },
     time::Duration,
 };
@@ -85,8 +85,11 @@ impl Host {
 /// All hosts. Their numbers begin at 1, and are the ids of their nodes.
 pub(crate) struct Hosts(RefCell<Vec<Host>>);
 
+/// The gRPC port of each host.
+static PORTS: [AtomicU16; 256] = [const { AtomicU16::new(9090) }; 256];
+
 pub(crate) fn address(host: u8) -> String {
-    network::address(host, 9090).to_string()
+    network::address(host, PORTS[usize::from(host)].load(Ordering::Relaxed)).to_string()
 }
 
 pub(crate) fn kafka_address(host: u8) -> SocketAddr {
@@ -175,7 +178,16 @@ impl Hosts {
         self.add_node(Some(address(1)))
     }
 
-    fn add_node(&self, join: Option<String>) -> u8 {
+    /// Restarts a node at another port.
+    pub(crate) fn change_address(&self, number: u8) {
+        self.kill(number, None);
+        PORTS[usize::from(number)].fetch_add(10, Ordering::Relaxed);
+        self.with(number, |host| host.config.listen = address(number).parse().unwrap());
+        self.start(number, false);
+    }
+
+    /// Starts one more node with `--join`, or else with `--standby`. Returns its number.
+    pub(crate) fn add_node(&self, join: Option<String>) -> u8 {
         let number = self.next_number();
         let mut first = self.config(1);
         first.kafka.listen.iter_mut().for_each(|at| *at = kafka_address(number));

@@ -38,6 +38,7 @@ mod outage;
 mod planted;
 mod readers;
 mod retention;
+mod roles;
 mod run;
 mod scenarios;
 mod scheduler;
@@ -76,12 +77,25 @@ const ARCHIVE_RECOVERY: &str = "archive-recovery-";
 const ARCHIVE_MISTAKES: &str = "archive-mistakes-";
 /// More kinds of clients, and an outage during which progress is checked.
 const WIDE: &str = "wide-";
+/// Member commands that are interrupted.
+const MEMBERS: &str = "members-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 9] =
-        [WIDE, FAULTS, WIDE, RECOVERY, WIDE, ARCHIVE, WIDE, ARCHIVE_RECOVERY, ARCHIVE_MISTAKES];
-    KINDS[usize::try_from(seed % 9).unwrap()]
+    const KINDS: [&str; 11] = [
+        WIDE,
+        FAULTS,
+        WIDE,
+        RECOVERY,
+        WIDE,
+        ARCHIVE,
+        WIDE,
+        ARCHIVE_RECOVERY,
+        ARCHIVE_MISTAKES,
+        MEMBERS,
+        WIDE,
+    ];
+    KINDS[usize::try_from(seed % 11).unwrap()]
 }
 
 fn print(text: &str) {
@@ -115,6 +129,7 @@ fn one_seed() {
         FAULTS => Story::Faults,
         RECOVERY => Story::Disaster,
         WIDE => Story::Wide,
+        MEMBERS => Story::Members { is_level_8: roles::choose_level(seed.parse().unwrap()) },
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -129,6 +144,11 @@ fn seeds_keep_every_promise() {
 #[test]
 fn all_kinds_of_clients_get_through_an_outage() {
     assert_seeds_pass(WIDE, 1);
+}
+
+#[test]
+fn all_shards_agree_on_the_roles_after_interrupted_member_commands() {
+    assert_seeds_pass(MEMBERS, 6).assert_counted(&roles::SITUATIONS);
 }
 
 #[test]
@@ -151,13 +171,14 @@ fn a_restore_to_a_time_has_the_state_of_that_time_or_warns_after_an_operators_mi
     assert_seeds_pass(ARCHIVE_MISTAKES, 4);
 }
 
-fn assert_seeds_pass(kind: &str, count: u64) {
+fn assert_seeds_pass(kind: &str, count: u64) -> Totals {
     let totals = Totals::default();
     for_seeds(&chosen(count), |seed| {
         totals.run(kind, seed);
         true
     });
     totals.assert_passed();
+    totals
 }
 
 #[test]

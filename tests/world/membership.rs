@@ -12,7 +12,10 @@ use std::{
 use prkdb_client::Put;
 use prkdb_proto::membership::MembershipRecord;
 use prost::Message as _;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 use crate::{chance, hosts, log, operator, run::Run, scheduler};
 
@@ -28,9 +31,17 @@ struct Observed {
     /// The replicas that have such a membership on their disks.
     stored: BTreeSet<ReplicaId>,
     promoted: BTreeSet<ReplicaId>,
+    /// The standbys that the forced entry of a recovery has made the only voter.
+    forced: BTreeSet<ReplicaId>,
+    /// The nodes that the operator has added as standbys, and has not tried to promote.
+    standbys: BTreeSet<u64>,
+    /// Each different membership of each shard.
+    records: BTreeSet<(u64, Vec<u8>)>,
 }
 
 static OBSERVED: LazyLock<Mutex<Observed>> = LazyLock::new(Mutex::default);
+
+static CHANGED: Notify = Notify::const_new();
 
 impl Observed {
     fn check(&mut self, shard: u64, record: &MembershipRecord) {
@@ -47,7 +58,14 @@ impl Observed {
             let mut nodes = BTreeSet::new();
             for voter in record.replicas.iter().filter(|it| config.replicas.contains(&it.id)) {
                 assert!(nodes.insert(voter.node_id), "a node has two votes: {record:?}");
-                assert!(!voter.is_standby, "a standby votes: {record:?}");
+                if voter.is_standby && record.configs.len() == 1 && config.replicas.len() == 1 {
+                    self.forced.insert((shard, voter.id));
+                }
+                let is_standby = voter.is_standby || self.standbys.contains(&voter.node_id);
+                assert!(
+                    !is_standby || self.forced.contains(&(shard, voter.id)),
+                    "a standby votes: {record:?}"
+                );
             }
         }
         let [old, new] = record.configs.as_slice() else { return };
@@ -55,6 +73,10 @@ impl Observed {
             assert!(
                 self.stored.contains(&(shard, *id)),
                 "replica {id} of shard {shard} becomes a voter before it has caught up: {record:?}"
+            );
+            assert!(
+                record.replicas.iter().all(|it| it.id != *id || !it.is_standby),
+                "a standby gains a vote: {record:?}"
             );
             self.promoted.insert((shard, *id));
         }
@@ -72,6 +94,9 @@ pub(crate) fn observe(line: &str) {
         let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
         let record = MembershipRecord::decode(bytes.as_slice()).unwrap();
         observed.check(own.0, &record);
+        if observed.records.insert((own.0, bytes)) {
+            CHANGED.notify_waiters();
+        }
         if record.replicas.iter().any(|it| it.id == own.1) {
             observed.appended.insert(own, host);
         }
@@ -82,6 +107,18 @@ pub(crate) fn observe(line: &str) {
         let own = observed.nodes.iter().filter(|(_, node)| **node == u64::from(host));
         observed.stored.extend(own.map(|(id, _)| *id).filter(|id| id.0 == number("shard=")));
     }
+}
+
+/// Waits until some shard appends a new membership.
+pub(crate) async fn next_entry() {
+    CHANGED.notified().await;
+}
+
+/// Sets whether a node must not get a vote, whatever the shards have recorded about it.
+pub(crate) fn expect_standby(host: u8, is_standby: bool) {
+    let standbys = &mut OBSERVED.lock().unwrap().standbys;
+    standbys.remove(&host.into());
+    standbys.extend(is_standby.then_some(u64::from(host)));
 }
 
 /// Records that a node was killed. Its next start may find and sync the entries that it has only appended.

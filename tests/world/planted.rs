@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, FAULTS, RECOVERY, WIDE, print, run,
+    ARCHIVE, FAULTS, MEMBERS, RECOVERY, WIDE, print, run,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -115,6 +115,7 @@ planted! {
     planted_empty_cluster_beside_a_restored_node_is_caught: WIDE, "OpeningTakenForEmpty", "backups", ["a restored cluster"];
     planted_damage_that_is_not_read_elsewhere_is_caught: WIDE, "SilentVoterUnsound", "table", ["a voter has a sound replica"];
     planted_stale_catalogue_is_caught: WIDE, "StaleCatalog", "names", ["world/names.rs", "a scan"];
+    planted_vote_for_a_standby_is_caught: MEMBERS, "StandbyGetsVote", "", ["a standby"];
     planted_vote_in_one_shard_is_caught: WIDE, "VoteInOneShard", "", [STUCK];
     planted_end_of_another_transaction_is_caught: WIDE, "EndOfAnyNumber", "kafka_transactions", ["world/kafka_transactions.rs"];
     planted_partition_with_two_owners_is_caught: WIDE, "PartitionGivenTwice", "streams", ["two members have partition"];

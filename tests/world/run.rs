@@ -21,6 +21,7 @@ use crate::{
     keys::Keys,
     log, membership, mistakes, network,
     operator::{self, Operator},
+    roles,
     scenarios::Scenario,
     scheduler,
     streams::Streams,
@@ -41,6 +42,8 @@ pub(crate) enum Story {
     Faults,
     /// A lost majority.
     Disaster,
+    /// Member commands that are interrupted.
+    Members { is_level_8: bool },
     /// More kinds of clients, and an outage.
     Wide,
     /// An archive, and the mistakes of an operator.
@@ -116,6 +119,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Faults => &[3, 3, 3, 4, 5, 5, 7],
             Story::Disaster if disaster::has_different_logs(seed) => &[4, 4, 5],
             Story::Disaster => &[3, 3, 3, 4, 5],
+            Story::Members { .. } => roles::sizes(seed),
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes => &[1, 1, 3],
             Story::Scenario(scenario) => &[scenario.nodes],
@@ -126,6 +130,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let story = match story {
             Story::Faults => live(&run).boxed_local(),
             Story::Disaster => disaster::live(&run, seed).boxed_local(),
+            Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),

@@ -89,6 +89,13 @@ scenarios! {
     a_standby_with_a_new_disk_takes_its_old_place: 18, 1, members::standby_with_a_new_disk;
     a_new_disk_with_many_shards_is_one_repair: 19, 4, members::new_disk_with_many_shards;
     a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
+    full_followers_refuse_records_but_allow_reads_and_a_drop: 24, 3, members::full_quorum;
+    a_full_follower_of_two_voters_allows_reads_and_a_drop: 25, 2, members::full_quorum;
+    a_node_that_ran_alone_refuses_join_and_standby: 26, 1, members::lone_node;
+    a_first_node_with_a_new_disk_refuses_clients_when_its_members_reach_it: 27, 3, members::late_members;
+    the_id_of_a_removed_node_is_not_assigned_to_another_address: 28, 3, members::former_ids;
+    a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;
+    the_plan_of_a_removal_includes_the_learner_that_takes_the_vote: 30, 6, members::removal_among_six;
     a_second_drain_is_refused_and_changes_nothing: 21, 3, members::second_drain;
     an_interrupted_promotion_reaches_every_shard: 22, 3, members::interrupted_promotion;
     two_coordinators_assign_different_member_ids: 23, 3, member_ids_of_two_coordinators;

@@ -91,7 +91,7 @@ pub(super) async fn standby_with_a_new_disk(run: &Run) {
     assert_eq!(roles, [(1, true, false), (2, false, true)]);
 }
 
-/// The client of `member promote` disconnects when the standby has a vote only in the metadata shard.
+/// The client of `member promote` disconnects while the standby gets its vote in the metadata shard.
 pub(super) async fn interrupted_promotion(run: &Run) {
     let client = start_with_shards(run, 4).await;
     let standby = run.hosts.add_standby();
@@ -102,9 +102,8 @@ pub(super) async fn interrupted_promotion(run: &Run) {
     let mut tail = log::Tail::new();
     tokio::select! {
         result = client.promote_member(standby.into(), false) => panic!("not interrupted: {result:?}"),
-        _ = tail.next(&["a node is promoted shard=1"]) => {}
+        _ = tail.next(&["replicas get a vote shard=0"]) => {}
     }
-    // This line comes from the background task, not from the command.
     tail.next(&["replicas get a vote shard=4"]).await;
     run.hosts.note_promotion(standby);
     operator::await_healthy(run).await;
@@ -189,4 +188,147 @@ pub(super) async fn second_drain(run: &Run) {
     drain(2, true).await.unwrap();
     drain(3, false).await.unwrap();
     assert_eq!(client.transfer_leader(None).await.unwrap(), 2);
+}
+
+/// The disks of all followers fill before that of the leader.
+pub(super) async fn full_quorum(run: &Run) {
+    run.hosts.configure(|_, config| {
+        (config.catch_up_bytes, config.segment_bytes) = (None, 1 << 20);
+        config.checkpoint_bytes = 8 << 20;
+    });
+    let client = start_with_shards(run, 1).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    client.ensure_collection("large", 1).await.unwrap();
+    for host in run.hosts.all().into_iter().skip(1) {
+        let disk = run.hosts.disk(host);
+        let space = disk.space(&hosts::data_dir()).unwrap();
+        disk.set_capacity(Some(space.total - space.free + ((u64::from(host) * 4) << 20)));
+    }
+    let writer = client_without_retries(1).await;
+    let mut key = 0;
+    let refused = loop {
+        match writer.put(Put::new("large", key.to_string(), vec![7; 200_000])).await {
+            Ok(_) => key += 1,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(refused.code(), ErrorCode::DiskFull, "{refused}");
+    assert!(refused.to_string().contains("the disk of node"), "{refused}");
+    sleep(Duration::from_secs(10)).await;
+    for host in run.hosts.all() {
+        let reasons = operator::reasons_of(host).await.unwrap();
+        let is_critical =
+            |it: &wire::Reason| it.code == "disk_full" && it.severity() == wire::Severity::Critical;
+        assert_eq!(reasons.iter().any(is_critical), host == 1, "{reasons:?}");
+    }
+    assert!(writer.get(Get::new("large", "0")).await.unwrap().value.is_some());
+    writer.drop_collection("large").await.unwrap();
+    while writer.put(Put::new("default", "key", "value")).await.is_err() {
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// A node that has bootstrapped a cluster of its own is restarted with the options of a member.
+pub(super) async fn lone_node(run: &Run) {
+    start_with_shards(run, 1).await;
+    let lone = run.hosts.add_apart(prkdb::storage::disk::sim::SimDisk::new(), &[]);
+    let restart = async |join: Option<String>, is_standby| {
+        sleep(Duration::from_secs(3)).await;
+        run.hosts.kill(lone, None);
+        run.hosts.configure(|host, config| {
+            if host == lone {
+                (config.join, config.is_standby) = (join.clone(), is_standby);
+            }
+        });
+        run.hosts.start(lone, false);
+        sleep(Duration::from_secs(5)).await;
+        run.hosts.end_of(lone)
+    };
+    assert!(restart(None, true).await.unwrap().contains("cannot become a standby"));
+    assert!(
+        restart(Some(hosts::address(1)), false).await.unwrap().contains("cannot join the cluster")
+    );
+    run.hosts.kill(1, None);
+    assert_eq!(restart(Some(hosts::address(1)), false).await, None, "silence is not an error");
+    run.hosts.start(1, false);
+    sleep(Duration::from_secs(5)).await;
+    assert!(run.hosts.end_of(lone).unwrap().contains("cannot join the cluster"));
+    assert_eq!(restart(None, false).await, None);
+}
+
+/// Node 1 starts alone, and the others join it.
+async fn start_with_joins(run: &Run) -> Client {
+    run.hosts.configure(|host, config| {
+        config.peers.clear();
+        config.join = (host > 1).then(|| hosts::address(1));
+    });
+    start_with_shards(run, 1).await
+}
+
+/// The first node gets an empty disk, and bootstraps a cluster before the other members reach it.
+pub(super) async fn late_members(run: &Run) {
+    start_with_joins(run).await;
+    network::cut([(2, 1), (3, 1)]);
+    run.hosts.wipe(1);
+    sleep(Duration::from_secs(5)).await;
+    let client = client_without_retries(1).await;
+    let put = async || client.put(Put::new("default", "key", "value")).await;
+    put().await.unwrap();
+    network::cut([]);
+    sleep(Duration::from_secs(5)).await;
+    let refused = put().await.unwrap_err();
+    assert!(refused.to_string().contains("expects a member of its cluster"), "{refused}");
+    client.get(Get::new("default", "key")).await.unwrap_err();
+
+    // Without a leader, the old cluster cannot stop one that is in use.
+    run.hosts.kill(2, None);
+    sleep(Duration::from_secs(20)).await;
+    put().await.unwrap();
+}
+
+pub(super) async fn former_ids(run: &Run) {
+    let client = start_with_joins(run).await;
+    run.hosts.kill(3, None);
+    client.replace_member(3, false).await.unwrap();
+    let mut tail = log::Tail::new();
+    for host in [run.hosts.add_member(), 3] {
+        run.hosts.omit_id(host);
+        run.hosts.wipe(host);
+        let (_, line) = tail.next(&["ready node="]).await;
+        assert!(line.contains(&format!("ready node={host}")), "{line}");
+    }
+    assert_eq!(member_ids(&client).await, [1, 2, 3, 4]);
+}
+
+pub(super) async fn promotion_beside_a_dead_voter(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    client
+        .latest()
+        .rebalance(wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 1 })
+        .await
+        .unwrap();
+    let standby = run.hosts.add_standby();
+    sleep(Duration::from_secs(1)).await;
+    client.start_replication(&hosts::address(standby), false).await.unwrap();
+    operator::await_healthy(run).await;
+    run.hosts.kill(3, None);
+    sleep(Duration::from_secs(5)).await;
+    client.promote_member(standby.into(), false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(client.list_shards().await.unwrap()[1].replicas.len(), 4);
+    run.hosts.start(3, false);
+    operator::await_healthy(run).await;
+    assert_eq!(client.list_shards().await.unwrap()[1].replicas.len(), 3);
+}
+
+pub(super) async fn removal_among_six(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    let plan = client.remove_member(1, true).await.unwrap();
+    assert_eq!(plan.after, [2, 3, 4, 5, 6]);
+    assert_eq!(client.remove_member(1, false).await.unwrap().after, plan.after);
+    crate::run::assert_soon("the learner does not take the free vote", async || {
+        let shards = client.list_shards().await.unwrap();
+        shards.iter().all(|shard| shard.replicas.iter().filter(|it| it.is_voter).count() == 5)
+    })
+    .await;
 }
