@@ -374,11 +374,6 @@ impl Log {
         in_active + self.preparation.ready_bytes()
     }
 
-    /// Returns the bytes of the segments, without the space that is preallocated for later entries.
-    pub fn written_bytes(&self) -> u64 {
-        self.preparation.log_bytes.saturating_sub(self.room())
-    }
-
     /// Returns how many bytes are prepared and not written to.
     pub fn prepared_bytes(&self) -> u64 {
         self.preparation.ready_bytes()

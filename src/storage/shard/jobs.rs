@@ -199,11 +199,6 @@ impl Shard {
         self.log().on_reserve(is_on_reserve);
     }
 
-    /// As [`Log::written_bytes`](crate::log::Log::written_bytes).
-    pub fn written_bytes(&self) -> u64 {
-        self.log().written_bytes()
-    }
-
     /// As [`Log::disk_is_full`](crate::log::Log::disk_is_full).
     pub fn disk_is_full(&self) -> bool {
         self.log().disk_is_full()

@@ -6509,6 +6509,28 @@ pub mod figures_reply {
         pub writes_per_second: u64,
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendReply {
+    #[prost(oneof = "append_reply::Result", tags = "1, 2, 3")]
+    pub result: ::core::option::Option<append_reply::Result>,
+}
+/// Nested message and enum types in `AppendReply`.
+pub mod append_reply {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Matching {
+        #[prost(message, optional, tag = "1")]
+        pub last: ::core::option::Option<crate::v1::EntryId>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Result {
+        #[prost(message, tag = "1")]
+        Matching(Matching),
+        #[prost(message, tag = "2")]
+        Conflict(crate::v1::EntryId),
+        #[prost(message, tag = "3")]
+        Later(crate::v1::Ballot),
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReshapeRequest {
     #[prost(message, optional, tag = "1")]
@@ -6867,7 +6889,7 @@ pub mod peer_client {
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = crate::v1::AppendRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<crate::v1::AppendReply>>,
+            tonic::Response<tonic::codec::Streaming<super::AppendReply>>,
             tonic::Status,
         > {
             self.inner
@@ -7043,7 +7065,7 @@ pub mod peer_server {
         ) -> std::result::Result<tonic::Response<crate::v1::AdoptReply>, tonic::Status>;
         /// Server streaming response type for the Append method.
         type AppendStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<crate::v1::AppendReply, tonic::Status>,
+                Item = std::result::Result<super::AppendReply, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -7309,7 +7331,7 @@ pub mod peer_server {
                         T: Peer,
                     > tonic::server::StreamingService<crate::v1::AppendRequest>
                     for AppendSvc<T> {
-                        type Response = crate::v1::AppendReply;
+                        type Response = super::AppendReply;
                         type ResponseStream = T::AppendStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
