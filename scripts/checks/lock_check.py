@@ -8,6 +8,7 @@ usage: lock_check.py PRKDB-BINARY [HOLDERS]
 """
 
 import collections
+import contextlib
 import json
 import os
 import random
@@ -26,6 +27,7 @@ LOOPS = 8
 HOLDERS_PER_ELECTION = 20
 WRAPPERS = {
     "su": ["su", "nobody", "-s", "/bin/sh", "--"],
+    "runuser": ["runuser", "-u", "nobody", "--", "sh"],
     "env": ["env", "-i", "timeout", "1000", "sh"],
     "timeout": ["timeout", "1000", "sh"],
 }
@@ -35,6 +37,7 @@ JOB = """
 exec 9< exclusive
 flock --nonblock 9 || { echo "$1" >> overlaps; exit 1; }
 [ "$2" = success ] || while [ -e exclusive ]; do sleep 0.2; done &
+echo "$1" $PPID >> parents
 echo "$1" >> holders
 case $2 in
   success) sleep 0.05; wait ;;
@@ -49,6 +52,16 @@ def words(cluster: Cluster, name: str) -> list[str]:
     return (cluster.home / name).read_text().split()
 
 
+def end(cluster: Cluster, holder: subprocess.Popen[bytes], name: str, ending: str) -> None:
+    """Sends a signal to the holder of a running job, or to its `su`."""
+    if ending == "interrupted":
+        parents = words(cluster, "parents")
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(parents[parents.index(name) + 1]), signal.SIGTERM)
+    else:
+        holder.send_signal(signal.Signals[ending])
+
+
 def compete(cluster: Cluster, loop: int, is_over: threading.Event) -> None:
     """Runs one job after the other, and kills some of their holders."""
     draw = random.Random(loop)
@@ -56,18 +69,18 @@ def compete(cluster: Cluster, loop: int, is_over: threading.Event) -> None:
         wrapper = draw.choice(list(WRAPPERS))
         [ending] = draw.choices(list(ENDINGS), list(ENDINGS.values()))
         if (wrapper, ending) == ("su", "failure"):
-            # A worker that outlives `su` is a daemon, which `lock` does not stop.
-            continue
+            # If the shell of `su` exits, its workers look like daemons (a known issue). So interrupt `su`, as `timeout` does.
+            ending = "interrupted"
         name = f"{wrapper}/{ending}:{draw.getrandbits(64)}"
         command = [cluster.binary, "lock", "L", "--ttl", "4s", "--", *WRAPPERS[wrapper], "job", name, ending]
         quiet = subprocess.DEVNULL
         with subprocess.Popen(command, cwd=cluster.home, env=cluster.env, stdin=quiet, stderr=quiet) as holder:
-            is_due = ending.startswith("SIG")
+            is_due = ending not in ("success", "failure")
             while holder.poll() is None:
                 if is_over.is_set():
                     holder.kill()
                 elif is_due and name in words(cluster, "holders"):
-                    holder.send_signal(signal.Signals[ending])
+                    end(cluster, holder, name, ending)
                     is_due = False
                 time.sleep(0.05)
 
@@ -87,7 +100,7 @@ def main() -> None:
     elections = 0
     with Cluster(sys.argv[1], 3, "--shards", "1") as cluster, ThreadPoolExecutor(LOOPS) as pool:
         cluster.home.chmod(0o755)
-        for name, text in {"job": JOB, "exclusive": "", "holders": "", "overlaps": ""}.items():
+        for name, text in {"job": JOB, "exclusive": "", "holders": "", "parents": "", "overlaps": ""}.items():
             (cluster.home / name).write_text(text)
             (cluster.home / name).chmod(0o644 if text else 0o666)
         loops = [pool.submit(compete, cluster, loop, is_over) for loop in range(LOOPS)]

@@ -119,11 +119,33 @@ fn job_in_another_session_is_stopped_although_its_parent_exits_first() {
     assert!(processes.iter().all(|has_exited| has_exited()));
 }
 
+// After Ctrl-C or under `timeout`, `su` kills only its shell, and exits without waiting for it. The shell's children were
+// taken for daemons, and ran beside the next holder.
+#[test]
+fn job_in_another_session_is_stopped_if_its_wrapper_kills_only_the_shell() {
+    const SU: &str = r#"
+        setsid sh -c 'sleep 1000 & echo $! > pid; wait' > log 2>&1 &
+        exec timeout --foreground 1000 sh -c "
+            until [ -s pid ]; do sleep 0.05; done
+            kill $!
+            until grep -q zombie /proc/$!/status; do sleep 0.05; done
+            exit 3""#;
+    let node = Node::start();
+    node.write("su", SU);
+    let held = node.run_script("lock l --ttl 5m -- sh", "su");
+    assert!(held.code == 3 && node.process_in("pid")(), "{}", held.stderr);
+}
+
 #[test]
 fn daemons_and_the_processes_of_a_successful_command_keep_running() {
     let node = Node::start();
     node.write("worker", "echo $$ > $1; while [ -e worker ]; do sleep 0.1; done");
-    let cases = [("plain", "", 0, ""), ("daemon", "setsid", 1, "run as daemons")];
+    let cases = [
+        ("plain", "", 0, ""),
+        ("daemon", "setsid", 1, "run as daemons"),
+        ("forked-twice", "setsid sh fork", 1, "run as daemons"),
+    ];
+    node.write("fork", r#"(while [ -e /proc/$$/cwd ]; do sleep 0.05; done; exec "$@") &"#);
     let workers = cases.map(|(name, wrapper, code, warning)| {
         let script = format!(
             "{wrapper} sh worker {name} > log 2>&1 & until [ -s {name} ]; do sleep 0.05; done; exit {code}"

@@ -39,7 +39,7 @@ renewal finds the key deleted or replaced, or if lock itself is killed.
 
 If COMMAND fails, its remaining processes get SIGTERM after one second, and the lock is held until they have exited. The lock is \
 also held for them after lock has forwarded SIGTERM or SIGINT. Daemons, which have their own session and whose parent has exited, \
-are never stopped.
+are not stopped if they were already running.
 
 On a terminal, Ctrl-C stops COMMAND, but not a script that has started lock. Ctrl-Z has no effect, and COMMAND cannot read from \
 the terminal if its output goes into a pipe.";

@@ -206,7 +206,8 @@ impl Job {
             && let Some(list) = tree::describe(&self.tree.list().daemons)
         {
             self.stderr.warning(&format!(
-                "these processes were not stopped, because they run as daemons in their own sessions: {list}"
+                "these processes were not stopped, because they run as daemons in their own sessions: {list}; if they \
+                 belong to a job under su or sudo, put su or sudo before prkdb"
             ));
         }
     }

@@ -142,15 +142,23 @@ impl Supervisor {
 
     /// Collects the children that have exited, and reports the end of the command and of a stopping job.
     fn reap(&mut self) {
+        let mut command_code = None;
+        let mut failed_orphans = Vec::new();
         while let Ok(Some((child, status))) = wait(WaitOptions::NOHANG) {
-            self.tree.unrelated.remove(&child.as_raw_nonzero().get());
+            let id = child.as_raw_nonzero().get();
+            self.tree.unrelated.remove(&id);
             if self.running.take_if(|command| *command == child).is_some() {
-                let code = exit_code(status);
-                if code != exit::OK {
-                    self.begin_stopping();
-                }
-                self.parent.send(&Report::Event(Event::Exited(code)));
+                command_code = Some(exit_code(status));
+            } else if exit_code(status) != exit::OK {
+                failed_orphans.push(id);
             }
+        }
+        self.tree.record_failed(failed_orphans);
+        if let Some(code) = command_code {
+            if code != exit::OK {
+                self.begin_stopping();
+            }
+            self.parent.send(&Report::Event(Event::Exited(code)));
         }
         let is_stopping = self.tree.daemons.is_some();
         if is_stopping && self.running.is_none() && self.tree.list().members.is_empty() {

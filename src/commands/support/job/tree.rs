@@ -97,6 +97,8 @@ pub(super) struct Tree {
     pub(super) unrelated: BTreeSet<i32>,
     /// The latest command. If it has started a session, that session has the same ID.
     pub(super) command: Option<i32>,
+    /// The sessions whose leader has failed. They contain the rest of a job, because a program that starts a daemon succeeds.
+    failed_sessions: BTreeSet<i32>,
     /// The sessions of the daemons at the time when the job began to stop. They are not determined again, because the job
     /// of `su` looks like a daemon as soon as `su` has exited.
     pub(super) daemons: Option<BTreeSet<i32>>,
@@ -116,7 +118,16 @@ pub(super) struct Processes {
 
 impl Tree {
     pub(super) fn new(root: Pid, unrelated: BTreeSet<i32>) -> Self {
-        Self { root, unrelated, command: None, daemons: None }
+        Self { root, unrelated, command: None, failed_sessions: BTreeSet::new(), daemons: None }
+    }
+
+    /// Records orphans that have failed, such as the shell that an interrupted `su` kills and leaves behind.
+    pub(super) fn record_failed(&mut self, orphans: Vec<i32>) {
+        if self.daemons.is_none() && !orphans.is_empty() {
+            let existing: BTreeSet<i32> = all_processes().iter().map(|it| it.session).collect();
+            self.failed_sessions.extend(orphans);
+            self.failed_sessions.retain(|session| existing.contains(session));
+        }
     }
 
     pub(super) fn list(&self) -> Processes {
@@ -127,6 +138,7 @@ impl Tree {
         let root = self.root.as_raw_nonzero().get();
         let own_session = all.iter().find(|it| it.id == root).map(|it| it.session);
         let mut sessions: BTreeSet<i32> = own_session.into_iter().chain(self.command).collect();
+        sessions.extend(&self.failed_sessions);
         let mut children = BTreeMap::<i32, Vec<Process>>::new();
         for process in all.into_iter().filter(|it| !it.is_zombie || it.parent == root) {
             children.entry(process.parent).or_default().push(process);
