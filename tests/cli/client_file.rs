@@ -112,7 +112,13 @@ fn child_command_keeps_the_profile_of_its_parent_or_warns() {
     for parent in ["lock l -- /bin/sh -c", "consume c -n 1 --exec"] {
         node.done("profile use own");
         let kept = run(parent, &format!("{binary} profile use other && {binary} put k v"));
-        assert_eq!((kept.code, kept.stderr.as_str()), (0, ""), "{parent}");
+        assert_eq!((kept.code, kept.stderr.lines().count()), (0, 1), "{}", kept.stderr);
+        assert!(kept.stderr.contains("to use 'other' in this job"), "{}", kept.stderr);
+        // An inherited variable counted as the child's own selection, and suppressed the warning.
+        let mut exported = node.home.command(["-s", &node.address]);
+        exported.env("PRKDB_SERVER", NOBODY).args(parent.split(' '));
+        let warned = said(exported.arg(format!("{binary} put k v"))).stderr;
+        assert!(warned.contains(&format!("this command uses {NOBODY}")), "{warned}");
         let warned = run(&format!("--profile own {parent}"), &format!("{binary} put k v")).stderr;
         let warning = warned.lines().next().unwrap();
         assert!(warning.contains(NOBODY) && warning.contains(&node.address), "{warned}");

@@ -113,6 +113,12 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
     let profiles = Profiles::read(&path)?;
     let in_use =
         settings::named_profile(global, environment)?.or_else(|| profiles.file.current.clone());
+    let kept_profile = match &args.command {
+        Command::Create { name } | Command::Use { name } => std::path::absolute(&path)
+            .ok()
+            .and_then(|file| settings::kept_profile_warning(environment, &file, name)),
+        _ => None,
+    };
     let (verb, done, name) = match args.command {
         Command::List => return profiles.print(&mut session, in_use.as_ref(), None),
         Command::Show { name } => {
@@ -149,6 +155,9 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
             ("delete", "deleted", name)
         }
     };
+    if let Some(warning) = kept_profile {
+        session.stderr.warning(&warning);
+    }
     let done = format!("{done} profile {name}");
     let mut document = Object::document(&format!("prkdb.profile-{verb}/1"));
     session.output.done(document.add("profile", name), &done)?;

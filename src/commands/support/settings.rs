@@ -10,7 +10,7 @@ mod tests;
 use std::{
     ffi::{OsStr, OsString},
     fmt::Display,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -89,6 +89,45 @@ struct Parent {
     config: Option<String>,
     /// The `current` profile of that file when the parent started.
     current: Option<String>,
+    /// The parent's `PRKDB_SERVER` and `PRKDB_PROFILE`. A child that only inherits them has not selected a cluster itself.
+    #[serde(default)]
+    variables: [Option<String>; 2],
+}
+
+impl Parent {
+    /// Returns the parent of this command, unless the job has selected a cluster with its own variables.
+    fn of(environment: &Environment) -> Result<Option<Self>> {
+        let variables = selecting_variables(environment);
+        let parent =
+            environment.parse(Variable::Parent, |text| serde_json::from_str::<Self>(text))?;
+        Ok(parent.filter(|it| variables == [None, None] || variables == it.variables))
+    }
+
+    /// Returns whether its `current` replaces that of a file, so that `profile use` does not redirect a running job.
+    fn keeps_profile(&self, environment: &Environment, file: Option<&str>) -> bool {
+        self.config.as_deref() == file && selecting_variables(environment) == [None, None]
+    }
+}
+
+fn selecting_variables(environment: &Environment) -> [Option<String>; 2] {
+    [Variable::Server, Variable::Profile]
+        .map(|name| Some(environment.get(name)?.to_string_lossy().into_owned()))
+}
+
+/// Returns a warning if this command is part of a job whose commands do not use the profile that `file` selects.
+pub(crate) fn kept_profile_warning(
+    environment: &Environment,
+    file: &Path,
+    selected: &str,
+) -> Option<String> {
+    let parent = Parent::of(environment).ok()??;
+    let is_kept = parent.keeps_profile(environment, Some(&file.to_string_lossy()));
+    (is_kept && parent.current.as_deref() != Some(selected)).then(|| {
+        format!(
+            "commands under lock or --exec keep the profile that was selected when the job started; to use '{selected}' \
+             in this job, set PRKDB_PROFILE"
+        )
+    })
 }
 
 /// The settings of a command.
@@ -152,19 +191,14 @@ pub(crate) fn resolve(
     files: &Files,
 ) -> Result<Settings> {
     let profile = named_profile(options, environment)?;
-    let selects_cluster = profile.is_some()
-        || options.config.is_some()
-        || !options.servers.is_empty()
-        || environment.get(Variable::Server).is_some();
-    let parent = if selects_cluster {
-        None
-    } else {
-        environment.parse(Variable::Parent, |text| serde_json::from_str::<Parent>(text))?
-    };
+    let selects_cluster =
+        options.profile.is_some() || options.config.is_some() || !options.servers.is_empty();
+    let parent = if selects_cluster { None } else { Parent::of(environment)? };
     let path = files.path.as_ref().map(|path| path.to_string_lossy().into_owned());
-    // `profile use` must not redirect the commands of a job that is already running.
     let current = match &parent {
-        Some(parent) if parent.config == path => parent.current.clone(),
+        Some(parent) if parent.keeps_profile(environment, path.as_deref()) => {
+            parent.current.clone()
+        }
         _ => files.current(),
     };
     let config = files.select(profile.as_deref().or(current.as_deref()))?;
@@ -178,7 +212,8 @@ pub(crate) fn resolve(
             parent.servers.join(",")
         ));
     }
-    settings.as_parent = Parent { servers, config: path, current };
+    settings.as_parent =
+        Parent { servers, config: path, current, variables: selecting_variables(environment) };
     Ok(settings)
 }
 

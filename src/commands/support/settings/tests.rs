@@ -78,9 +78,8 @@ fn under(parent: &Settings, variables: &Variables) -> Variables {
 proptest! {
     #[test]
     fn child_without_a_selection_uses_the_cluster_of_its_parent_or_warns(
-        words in options(), mut variables in variables(), before in current(), after in current(),
+        words in options(), variables in variables(), before in current(), after in current(),
     ) {
-        variables.retain(|name, value| value.is_empty() || ![Variable::Server, Variable::Profile].contains(name));
         let parent = resolved(&words, &variables, before);
         let inherited = under(&parent, &variables);
         let child = resolved(&[], &inherited, after);
@@ -95,12 +94,14 @@ proptest! {
 
     #[test]
     fn child_with_its_own_selection_ignores_its_parent(
-        of_parent in options(), words in options(), variables in variables(), before in current(), after in current(),
+        of_parent in options(), inherited in variables(),
+        words in options(), variables in variables(), before in current(), after in current(),
     ) {
         let alone = resolved(&words, &variables, after);
-        let is_set = |name| variables.get(name).is_some_and(|value| !value.is_empty());
-        prop_assume!(!alone.selection.is_empty() || [Variable::Server, Variable::Profile].iter().any(is_set));
-        let child = resolved(&words, &under(&resolved(&of_parent, &variables, before), &variables), after);
+        let own = selecting_variables(&Environment(variables.clone()));
+        let is_own = own != [None, None] && own != selecting_variables(&Environment(inherited.clone()));
+        prop_assume!(!alone.selection.is_empty() || is_own);
+        let child = resolved(&words, &under(&resolved(&of_parent, &inherited, before), &variables), after);
         prop_assert_eq!(format!("{child:?}"), format!("{alone:?}"));
     }
 
