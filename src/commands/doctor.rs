@@ -180,7 +180,7 @@ fn cluster(session: &Session) -> Result<Vec<Check>> {
             wire::Severity::Degraded | wire::Severity::Unspecified => Status::Warn,
         };
         let hint = if reason.hint.is_empty() { "prkdb status".to_owned() } else { reason.hint };
-        Check::new(NAME, status, reason.message).hint(hint)
+        Check::new(NAME, status, reason.message).hint(session.settings.selection.in_hint(&hint))
     };
     Ok(reasons.into_iter().map(check).collect())
 }

@@ -69,6 +69,9 @@ async fn show(session: &mut Session, args: &Args) -> Result {
         let is_shown = |id| asked.iter().any(|asked| asked.id == id);
         reasons.retain(|reason| reason.node.is_none_or(is_shown));
     }
+    for reason in &mut reasons {
+        reason.hint = session.settings.selection.in_hint(&reason.hint);
+    }
     let state = State::worst(&reasons);
     print(session, &asked, &reasons, state)?;
     let code = match (state, args.fail_on) {

@@ -171,4 +171,10 @@ fn printed_commands_select_the_same_cluster() {
         let printed = said(node.home.command(line.split(' ')).arg(&server)).stderr;
         assert!(printed.contains(&format!("prkdb {server} reset-offset g ")), "{printed}");
     }
+    let hint = node.home.run(&format!("put k v -c missing {server}")).stderr;
+    assert!(hint.contains(&format!("prkdb {server} collection create missing")), "{hint}");
+    let create = format!("--config f profile create p {server}");
+    node.done(&create);
+    let hint = node.run(&create).stderr;
+    assert!(hint.contains("--config=f profile delete p"), "{hint}");
 }

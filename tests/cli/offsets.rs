@@ -119,7 +119,10 @@ fn a_reset_is_undone_by_the_file_it_wrote() {
     let said = node.reset("reset-offset g --topic t --to-latest --save-prior prior.csv");
     assert_eq!(said.code, 0, "{}", said.stderr);
     assert!(
-        said.stderr.contains("undo: prkdb reset-offset g --from-file prior.csv"),
+        said.stderr.contains(&format!(
+            "undo: PRKDB_SERVER={} prkdb reset-offset g --from-file prior.csv",
+            node.address
+        )),
         "{}",
         said.stderr
     );
@@ -219,11 +222,12 @@ fn a_reset_prints_its_plan_and_the_way_back_before_it_acts() {
         node.run("reset-offset g --topic t --to-latest --no-headers --columns partition,new");
     assert_eq!((said.code, said.text().as_str()), (0, "0\t5\n1\t3\n2\t0\n"), "{}", said.stderr);
     let undo = said.stderr.lines().next().unwrap().strip_prefix("undo: ").unwrap();
-    assert_eq!(undo, "printf 't,0,2\\nt,1,1\\nt,2,-\\n' | prkdb reset-offset g --from-file -");
+    let reset = format!("PRKDB_SERVER={} prkdb reset-offset g --from-file -", node.address);
+    assert_eq!(undo, format!("printf 't,0,2\\nt,1,1\\nt,2,-\\n' | {reset}"));
     let line = undo.replace("prkdb", env!("CARGO_BIN_EXE_prkdb"));
     let undone = std::process::Command::new("bash")
         .args(["-c", &line])
-        .env("PRKDB_SERVER", &node.address)
+        .env("PRKDB_SERVER", crate::support::NOBODY)
         .env("PRKDB_CONFIG", "none")
         .output()
         .unwrap();
@@ -237,5 +241,5 @@ fn a_reset_prints_its_plan_and_the_way_back_before_it_acts() {
     assert_eq!(document["changed"], true);
     node.done("collection create wide --partitions 40");
     let said = node.run("reset-offset g --topic wide --to-latest --allow-new");
-    assert!(said.stderr.contains("wide,39,-\\n' | prkdb reset-offset g"), "{}", said.stderr);
+    assert!(said.stderr.contains(&format!("wide,39,-\\n' | {reset}")), "{}", said.stderr);
 }

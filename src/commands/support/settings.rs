@@ -4,6 +4,7 @@
 //! a default.
 
 mod environment;
+mod selection;
 #[cfg(test)]
 mod tests;
 
@@ -21,11 +22,11 @@ use prkdb_documents::{
     failure::{Failure, Result},
     values,
 };
-use prkdb_types::shell::quoted;
 use serde::{Deserialize, Serialize};
 
 use self::environment::choice;
 pub(crate) use self::environment::{Environment, Variable, boolean};
+pub(crate) use self::selection::Selection;
 use super::{
     config::{Config, Files},
     confirm::Confirmation,
@@ -147,8 +148,7 @@ pub(crate) struct Settings {
     pub(crate) confirmation: Confirmation,
     pub(crate) warnings: Vec<String>,
     has_tls_ca_option: bool,
-    /// The options of the command line that select the cluster, quoted for a shell.
-    selection: Vec<String>,
+    pub(crate) selection: Selection,
     as_parent: Parent,
 }
 
@@ -277,7 +277,7 @@ impl Settings {
             confirmation: confirmation(options, environment, config, other_servers),
             warnings,
             has_tls_ca_option: options.tls_ca.is_some(),
-            selection: selection(options),
+            selection: Selection::of(options, environment),
             as_parent: Parent::default(),
         })
     }
@@ -307,10 +307,7 @@ impl Settings {
 
     /// Returns a command for the user to paste, which reaches the same cluster as this command.
     pub(crate) fn command(&self, arguments: impl Display) -> String {
-        match self.selection.as_slice() {
-            [] => format!("prkdb {arguments}"),
-            options => format!("prkdb {} {arguments}", options.join(" ")),
-        }
+        self.selection.command(arguments)
     }
 
     /// Returns the variable that tells a child command which cluster this command uses.
@@ -417,16 +414,4 @@ fn confirmation(
             .or_else(|| config.profile.clone())
             .filter(|_| config.is_protected()),
     }
-}
-
-fn selection(options: &Global) -> Vec<String> {
-    let given: [(&str, Option<OsString>); 3] = [
-        ("server", (!options.servers.is_empty()).then(|| options.servers.join(",").into())),
-        ("profile", options.profile.as_ref().map(OsString::from)),
-        ("config", options.config.as_ref().map(OsString::from)),
-    ];
-    given
-        .into_iter()
-        .filter_map(|(name, value)| Some(format!("--{name}={}", quoted(&value?))))
-        .collect()
 }

@@ -100,7 +100,7 @@ proptest! {
         let alone = resolved(&words, &variables, after);
         let own = selecting_variables(&Environment(variables.clone()));
         let is_own = own != [None, None] && own != selecting_variables(&Environment(inherited.clone()));
-        prop_assume!(!alone.selection.is_empty() || is_own);
+        prop_assume!(!alone.selection.options.is_empty() || is_own);
         let child = resolved(&words, &under(&resolved(&of_parent, &inherited, before), &variables), after);
         prop_assert_eq!(format!("{child:?}"), format!("{alone:?}"));
     }
@@ -121,8 +121,11 @@ proptest! {
     #[test]
     fn printed_command_reaches_the_same_servers(words in options(), variables in variables(), current in current()) {
         let settings = resolved(&words, &variables, current);
-        let pasted: Vec<_> = settings.selection.iter().map(|word| word.replace('\'', "")).collect();
-        prop_assert_eq!(resolved(&pasted, &variables, current).servers.value, settings.servers.value);
+        let pasted: Vec<_> = settings.selection.options.iter().map(|word| word.replace('\'', "")).collect();
+        prop_assert_eq!(&resolved(&pasted, &variables, current).servers.value, &settings.servers.value);
+        let mut printed = variables;
+        printed.retain(|name, value| settings.command("").contains(&format!("{}={} ", name.name(), value.display())));
+        prop_assert_eq!(resolved(&pasted, &printed, current).servers.value, settings.servers.value);
     }
 }
 

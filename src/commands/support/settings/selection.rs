@@ -1,0 +1,91 @@
+//! Repeats the selected cluster in printed commands, so that a pasted command does not change another cluster.
+
+use std::{ffi::OsString, fmt::Display};
+
+use prkdb_types::shell::quoted;
+
+use super::{Environment, Variable};
+use crate::support::global::Global;
+
+/// The commands in hints that do not use the client's configuration.
+const LOCAL_COMMANDS: [&str; 3] = ["serve", "wal", "auth"];
+
+/// The settings that select the cluster, as words that are quoted for a shell.
+#[derive(Debug, Default)]
+pub(crate) struct Selection {
+    pub(super) options: Vec<String>,
+    /// Assignments of the variables that no option overrides.
+    pub(super) variables: Vec<String>,
+}
+
+impl Selection {
+    pub(crate) fn of(options: &Global, environment: &Environment) -> Self {
+        let servers = (!options.servers.is_empty()).then(|| options.servers.join(",").into());
+        let mut selection = Self::default();
+        for (name, option, variable) in [
+            ("server", servers, Variable::Server),
+            ("profile", options.profile.as_ref().map(OsString::from), Variable::Profile),
+            ("config", options.config.as_ref().map(OsString::from), Variable::Config),
+        ] {
+            if let Some(value) = option {
+                selection.options.push(format!("--{name}={}", quoted(&value)));
+            } else if let Some(value) = environment.get(variable) {
+                selection.variables.push(format!("{}={}", variable.name(), quoted(value)));
+            }
+        }
+        selection
+    }
+
+    /// Returns a command with the options and the variables, which may have been set only for one command or service.
+    pub(super) fn command(&self, arguments: impl Display) -> String {
+        let words = [self.variables.as_slice(), &["prkdb".to_owned()], &self.options].concat();
+        format!("{} {arguments}", words.join(" "))
+    }
+
+    /// Adds the options to the commands in a hint whose author, such as a node, does not know them.
+    pub(crate) fn in_hint(&self, hint: &str) -> String {
+        if self.options.is_empty() {
+            return hint.to_owned();
+        }
+        let commands = crate::tree::cli();
+        let is_client_command = |word: &&str| {
+            let name = word.trim_end_matches([';', ',', '.', ')']);
+            commands.find_subcommand(name).is_some() && !LOCAL_COMMANDS.contains(&name)
+        };
+        let mut result = Vec::new();
+        let mut words = hint.split(' ').peekable();
+        // Quotes contain a user's text, and a pipeline may connect two clusters.
+        let mut is_verbatim = hint.contains(" | ");
+        while let Some(word) = words.next() {
+            result.push(word);
+            is_verbatim |= word.contains('\'');
+            if !is_verbatim
+                && word.trim_start_matches('(') == "prkdb"
+                && words.peek().is_some_and(is_client_command)
+            {
+                result.extend(self.options.iter().map(String::as_str));
+            }
+        }
+        result.join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hint_gets_the_options_only_in_client_commands() {
+        let selection = Selection { options: vec!["-sX".to_owned()], variables: Vec::new() };
+        for expected in [
+            "see: prkdb -sX status; then run: prkdb -sX drain 2 --undo",
+            "prkdb auth init, then: prkdb serve --cluster-key cluster.key",
+            "prkdb -sX consumer wait 'my prkdb status group'",
+            "prkdb -sX collection alter prkdb --movable",
+            "prkdb --server=X drain 2",
+            "prkdb scan ... | prkdb produce ...",
+        ] {
+            assert_eq!(selection.in_hint(&expected.replace(" -sX", "")), expected);
+        }
+    }
+}
