@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use crate::{
     access::credentials::Source,
     support::{
-        collection_arg::CollectionArg,
         diagnosis,
         output::Object,
         session::{self, Session},
+        settings::UNLIMITED,
     },
 };
 
@@ -96,7 +96,7 @@ async fn wait_for(
     args: &Args,
     wait: Duration,
 ) -> Result<Answer> {
-    let deadline = Instant::now() + wait;
+    let deadline = Instant::now() + wait.min(UNLIMITED);
     let mut last = "no answer".to_owned();
     loop {
         let attempt = ask(session, options, args);
@@ -157,7 +157,7 @@ async fn ask(
 
 /// Reads a key of the default collection; it does not matter whether it exists.
 async fn read(session: &Session, client: &Client) -> std::result::Result<Answer, ClientError> {
-    let collection = CollectionArg { collection: None }.name(session);
+    let collection = session.settings.health_collection.clone();
     match client.get(Get::new(collection, "health")).await {
         Ok(_) => writes(client).await,
         Err(error) if error.code() == ErrorCode::Unreachable => Err(error),

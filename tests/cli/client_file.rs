@@ -89,6 +89,8 @@ fn options_are_not_silently_overridden_by_the_environment() {
         ("PRKDB_TIMEOUT=1M", "get --raw k", 0, "v", "means months"),
         ("PRKDB_TIMEOUT=9223372036854775807s", "get --raw k --connect-timeout 0", 0, "v", ""),
         ("PRKDB_COLLECTION=other", "get", 2, "", "usage: prkdb get <KEY>"),
+        ("PRKDB_COLLECTION=not valid", "health", 0, "ready\n", ""),
+        ("", "health --wait 9223372036854775807s", 0, "ready\n", ""),
         ("PRKDB_SERVER=,", "completions bash", 2, "", "PRKDB_SERVER has no address"),
         ("", "completions bash --server=", 2, "", "--server has no address"),
         ("", "put k other --tls-ca ca.pem", 2, "", "TLS requires"),

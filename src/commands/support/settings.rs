@@ -38,7 +38,7 @@ use crate::access::credentials::Source;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_COLLECTION: &str = "default";
 /// A timeout of 30 years or more means no limit. Every clock can add this much.
-const UNLIMITED: Duration = Duration::from_hours(30 * 365 * 24);
+pub(crate) const UNLIMITED: Duration = Duration::from_hours(30 * 365 * 24);
 
 /// Where the value of a setting comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,6 +145,8 @@ pub(crate) struct Settings {
     pub(crate) retries: Setting<u32>,
     /// The collection of commands that have no `-c`.
     pub(crate) collection: Setting<String>,
+    /// The collection that `health` reads. `PRKDB_COLLECTION` does not apply, because `health` has no `-c`.
+    pub(crate) health_collection: String,
     pub(crate) confirmation: Confirmation,
     pub(crate) warnings: Vec<String>,
     has_tls_ca_option: bool,
@@ -274,6 +276,9 @@ impl Settings {
                 config.get(|layer| layer.collection.clone()),
                 DEFAULT_COLLECTION.to_owned(),
             ),
+            health_collection: config
+                .get(|layer| layer.collection.clone())
+                .unwrap_or_else(|| DEFAULT_COLLECTION.to_owned()),
             confirmation: confirmation(options, environment, config, other_servers),
             warnings,
             has_tls_ca_option: options.tls_ca.is_some(),
