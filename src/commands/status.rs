@@ -69,9 +69,6 @@ async fn show(session: &mut Session, args: &Args) -> Result {
         let is_shown = |id| asked.iter().any(|asked| asked.id == id);
         reasons.retain(|reason| reason.node.is_none_or(is_shown));
     }
-    for reason in &mut reasons {
-        reason.hint = session.settings.selection.in_hint(&reason.hint);
-    }
     let state = State::worst(&reasons);
     print(session, &asked, &reasons, state)?;
     let code = match (state, args.fail_on) {
@@ -129,7 +126,7 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
                 let hint = if reason.hint.is_empty() {
                     String::new()
                 } else {
-                    format!("   hint: {}", reason.hint)
+                    format!("   hint: {}", session.settings.selection.in_hint(&reason.hint))
                 };
                 let line = format!(
                     "{severity:<9} {:<17} {}{hint}",
@@ -150,7 +147,7 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
                     message(reason, asked.len())
                 ));
                 if !reason.hint.is_empty() {
-                    session.stderr.hint(&reason.hint);
+                    session.stderr.hint(&session.settings.selection.in_hint(&reason.hint));
                 }
             }
             Ok(())

@@ -88,7 +88,7 @@ fn group_commits_only_records_whose_command_succeeded() {
 fn hint_skips_the_failed_record_of_a_group_with_a_leading_dash() {
     let (node, line) = (with_records(2), "consume c --group=-x --exit-at-end --exec");
     let failed = node.run_script(line, "false");
-    let (_, hint) = failed.stderr.split_once("run: prkdb ").unwrap();
+    let (_, hint) = failed.stderr.split_once(" prkdb ").unwrap();
     node.must(&format!("--yes {}", hint.trim()));
     assert_eq!(node.run_script(line, NOTE).code, 0);
     assert_eq!(node.words_in("seen"), ["1"]);
@@ -119,6 +119,6 @@ fn empty_command_is_refused_and_the_hint_of_a_failure_skips_exactly_one_record()
     let line = "consume c --group h --exit-at-end --exec";
     assert_eq!(node.run_script(line, " ").code, 2);
     let failed = node.run_script(line, "false").stderr;
-    node.done(&format!("{} --execute", failed.split_once("run: prkdb ").unwrap().1.trim()));
+    node.done(&format!("{} --execute", failed.split_once(" prkdb ").unwrap().1.trim()));
     assert_eq!(node.done("consume c --group h -n 1 -f %v"), "2");
 }

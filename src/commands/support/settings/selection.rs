@@ -54,8 +54,8 @@ impl Selection {
         };
         let mut result = Vec::new();
         let mut words = hint.split(' ').peekable();
-        // Quotes contain a user's text, and a pipeline may connect two clusters.
-        let mut is_verbatim = hint.contains(" | ");
+        // A pipeline or a hint about --server may mean another cluster, and quotes contain a user's text.
+        let mut is_verbatim = hint.contains(" | ") || hint.contains("--server");
         while let Some(word) = words.next() {
             result.push(word);
             is_verbatim |= word.contains('\'');
@@ -82,7 +82,8 @@ mod tests {
             "prkdb auth init, then: prkdb serve --cluster-key cluster.key",
             "prkdb -sX consumer wait 'my prkdb status group'",
             "prkdb -sX collection alter prkdb --movable",
-            "prkdb --server=X drain 2",
+            "prkdb --profile=X drain 2",
+            "prkdb profile create NAME --server ADDR",
             "prkdb scan ... | prkdb produce ...",
         ] {
             assert_eq!(selection.in_hint(&expected.replace(" -sX", "")), expected);
