@@ -18,6 +18,8 @@ use rustix::{
 const KILL_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(250));
 /// Largest number of processes that a message lists.
 const DESCRIBED_MAX: usize = 10;
+/// The kernel's flag of a process that a signal has killed.
+const PF_SIGNALED: i32 = 0x400;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Process {
@@ -28,6 +30,8 @@ pub(super) struct Process {
     session: i32,
     /// It has exited, and its parent has not yet collected its status.
     is_zombie: bool,
+    /// A signal has killed it, or kills it as soon as it runs again.
+    is_killed: bool,
 }
 
 impl Process {
@@ -38,6 +42,8 @@ impl Process {
         let (name, fields) = rest.rsplit_once(") ")?;
         let number = |index| fields.split(' ').nth(index)?.parse::<i32>().ok();
         let threads = number(17)?;
+        let flags = number(6).unwrap_or(0);
+        let pending_signals = number(28).unwrap_or(0);
         Some(Self {
             id: id.parse().ok()?,
             name: name.to_owned(),
@@ -46,6 +52,8 @@ impl Process {
             session: number(3)?,
             // The state is that of the main thread.
             is_zombie: fields.starts_with(['Z', 'X']) && threads <= 1,
+            is_killed: flags & PF_SIGNALED != 0
+                || pending_signals & (1 << (Signal::KILL.as_raw() - 1)) != 0,
         })
     }
 
@@ -139,6 +147,9 @@ impl Tree {
         let own_session = all.iter().find(|it| it.id == root).map(|it| it.session);
         let mut sessions: BTreeSet<i32> = own_session.into_iter().chain(self.command).collect();
         sessions.extend(&self.failed_sessions);
+        // These leaders have failed too, but their status has not been collected yet.
+        sessions
+            .extend(all.iter().filter(|it| it.is_killed && it.id == it.session).map(|it| it.id));
         let mut children = BTreeMap::<i32, Vec<Process>>::new();
         for process in all.into_iter().filter(|it| !it.is_zombie || it.parent == root) {
             children.entry(process.parent).or_default().push(process);
@@ -236,6 +247,15 @@ mod tests {
         };
         let found = tree.classify(processes.iter().map(process).collect());
         [found.members, found.daemons].map(|list| list.iter().map(|it| it.id).collect())
+    }
+
+    #[test]
+    fn orphan_is_not_a_daemon_while_the_leader_of_its_session_is_being_killed() {
+        let tree = Tree::new(pid(10).unwrap(), BTreeSet::new());
+        for (flags, pending, members) in [(0, 0, 0), (PF_SIGNALED, 0, 1), (0, 256, 1)] {
+            let stat = format!("13 (sh) R 10 13 13 0 0 {flags}{} {pending} 0", " 1".repeat(21));
+            assert_eq!(tree.classify(vec![Process::parse(&stat).unwrap()]).members.len(), members);
+        }
     }
 
     #[test]
