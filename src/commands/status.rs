@@ -126,7 +126,7 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
                 let hint = if reason.hint.is_empty() {
                     String::new()
                 } else {
-                    format!("   hint: {}", reason.hint)
+                    format!("   hint: {}", session.settings.selection.in_hint(&reason.hint))
                 };
                 let line = format!(
                     "{severity:<9} {:<17} {}{hint}",
@@ -147,7 +147,7 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
                     message(reason, asked.len())
                 ));
                 if !reason.hint.is_empty() {
-                    session.stderr.hint(&reason.hint);
+                    session.stderr.hint(&session.settings.selection.in_hint(&reason.hint));
                 }
             }
             Ok(())
