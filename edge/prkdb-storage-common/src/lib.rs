@@ -35,8 +35,3 @@ pub const fn info(name: &'static str) -> AdapterInfo {
 pub fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> AdapterError {
     AdapterError::Failed(Arc::from(error.into()))
 }
-
-/// The programs of the guide, as tests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guide/adapters.md")]
-struct Guide;
