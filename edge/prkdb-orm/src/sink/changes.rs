@@ -148,15 +148,16 @@ impl Writes {
     }
 }
 
-/// Overwrites stored rows. If they exchange unique values, which no order of updates can do, it deletes and inserts them.
+/// Overwrites stored rows. It deletes and inserts them if they exchange unique values, which no order of updates can do, or if
+/// the user does not have the `UPDATE` privilege.
 async fn update(sql: &SqlTransaction, table: &'static TableInfo, rows: Vec<Row>) -> Result<()> {
-    let updates = rows::insert(sql.dialect(), table, rows.clone(), IfTaken::Replace)?;
-    if rows.len() < 2 {
-        return sql.execute(updates).await.map(drop);
+    if rows.is_empty() {
+        return Ok(());
     }
+    let updates = rows::insert(sql.dialect(), table, rows.clone(), IfTaken::Replace)?;
     sql.savepoint("update").await?;
     if let Err(error) = sql.execute(updates).await {
-        if error.code() != ErrorCode::UniqueViolation {
+        if !matches!(error.code(), ErrorCode::UniqueViolation | ErrorCode::PermissionDenied) {
             return Err(error);
         }
         sql.rollback_to_savepoint("update").await?;

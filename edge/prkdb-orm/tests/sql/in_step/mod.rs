@@ -10,3 +10,4 @@ mod reshaped;
 mod shared_tables;
 mod sink;
 mod sink_goes_on;
+mod updates;
