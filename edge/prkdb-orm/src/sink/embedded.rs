@@ -202,7 +202,7 @@ impl Embedded {
         time_ms.zip(self.db.commit_time_ms(revision)).is_some_and(|(then, now)| then != now)
     }
 
-    /// Copies the collections again where the log is of no use: it was cleaned, or it has a version that the tables
+    /// Copies the collections again where the log is of no use: it was cleaned, or it has a version that the types or tables
     /// refuse and that may be replaced by now. An expired record gives up its unique values before the log says so.
     async fn follow_or_copy(
         self: &Arc<Self>,
@@ -210,13 +210,19 @@ impl Embedded {
         after: u64,
         counts: &mut Counts,
     ) -> Result<(u64, usize)> {
-        use ErrorCode::{AlreadyExists, InvalidArgument, OffsetOutOfRange, UniqueViolation};
+        use ErrorCode::{
+            AlreadyExists, FutureVersion, InvalidArgument, OffsetOutOfRange, UniqueViolation,
+        };
         sql.savepoint("feed").await?;
         match self.follow(sql, after, counts).await {
             Err(error)
                 if matches!(
                     error.code(),
-                    OffsetOutOfRange | UniqueViolation | InvalidArgument | AlreadyExists
+                    OffsetOutOfRange
+                        | UniqueViolation
+                        | InvalidArgument
+                        | AlreadyExists
+                        | FutureVersion
                 ) =>
             {
                 tracing::warn!(%error, "the sink copies its collections again");

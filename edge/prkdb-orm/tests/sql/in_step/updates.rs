@@ -142,3 +142,23 @@ async fn column_of_a_newer_release_is_current_after_a_rollback_and_an_upgrade() 
     assert_eq!(sql.snapshot::<Item>().await?, [item(1)]);
     Ok(())
 }
+
+// The sink failed with `future_version` at a record that only the log still had.
+#[tokio::test]
+async fn sink_continues_after_a_rollback_that_deleted_the_newer_records() -> Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let dir = tempfile::tempdir()?;
+    let open = || PrkDb::open(dir.path().join("data"));
+    Sink::new("items", &open()?, &sql).table::<ItemV1>().catch_up().await?;
+    let db = open()?;
+    db.put(&Item { id: 1, stock: None }).await?;
+    db.delete::<Item>(&1).await?;
+    db.close()?;
+
+    let db = open()?;
+    db.put(&ItemV1 { id: 2 }).await?;
+    Sink::new("items", &db, &sql).table::<ItemV1>().catch_up().await?;
+    assert_eq!(sql.snapshot::<ItemV1>().await?, [ItemV1 { id: 2 }]);
+    Ok(())
+}
