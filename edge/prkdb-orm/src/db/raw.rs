@@ -66,8 +66,11 @@ impl Raw {
                 is_first_word = true;
             } else if token.starts_with(char::is_alphabetic) {
                 let is = |word: &str| token.eq_ignore_ascii_case(word);
-                sql.may_control_transaction |=
-                    is_first_word && TRANSACTION_WORDS.into_iter().any(is) || is("autocommit");
+                // On MySQL, this word only closes a block, such as the body of a trigger.
+                let closes_block = sql.dialect == Dialect::MySql && is("END");
+                let is_control = TRANSACTION_WORDS.into_iter().any(is) && !closes_block;
+                sql.may_control_transaction |= is_first_word && is_control || is("autocommit");
+                sql.has_commit |= is_first_word && is("COMMIT");
                 is_first_word = false;
             }
             match token {

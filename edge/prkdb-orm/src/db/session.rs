@@ -67,6 +67,12 @@ impl Lease {
     /// Runs a statement. If that begins or ends a transaction behind the back of this crate, gives up the connection.
     pub(super) async fn run(&mut self, statement: Statement, mode: Mode) -> Result<Output> {
         let Statement { may_control_transaction, is_in_transaction, .. } = statement;
+        // The check afterwards could not undo the commit.
+        if is_in_transaction && statement.has_commit {
+            return Err(SqlError::invalid(
+                "the raw statement was not run, because it would commit the enclosing transaction; remove its BEGIN and COMMIT",
+            ));
+        }
         let output = self.send(statement, mode).await;
         // A transaction only accepts a rollback after an error. With one connection, the next call can end what this one began.
         let needs_no_check = if is_in_transaction {

@@ -23,6 +23,8 @@ pub(crate) struct Statement {
     pub(crate) is_in_transaction: bool,
     /// Whether the user has written it, and it may begin or end a transaction.
     pub(crate) may_control_transaction: bool,
+    /// Whether the user has written it, and one of its statements is `COMMIT`.
+    pub(crate) has_commit: bool,
     /// Whether the statement timeout is off.
     pub(crate) may_take_long: bool,
     /// The input of PostgreSQL's `COPY`.
@@ -40,6 +42,7 @@ impl Statement {
             is_cached: true,
             is_in_transaction: false,
             may_control_transaction: false,
+            has_commit: false,
             may_take_long: false,
             copy_data: None,
         }

@@ -53,6 +53,9 @@ async fn raw_statement_cannot_begin_or_end_a_transaction_unnoticed() -> anyhow::
     tx.raw("COMMIT").execute().await.unwrap_err();
     tx.delete::<Customer>(&1).await.unwrap_err();
     tx.rollback().await?;
+    let tx = db.begin().await?;
+    tx.raw("ROLLBACK").execute().await.unwrap_err();
+    tx.commit().await.unwrap_err();
 
     let mut options = SqlOptions::default();
     options.max_connections = 1;
@@ -62,5 +65,21 @@ async fn raw_statement_cannot_begin_or_end_a_transaction_unnoticed() -> anyhow::
     assert_eq!(committed().await?, 6);
     single.raw("COMMIT").execute().await?;
     assert_eq!(committed().await?, 5);
+    Ok(())
+}
+
+// On MySQL, the `END` of the body was taken for the end of the transaction.
+#[tokio::test]
+async fn run_once_can_create_a_trigger() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let db = SqlDb::connect(&place.url).await?;
+    place.run("CREATE TABLE prices (id INT); CREATE TABLE cache (id INT)").await?;
+    let script = if place.is_postgres() {
+        "CREATE FUNCTION expire() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN DELETE FROM cache; RETURN NULL; END $$;
+        CREATE TRIGGER expire AFTER DELETE ON prices EXECUTE FUNCTION expire()"
+    } else {
+        "CREATE TRIGGER expire AFTER DELETE ON prices FOR EACH ROW BEGIN DELETE FROM cache; END"
+    };
+    assert!(db.run_once("trigger", async |tx| tx.raw(script).execute().await.map(drop)).await?);
     Ok(())
 }

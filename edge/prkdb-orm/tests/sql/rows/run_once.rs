@@ -39,3 +39,19 @@ async fn run_once() -> anyhow::Result<()> {
     assert!(db.run_once("later", async |_| Ok(())).await?);
     Ok(())
 }
+
+// The script failed only after it had committed the name, so the next start skipped the remaining steps.
+#[tokio::test]
+async fn script_with_commit_is_refused_before_it_changes_anything() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let db = SqlDb::connect(&place.url).await?;
+    db.migrate::<Customer>().await?;
+    db.insert_batch(&six()).await?;
+    for script in ["BEGIN; DELETE FROM customers; COMMIT", "DELETE FROM customers; commit; BEGIN"] {
+        let refused = db.run_once("clean", async |tx| tx.raw(script).execute().await.map(drop));
+        assert_eq!(refused.await.unwrap_err().code().name(), "invalid_argument");
+        assert_eq!(db.count::<Customer>().await?, 6, "{script}");
+    }
+    assert!(db.run_once("clean", async |_| Ok(())).await?);
+    Ok(())
+}
