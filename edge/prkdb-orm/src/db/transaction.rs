@@ -140,7 +140,7 @@ impl Session {
         loop {
             let transaction = self.begin_at(level).await?;
             let outcome = run(transaction.handle()).await;
-            if transaction.open().await.is_committed {
+            if transaction.is_committed().await {
                 return outcome;
             }
             match transaction.finish(outcome).await {
@@ -165,6 +165,11 @@ impl SqlTransaction {
 
     async fn open(&self) -> tokio::sync::MutexGuard<'_, Open> {
         self.transaction.as_ref().expect("begin_at sets the state").lock().await
+    }
+
+    /// Returns whether one of its handles was committed.
+    pub(crate) async fn is_committed(&self) -> bool {
+        self.open().await.is_committed
     }
 
     pub(super) fn published(&self) -> MutexGuard<'_, Vec<Published>> {
@@ -240,7 +245,7 @@ impl SqlTransaction {
 
     /// Commits after a success, and rolls back after an error, unless a closure has already committed its handle.
     pub(crate) async fn finish<R>(self, outcome: Result<R>) -> Result<R> {
-        if self.open().await.is_committed {
+        if self.is_committed().await {
             return outcome;
         }
         if outcome.is_ok() { self.commit().await } else { self.rollback().await }.and(outcome)

@@ -157,7 +157,35 @@ async fn binary_collation(session: &Session) -> Result<&'static str> {
 struct Migration {
     #[key]
     name: String,
+    /// The time of its start, or [`FAILED`].
     ran_at: String,
+}
+
+/// Marks a change that failed after the server had committed a part of it.
+const FAILED: &str = "failed";
+
+impl Migration {
+    /// Marks the row of this attempt, if the row has survived the rollback.
+    async fn mark_failed(&self, sql: &Session) -> Result<()> {
+        let mark = sql.raw("UPDATE prkdb_migrations SET ran_at = ? WHERE name = ? AND ran_at = ?");
+        mark.bind(FAILED)
+            .bind(self.name.as_str())
+            .bind(self.ran_at.as_str())
+            .execute()
+            .await
+            .map(drop)
+    }
+
+    /// Fails if an earlier attempt has left the change incomplete.
+    async fn check_complete(&self, sql: &Session) -> Result<()> {
+        if sql.get::<Self>(&self.name).await?.is_none_or(|stored| stored.ran_at != FAILED) {
+            return Ok(());
+        }
+        Err(SqlError::mismatch(format!(
+            "the change '{}' failed after the server had committed a part of it; undo that part, and delete its row in prkdb_migrations to run it again",
+            self.name
+        )))
+    }
 }
 
 impl SqlDb {
@@ -202,6 +230,8 @@ impl SqlDb {
     }
 
     /// Runs a transaction unless one with this name was committed before, by any process. Returns whether it ran.
+    ///
+    /// MySQL commits before it changes a table. If the closure fails after that, later calls fail with `table_mismatch`.
     pub async fn run_once<F>(
         &self,
         name: &str,
@@ -218,11 +248,16 @@ impl SqlDb {
             // A second process waits here until the first has committed or rolled back.
             let Err(error) = transaction.insert(&migration).await else {
                 let outcome = run(transaction.handle()).await;
-                return transaction.finish(outcome.map(|()| true)).await;
+                let has_failed = outcome.is_err() && !transaction.is_committed().await;
+                let finished = transaction.finish(outcome.map(|()| true)).await;
+                if has_failed && let Err(error) = migration.mark_failed(self).await {
+                    tracing::warn!(name, %error, "could not record that the change has failed");
+                }
+                return finished;
             };
             transaction.rollback().await?;
             if error.code() == ErrorCode::AlreadyExists {
-                return Ok(false);
+                return migration.check_complete(self).await.map(|()| false);
             }
             conflicts.pause(error).await?;
         }

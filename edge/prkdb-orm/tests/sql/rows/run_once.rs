@@ -55,3 +55,27 @@ async fn script_with_commit_is_refused_before_it_changes_anything() -> anyhow::R
     assert!(db.run_once("clean", async |_| Ok(())).await?);
     Ok(())
 }
+
+// MySQL commits before it changes a table. The next start then reported that the failed change had run.
+#[tokio::test]
+async fn change_that_fails_after_an_implicit_commit_does_not_count_as_done() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let db = SqlDb::connect(&place.url).await?;
+    let archive = async || {
+        db.run_once("archive", async |tx| {
+            tx.raw("CREATE TABLE IF NOT EXISTS archive (id BIGINT)").execute().await?;
+            tx.raw("INSERT INTO archive SELECT id FROM customers").execute().await.map(drop)
+        })
+        .await
+    };
+    archive().await.unwrap_err();
+    db.migrate::<Customer>().await?;
+    if !place.is_sqlite() && !place.is_postgres() {
+        let error = archive().await.unwrap_err();
+        assert!(error.to_string().contains("delete its row in prkdb_migrations"), "{error}");
+        place.run("DELETE FROM prkdb_migrations WHERE name = 'archive'").await?;
+    }
+    assert!(archive().await?);
+    assert!(!archive().await?);
+    Ok(())
+}
