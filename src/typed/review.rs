@@ -19,7 +19,7 @@ use prkdb_types::{
 use super::{
     Collection, Store,
     error::{is_unreadable, refused},
-    indexes::{ActiveIndexes, check_key_kind},
+    indexes::{ActiveIndexes, check_key_kind, other_key_kind},
     limits::check_entry,
     lookup::{IndexReader, entries_with},
     open::not_unique,
@@ -67,7 +67,12 @@ fn review_records<T: Collection>(
     let has_other_key = !fields.is_empty() && !T::KEY_FIELDS.is_empty() && fields != T::KEY_FIELDS;
     // Releases before 0.1.6 indexed the caller's values, which serde may have stored differently.
     let may_be_wrong = !T::HAS_EXACT_FIELDS && !indexes.is_reviewed;
-    let reads_all = has_other_key || may_be_wrong || indexes.schema.version != schema.version;
+    // After a rollback, a key may have a variant that the type does not have.
+    let misses_variants = !T::DESCRIPTOR.key_kind.reads(&indexes.schema.key_kind);
+    let reads_all = has_other_key
+        || misses_variants
+        || may_be_wrong
+        || indexes.schema.version != schema.version;
     let ready = indexes.declared.iter().flatten().filter(|index| index.is_ready);
     let ready: BTreeSet<u16> = ready.map(|index| index.number).collect();
     let (mut outdated, mut bytes) = (BTreeSet::new(), 0);
@@ -78,8 +83,14 @@ fn review_records<T: Collection>(
         }
         let (key, value) = row?;
         bytes += value.len();
-        // Reading the record reports the error.
-        let Ok(record) = schema.record(&key, &value) else { continue };
+        let record = match schema.record(&key, &value) {
+            Ok(record) => record,
+            Err(_) if misses_variants => {
+                return Err(other_key_kind(T::DESCRIPTOR, &indexes.schema));
+            }
+            // Reading the record reports the error.
+            Err(_) => continue,
+        };
         if record.id().record_key() != key {
             return Err(other_key(&record, &key, fields));
         }

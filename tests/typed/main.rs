@@ -20,6 +20,7 @@ mod pending_writes;
 mod races;
 mod removals;
 mod results;
+mod rollbacks;
 mod type_changes;
 mod unreadable;
 

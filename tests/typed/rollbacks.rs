@@ -1,0 +1,112 @@
+//! A rolled-back release, on the records of a newer release.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use prkdb::prelude::*;
+use serde::{Deserialize, Serialize};
+
+use super::{assert_clean, fresh, open};
+
+#[derive(Collection, Serialize, Deserialize)]
+#[collection(name = "users")]
+struct Older {
+    id: u64,
+    #[index]
+    visits: u32,
+}
+
+#[derive(Collection, Serialize, Deserialize, Debug, Default, PartialEq)]
+#[collection(name = "users")]
+#[serde(default)]
+struct Newer {
+    id: u64,
+    visits: u32,
+    #[index(unique, sparse)]
+    phone: Option<String>,
+    photo: Vec<u8>,
+    scores: BTreeMap<u8, Result<i128, f32>>,
+}
+
+fn newer(id: u64, visits: u32) -> Newer {
+    let scores = [(1, Ok(i128::MIN)), (2, Err(0.5))].into();
+    Newer { id, visits, phone: Some(id.to_string()), photo: vec![0xc1; 70_000], scores }
+}
+
+#[test]
+fn newer_fields_survive_every_call_that_does_not_replace_the_record() {
+    let (dir, db) = fresh();
+    db.insert_batch(&[newer(1, 0), newer(2, 0), newer(3, 0)]).wait().unwrap();
+    db.put_with_ttl(&newer(4, 0), Duration::from_hours(1)).wait().unwrap();
+    drop(db);
+
+    let db = open(&dir);
+    drop(db.update::<Older, _>(&1, |it| it.visits += 1));
+    drop(db.update::<Older, _>(&1, |it| it.visits += 1));
+    drop(db.update_where(|it: &Older| it.id.is_multiple_of(2), |it| it.visits = 7));
+    drop(db.soft_delete::<Older>(&3));
+    assert!(db.restore::<Older>(&3).wait().unwrap());
+    drop(db);
+
+    let db = open(&dir);
+    db.open_collection::<Newer>().wait().unwrap();
+    for (id, visits) in [(1, 2), (2, 7), (3, 0), (4, 7)] {
+        let found = db.query_unique_by::<Newer>("phone", &id.to_string()).wait().unwrap();
+        assert!(found == Some(newer(id, visits)), "record {id}");
+    }
+    assert!(db.ttl::<Newer>(&4).wait().unwrap().is_some());
+    assert_clean(&db);
+}
+
+#[test]
+fn put_erases_removed_fields_even_if_an_update_follows_at_once() {
+    let (dir, db) = fresh();
+    db.put(&newer(1, 0)).wait().unwrap();
+    drop(db);
+    let db = open(&dir);
+    drop(db.put(&Older { id: 1, visits: 5 }));
+    db.update::<Older, _>(&1, |it| it.visits += 1).wait().unwrap();
+    drop(db);
+    let found = open(&dir).get::<Newer>(&1).wait().unwrap();
+    assert_eq!(found, Some(Newer { id: 1, visits: 6, ..Newer::default() }));
+}
+
+// The stored list of variants excluded the previous release, even if no record had the new variant.
+#[test]
+fn previous_release_opens_unless_a_key_has_a_new_variant() {
+    #[derive(Key, Serialize, Deserialize, Clone)]
+    enum Two {
+        A,
+        #[serde(other)]
+        B,
+    }
+    #[derive(Key, Serialize, Deserialize, Clone)]
+    enum Three {
+        A,
+        B,
+        C,
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    struct Old {
+        id: (Two, u16),
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "Old")]
+    struct New {
+        id: (Three, u16),
+    }
+    let storage = Arc::new(MemoryStorage::new());
+    let release = || IndexedStorage::new(Arc::clone(&storage));
+    let roll_back = || release().put(&Old { id: (Two::B, 0) }).wait();
+    // More records than the sample that each opening reads.
+    let records: Vec<_> = (0..1001).map(|number| New { id: (Three::A, number) }).collect();
+    let running = release();
+    running.insert_batch(&records).wait().unwrap();
+    roll_back().unwrap();
+
+    let new = New { id: (Three::C, 0) };
+    assert_eq!(running.put(&new).wait().unwrap_err().code().name(), "collection_exists");
+    release().put(&new).wait().unwrap();
+    assert_eq!(roll_back().unwrap_err().code().name(), "collection_exists");
+    release().delete::<New>(&new.id).wait().unwrap();
+    roll_back().unwrap();
+}
