@@ -8,6 +8,7 @@ use std::sync::{
 use super::{
     Store,
     draft::Draft,
+    planted::planted,
     writer::{Call, Open, Ticket},
 };
 use crate::db::DbError;
@@ -44,7 +45,7 @@ impl Drop for PendingChange {
 impl Store {
     /// Returns whether the write of an earlier call may not have reached the store yet.
     pub(crate) fn has_queued_writes(&self) -> bool {
-        self.0.registry().writer.has_backlog()
+        self.0.registry().writer.has_backlog() && !planted!(RawWriteOvertakes)
     }
 
     /// Runs `submit` when the writes of all earlier calls have reached the store. It must not block.

@@ -28,6 +28,8 @@ pub enum Defect {
     KeyEndParsed,
     /// An update erases the fields that its type does not know.
     UnknownFieldsErased,
+    /// A raw write does not wait for the queued writes of earlier calls.
+    RawWriteOvertakes,
 }
 
 #[cfg(debug_assertions)]

@@ -4,6 +4,7 @@
 //!
 //! `PRKDB_SEEDS` sets the number of seeds of each store, and `PRKDB_SEED` the first.
 
+mod bursts;
 mod raw;
 mod rows;
 mod run;
