@@ -15,6 +15,7 @@ use crate::support::{
         read::{ColumnName, ObjectFields, Shape},
     },
     session::Session,
+    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -50,7 +51,7 @@ pub struct Args {
     #[arg(long, value_name = "F")]
     key_field: Option<String>,
     /// Time to live of the values, such as 30s or 1h, or 'never' [default: the collection's setting]
-    #[arg(long, value_name = "DUR", value_parser = values::ttl)]
+    #[arg(long, value_name = "DUR", value_parser = Warned(values::ttl))]
     ttl: Option<Ttl>,
     /// Write only keys that do not exist, and reject deletions; sends one request per record
     #[arg(long, conflicts_with_all = ["checkpoint", "resume"])]

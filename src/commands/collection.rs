@@ -1,7 +1,6 @@
 //! `prkdb collection`: creates, changes and lists collections.
 
 mod consumers;
-mod retention;
 pub(crate) mod settings;
 mod truncate;
 
@@ -18,15 +17,18 @@ use prkdb_documents::{
 };
 use prkdb_types::{ErrorCode, SettingsError};
 
-use self::retention::GivenRetention;
 pub use self::settings::PartitionerArg;
-use self::settings::{CleanupArg, CompactionArgs, DurabilityArg, MappingArg, request, ttl_or_none};
+use self::settings::{
+    CleanupArg, CompactionArgs, DurabilityArg, MappingArg, check_retention, request,
+    retention_or_none, retention_text, ttl_or_none,
+};
 use crate::apply::{risks, settings::Settings};
 use crate::support::{
     complete,
     input::Encoding,
     output::{Cell, Format, Object, TimeStyle, UnitStyle},
     session::{self, Session},
+    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -105,12 +107,12 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_enum)]
     pub(crate) cleanup: Option<CleanupArg>,
     /// Retention of each partition: an age such as 7d, or a size such as 10GiB; repeat the option to set both
-    #[arg(long, value_name = "DUR|SIZE", value_parser = GivenRetention::parse)]
-    pub(crate) retention: Vec<GivenRetention>,
+    #[arg(long, value_name = "DUR|SIZE", value_parser = Warned(collections::retention))]
+    pub(crate) retention: Vec<RetentionArg>,
     #[command(flatten)]
     pub(crate) compaction: CompactionArgs,
     /// Default time to live of values, such as 30s or 1h
-    #[arg(long, value_name = "DUR", value_parser = ttl)]
+    #[arg(long, value_name = "DUR", value_parser = Warned(ttl))]
     pub(crate) ttl: Option<Ttl>,
     /// Do not create a key index. Use this for events that are only read in order
     #[arg(long)]
@@ -181,12 +183,12 @@ struct AlterArgs {
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
     /// Default time to live of values written from now on, such as 1h, or none
-    #[arg(long, value_name = "DUR", value_parser = ttl_or_none)]
+    #[arg(long, value_name = "DUR", value_parser = Warned(ttl_or_none))]
     ttl: Option<Ttl>,
     /// Retention of each partition: an age such as 7d, a size such as 10GiB, or none; repeat the option to set both an
     /// age and a size
-    #[arg(long, value_name = "DUR|SIZE", value_parser = GivenRetention::parse_or_none)]
-    retention: Vec<GivenRetention>,
+    #[arg(long, value_name = "DUR|SIZE", value_parser = Warned(retention_or_none))]
+    retention: Vec<RetentionArg>,
     /// Cleanup policy for old records [default: derived from --retention]
     #[arg(long, value_enum)]
     cleanup: Option<CleanupArg>,
@@ -230,7 +232,7 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
         let message = SettingsError::Partitions(0).to_string();
         return Err(Failure::of(ErrorCode::InvalidArgument, message).into());
     }
-    GivenRetention::check(&args.retention, session.stderr)?;
+    check_retention(&args.retention)?;
     let request = request(args)?;
     let client = session.client().await?;
     let created = session.writing(client.latest().create(request)).await;
@@ -246,11 +248,14 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
         return session.output.document(&document);
     }
     let said = if is_changed { "created" } else { "already there:" };
-    session.output.confirmation(&format!("{said} collection {}", args.name))
+    let settings = collection.settings.unwrap_or_default();
+    let retention =
+        if args.retention.is_empty() { String::new() } else { retention_text(&settings) };
+    session.output.confirmation(&format!("{said} collection {}{retention}", args.name))
 }
 
 async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
-    GivenRetention::check(&args.retention, session.stderr)?;
+    check_retention(&args.retention)?;
     if args.movable {
         session.stderr.warning("once partitions have moved, a transaction over keys of two shards fails with cross_shard");
         session
@@ -261,7 +266,7 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     let mut changes =
         CollectionChanges { partitions: args.partitions, ttl: args.ttl, ..Default::default() };
     for retention in &args.retention {
-        match retention.limit {
+        match *retention {
             RetentionArg::None => {
                 (changes.retention_ms, changes.retention_bytes) = (Some(0), Some(0));
             }
@@ -304,7 +309,16 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
         document.add("changed", reply.changed);
         return session.output.document(&document);
     }
-    let said = if reply.changed { "altered" } else { "already so:" };
+    print_altered(session, args, &collection, reply.changed)
+}
+
+fn print_altered(
+    session: &mut Session,
+    args: &AlterArgs,
+    collection: &wire::Collection,
+    is_changed: bool,
+) -> Result {
+    let said = if is_changed { "altered" } else { "already so:" };
     let settings = collection.settings.unwrap_or_default();
     let ttl = match settings.ttl_ms {
         0 => String::new(),
@@ -314,8 +328,12 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
         ),
     };
     let (name, partitions) = (&args.name, settings.partitions);
+    let retention =
+        if args.retention.is_empty() { String::new() } else { retention_text(&settings) };
     let noun = if partitions == 1 { "partition" } else { "partitions" };
-    session.output.confirmation(&format!("{said} collection {name}, {partitions} {noun}{ttl}"))
+    session
+        .output
+        .confirmation(&format!("{said} collection {name}, {partitions} {noun}{ttl}{retention}"))
 }
 
 /// Returns whether a change sets a retention, or lowers one.

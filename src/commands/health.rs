@@ -17,6 +17,7 @@ use crate::{
         diagnosis,
         output::Object,
         session::{self, Session},
+        warnings::Warned,
     },
 };
 
@@ -43,7 +44,7 @@ pub struct Args {
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     /// Retry for this long, and then exit with code 5; 0 makes one attempt
-    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
     wait: Option<Duration>,
 }
 

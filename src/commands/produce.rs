@@ -17,6 +17,7 @@ use crate::support::{
         read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
     },
     session::Session,
+    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -100,7 +101,7 @@ pub struct Args {
         value_parser = clap::value_parser!(u32).range(1..=BATCH_SIZE_MAX))]
     batch_size: u32,
     /// How long to wait for more records from a pipe before sending a batch
-    #[arg(long, value_name = "DUR", default_value = "0ms", value_parser = values::duration)]
+    #[arg(long, value_name = "DUR", default_value = "0ms", value_parser = Warned(values::duration))]
     linger: Duration,
     /// Maximum unacknowledged batches per partition, up to 16; records stay in order
     #[arg(long, value_name = "N", default_value_t = 4,

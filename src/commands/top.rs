@@ -26,6 +26,7 @@ use self::{
 use crate::support::{
     output::Format,
     session::{self, Session},
+    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -43,7 +44,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Refresh interval, over which rates are computed; at least 100ms
-    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
+    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = Warned(values::duration))]
     interval: Duration,
 }
 

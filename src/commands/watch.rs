@@ -25,6 +25,7 @@ use crate::support::{
     output::Rows,
     runtime::{Signals, end_a_stuck_process, reader_gone, threaded_runtime},
     session::{self, RECONNECT_TIMEOUT, Session},
+    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -72,13 +73,13 @@ pub struct Args {
     #[arg(short = 'n', long, alias = "max-events", value_name = "N", value_parser = values::limit)]
     count: Option<u64>,
     /// Stop after this time
-    #[arg(long = "for", value_name = "DUR", value_parser = values::duration)]
+    #[arg(long = "for", value_name = "DUR", value_parser = Warned(values::duration))]
     duration: Option<Duration>,
     /// Stop after the changes that were written before the command started
     #[arg(long)]
     exit_at_end: bool,
     /// How long to keep trying to reconnect. If given, it also applies to the first connection [default: 5m]
-    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
     reconnect_timeout: Option<Duration>,
 }
 

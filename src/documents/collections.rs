@@ -6,7 +6,7 @@ use super::{
     Listing,
     cell::{Cell, Column, Kind, TimeStyle, readable_duration, readable_size},
     object::Object,
-    values,
+    values::{self, Parsed},
 };
 
 pub const LISTING: Listing = Listing {
@@ -125,20 +125,26 @@ pub enum RetentionArg {
     Size(u64),
 }
 
-/// Parses an age or a size.
-pub fn retention(text: &str) -> Result<RetentionArg, String> {
+/// Parses an age or a size. If the text could mean either, the warning states how it is read.
+pub fn retention(text: &str) -> Result<Parsed<RetentionArg>, String> {
     let above_0 = |number: u64| match number {
         0 => Err("a retention must be greater than 0".to_owned()),
         number => Ok(number),
     };
-    if let Ok(age) = values::duration(text) {
-        let ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        return above_0(ms).map(RetentionArg::Age);
-    }
-    match values::size(text) {
-        Ok(bytes) => above_0(bytes).map(RetentionArg::Size),
-        Err(_) => Err("write an age, such as 12h or 7d, or a size, such as 10GiB".to_owned()),
-    }
+    let (limit, unit) = if let Ok(age) = values::duration(text) {
+        let ms = age.try_map(|age| above_0(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))?;
+        (ms.map(RetentionArg::Age), "months")
+    } else {
+        let bytes = values::size(text)
+            .map_err(|_| "write an age, such as 12h or 7d, or a size, such as 10GiB")?;
+        (Parsed::plain(RetentionArg::Size(above_0(bytes)?)), "bytes")
+    };
+    Ok(match ambiguity(text) {
+        Some(advice) => {
+            limit.with_warning(format!("retention is read as a number of {unit}; {advice}"))
+        }
+        None => limit,
+    })
 }
 
 /// Returns advice for a text that could mean either an age or a size.
@@ -154,26 +160,16 @@ pub fn ambiguity(text: &str) -> Option<String> {
     }
 }
 
-/// Returns a warning that states how an ambiguous retention is read.
-pub fn retention_warning(text: &str) -> Option<String> {
-    let Some(advice) = ambiguity(text) else {
-        return Some(format!("retention: {}", values::duration_warning(text)?));
-    };
-    let unit =
-        if matches!(retention(text), Ok(RetentionArg::Size(_))) { "bytes" } else { "months" };
-    Some(format!("retention is read as a number of {unit}; {advice}"))
-}
-
 /// Parses a time to live; 0 is refused.
-pub fn ttl(text: &str) -> Result<Ttl, String> {
+pub fn ttl(text: &str) -> Result<Parsed<Ttl>, String> {
     if matches!(text, "never" | "none") {
         return Err("write a duration such as 1h, or omit the setting if values should not expire"
             .to_owned());
     }
-    match Ttl::of(values::duration(text)?) {
+    values::duration(text)?.try_map(|time| match Ttl::of(time) {
         Ttl::Ms(0) => Err("a collection's time to live must be greater than 0".to_owned()),
         ttl => Ok(ttl),
-    }
+    })
 }
 
 /// Returns the short form of a name in requests, such as `sync` for `DURABILITY_SYNC`.

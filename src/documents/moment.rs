@@ -9,7 +9,7 @@ use chrono::{DateTime, Days, FixedOffset, Local, NaiveDateTime, NaiveTime, TimeZ
 
 use super::{
     timestamp::{civil, digits, zoned},
-    values,
+    values::{self, Parsed},
 };
 
 /// Description of the forms, for messages.
@@ -64,12 +64,16 @@ impl Zone {
 
 impl Moment {
     /// Parses a time; `None` if it has no known form.
-    pub fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Parsed<Self>> {
+        match text.strip_prefix('-') {
+            Some(ago) => Some(values::duration(ago).ok()?.map(Self::Ago)),
+            None => Self::parse_date_or_time(text).map(Parsed::plain),
+        }
+    }
+
+    fn parse_date_or_time(text: &str) -> Option<Self> {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             return digits(text).filter(|_| matches!(text.len(), 10 | 13)).map(Self::At);
-        }
-        if let Some(ago) = text.strip_prefix('-') {
-            return values::duration(ago).ok().map(Self::Ago);
         }
         let (day, time) = text.split_once([' ', 'T']).unwrap_or((text, ""));
         let back = match day {
@@ -135,6 +139,7 @@ mod tests {
             ("yesterday 14:00", east, NOON - 22 * HOUR - of_east),
         ] {
             let moment = Moment::parse(text).unwrap_or_else(|| panic!("{text}"));
+            let moment = moment.report(|warning| panic!("{warning}"));
             assert_eq!(moment.ms(NOON, zone), Some(expected), "{text}");
         }
         for text in ["", "-", "soon", "now 10:00", "yesterday noon", "15829776", "2020-02-30"] {

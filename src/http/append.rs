@@ -101,7 +101,9 @@ pub(super) async fn append(call: Call) -> Result {
         partitions = after_splits.ok_or_else(|| failure(worst, &lines))?;
     }
     writers.keep(collection, writer);
-    let warning = copy_warning(&partitions, &lines);
+    if let Some(warning) = copy_warning(&partitions, &lines) {
+        call.warnings.add(warning);
+    }
     let rows = lines.into_iter().map(|Line { record, partition, offset, .. }| {
         offset_row(
             partition,
@@ -110,11 +112,7 @@ pub(super) async fn append(call: Call) -> Result {
             record.key,
         )
     });
-    let mut document = OFFSETS.document(rows);
-    if let Some(warning) = warning {
-        document.add("warning", warning);
-    }
-    Ok(call.done(&document))
+    Ok(call.done(&OFFSETS.document(rows)))
 }
 
 /// Returns a warning if a copied record is not in the partition that later writes of its key will use.

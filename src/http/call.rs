@@ -20,6 +20,7 @@ use super::{
     page::Page,
     query,
     reply::{self, EVENTS, JSON, invalid},
+    warnings::Warnings,
 };
 
 pub(super) struct Call {
@@ -34,6 +35,14 @@ pub(super) struct Call {
     pub(super) has_int_strings: bool,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
+    pub(super) warnings: Warnings,
+}
+
+#[derive(Serialize)]
+struct WithWarning<T> {
+    #[serde(flatten)]
+    document: T,
+    warning: String,
 }
 
 /// JSON lines have no registered media type, and several usual ones.
@@ -128,7 +137,16 @@ impl Call {
 
     fn encode(&self, document: &impl Serialize) -> Bytes {
         let mut text = Vec::new();
-        reply::add_line(&mut text, document, self.has_int_strings);
+        match self.warnings.text() {
+            Some(warning) => {
+                reply::add_line(
+                    &mut text,
+                    &WithWarning { document, warning },
+                    self.has_int_strings,
+                );
+            }
+            None => reply::add_line(&mut text, document, self.has_int_strings),
+        }
         text.into()
     }
 

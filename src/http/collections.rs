@@ -7,7 +7,6 @@ use prkdb_client::{Listing, Ttl, latest::wire};
 use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
-    values,
 };
 use serde::Deserialize;
 
@@ -46,16 +45,14 @@ pub(super) async fn create(call: Call) -> Result {
     }
     let partitions = partitions.map_or(0, NonZeroU32::get);
     let mut settings = wire::CollectionSettings { partitions, ..Default::default() };
-    let warnings = [
-        ttl.as_deref().and_then(values::duration_warning),
-        retention.as_deref().and_then(collections::retention_warning),
-    ];
     let ttl = ttl.as_deref().map(collections::ttl).transpose();
-    if let Some(Ttl::Ms(ms)) = ttl.map_err(|why| invalid(format!("ttl: {why}")))? {
+    let ttl = ttl.map_err(|why| invalid(format!("ttl: {why}")))?;
+    if let Some(Ttl::Ms(ms)) = ttl.map(|ttl| call.warnings.accept(&ttl)) {
         settings.ttl_ms = ms;
     }
     let retention = retention.as_deref().map(collections::retention).transpose();
-    match retention.map_err(|why| invalid(format!("retention: {why}")))? {
+    let retention = retention.map_err(|why| invalid(format!("retention: {why}")))?;
+    match retention.map(|retention| call.warnings.accept(&retention)) {
         Some(RetentionArg::Age(ms)) => settings.retention_ms = ms,
         Some(RetentionArg::Size(bytes)) => settings.retention_bytes = bytes,
         Some(RetentionArg::None) | None => {}
@@ -72,10 +69,7 @@ pub(super) async fn create(call: Call) -> Result {
         ..Default::default()
     };
     let reply = call.client().latest().create(request).await?;
-    let mut document = collections::created(&reply.collection.unwrap_or_default(), reply.changed);
-    if let Some(warning) = warnings.into_iter().flatten().reduce(|a, b| format!("{a}; {b}")) {
-        document.add("warning", warning);
-    }
+    let document = collections::created(&reply.collection.unwrap_or_default(), reply.changed);
     let mut response = call.done(&document);
     if reply.changed {
         *response.status_mut() = StatusCode::CREATED;

@@ -35,6 +35,7 @@ mod records;
 mod reply;
 mod rotation;
 mod routes;
+mod warnings;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -63,6 +64,7 @@ use self::{
     rates::Metered,
     reply::{Error, Result},
     routes::{Found, Route},
+    warnings::Warnings,
 };
 
 /// How often idle clients are closed.
@@ -201,6 +203,7 @@ impl Api {
             query,
             headers: head.headers,
             body,
+            warnings: Warnings::default(),
         };
         if route.method != "GET" && origin.is_abandoned() {
             let message =

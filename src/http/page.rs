@@ -110,11 +110,17 @@ impl<'a> Page<'a> {
                 self.begin_document();
             }
             let next = next.as_ref().map(|next| format!(",\"next\":\"{next}\""));
-            self.text.extend(format!("]{}}}\n", next.unwrap_or_default()).as_bytes());
+            self.text.extend(format!("]{}", next.unwrap_or_default()).as_bytes());
+            if let Some(warning) = self.call.warnings.text().map(serde_json::Value::from) {
+                self.text.extend(format!(",\"warning\":{warning}").as_bytes());
+            }
+            self.text.extend(b"}\n");
         }
         self.text.shrink_to_fit();
         let kind = if self.has_lines { NDJSON } else { JSON };
         let response = reply::bytes(kind, self.call.api.limits.hold(self.text.into())?);
+        let response =
+            if self.has_lines { self.call.warnings.add_header(response) } else { response };
         Ok(match next {
             Some(next) => {
                 reply::with_header(response, HeaderName::from_static("prkdb-next"), &next)

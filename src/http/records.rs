@@ -119,6 +119,7 @@ pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, Strin
             .or_else(|| {
                 Moment::parse(&time.rsplit_once(' ').map(|(at, zone)| format!("{at}+{zone}"))?)
             })
+            .map(|moment| call.warnings.accept(&moment))
             .and_then(|moment| moment.ms(call.api.node.clock().wall_ms(), Zone::Utc))
             .map(Place::TimestampMs)
             .ok_or_else(|| format!("neither earliest, latest nor a time: {FORMS}")),
@@ -228,6 +229,7 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
 pub(super) async fn read(call: Call) -> Result {
     let (selection, mut page) = (Selection::of(&call)?, call.page(RECORDS)?);
     let (wait, preview) = (call.query.read("wait", values::duration)?, selection.preview);
+    let wait = wait.map(|wait| call.warnings.accept(&wait));
     if wait.is_some() {
         call.query
             .only(&["from", "after", "group", "partition", "limit", "preview", "wait"], "wait")?;

@@ -8,7 +8,7 @@ use prkdb_documents::{
     collections::{RetentionArg, ambiguity},
     failure::Failure,
     nearest::nearest,
-    values,
+    values::{self, Parsed},
 };
 use prkdb_types::{
     CollectionName, Retention, SettingsError,
@@ -112,10 +112,7 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
     let mut wanted = Wanted::default();
     for part in entries(file, root.get_ref()) {
         match part.key {
-            "collections" => {
-                wanted.collections = collections(part)?;
-                wanted.warnings = duration_warnings(part)?;
-            }
+            "collections" => wanted.collections = collections(part, &mut wanted.warnings)?,
             "users" => part.table()?.try_for_each(|table| add_user(table, &mut wanted))?,
             "space" => wanted.quotas.extend(spaces(part)?),
             _ => return Err(part.unknown(&["collections", "users", "space"])),
@@ -130,25 +127,6 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
     Ok(wanted)
 }
 
-fn duration_warnings(collections: Entry<'_>) -> Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    for collection in collections.table()? {
-        for setting in collection.table()?.filter(|setting| setting.key != "split_keys") {
-            let items = setting
-                .value
-                .as_array()
-                .into_iter()
-                .flat_map(|items| items.iter().map(Spanned::get_ref));
-            let texts = items.chain([setting.value]).filter_map(DeValue::as_str);
-            for warning in texts.filter_map(values::duration_warning) {
-                warnings
-                    .push(format!("{} of collection '{}': {warning}", setting.key, collection.key));
-            }
-        }
-    }
-    Ok(warnings)
-}
-
 fn entries<'a>(file: &'a File, table: &'a DeTable<'a>) -> std::vec::IntoIter<Entry<'a>> {
     let mut all = Vec::new();
     for (key, value) in table {
@@ -158,7 +136,7 @@ fn entries<'a>(file: &'a File, table: &'a DeTable<'a>) -> std::vec::IntoIter<Ent
     all.into_iter()
 }
 
-fn collections(part: Entry<'_>) -> Result<Vec<Collection>> {
+fn collections(part: Entry<'_>, warnings: &mut Vec<String>) -> Result<Vec<Collection>> {
     let (mut all, mut names) = (Vec::new(), BTreeMap::new());
     for table in part.table()? {
         let wrong = |why| table.file.wrong(table.at, why);
@@ -169,16 +147,19 @@ fn collections(part: Entry<'_>) -> Result<Vec<Collection>> {
         if let Some(other) = names.insert(name.folded(), table.key) {
             return Err(wrong(format!("collection '{name}' differs from '{other}' only in case")));
         }
-        all.push(Collection { name, at: table.at, settings: settings(table)? });
+        all.push(Collection { name, at: table.at, settings: settings(table, warnings)? });
     }
     Ok(all)
 }
 
-fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
+fn settings(table: Entry<'_>, warnings: &mut Vec<String>) -> Result<Vec<(Setting, usize)>> {
     let encoding = table.table()?.find(|entry| entry.key == "key_encoding");
     let encoding = encoding.map(|entry| entry.choice(&[])).transpose()?.unwrap_or(Encoding::Utf8);
     let mut all = Vec::new();
     for entry in table.table()? {
+        let warn = |warning| {
+            warnings.push(format!("{} of collection '{}': {warning}", entry.key, table.key));
+        };
         let setting = match entry.key {
             "partitions" => Setting::Partitions(entry.partitions()?),
             "partitioner" if entry.value.as_str() == Some("client") => Setting::ClientPartitioner,
@@ -199,13 +180,15 @@ fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
             }
             "cleanup" if entry.value.as_str() == Some(NONE) => Setting::Cleanup(None),
             "cleanup" => Setting::Cleanup(Some(entry.choice(&[])?)),
-            "retention" => Setting::Retention(retention(entry)?),
-            "ttl" => Setting::Ttl(match entry.parsed(ttl_or_none)? {
+            "retention" => Setting::Retention(retention(entry, warn)?),
+            "ttl" => Setting::Ttl(match entry.parsed(ttl_or_none)?.report(warn) {
                 Ttl::Ms(ms) => Some(ms),
                 Ttl::Never => None,
             }),
-            "compaction_lag" => Setting::CompactionLag(entry.parsed(milliseconds)?),
-            "tombstone_retention" => Setting::TombstoneRetention(entry.parsed(milliseconds)?),
+            "compaction_lag" => Setting::CompactionLag(entry.parsed(milliseconds)?.report(warn)),
+            "tombstone_retention" => {
+                Setting::TombstoneRetention(entry.parsed(milliseconds)?.report(warn))
+            }
             "kafka" => {
                 add_kafka(entry, "", &mut all)?;
                 continue;
@@ -222,14 +205,15 @@ fn split_key(text: &str, encoding: Encoding) -> std::result::Result<Vec<u8>, Str
     if key.is_empty() { Err("a key must have at least one byte".to_owned()) } else { Ok(key) }
 }
 
-fn milliseconds(text: &str) -> std::result::Result<Option<u64>, String> {
+fn milliseconds(text: &str) -> std::result::Result<Parsed<Option<u64>>, String> {
     if text == NONE {
-        return Ok(None);
+        return Ok(Parsed::plain(None));
     }
-    Ok(Some(u64::try_from(values::duration(text)?.as_millis()).unwrap_or(u64::MAX)))
+    Ok(values::duration(text)?
+        .map(|time| Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))))
 }
 
-fn retention(entry: Entry<'_>) -> Result<Retention> {
+fn retention(entry: Entry<'_>, mut warn: impl FnMut(String)) -> Result<Retention> {
     let limits = entry.each(|text| match (ambiguity(text), text.trim()) {
         (Some(advice), _) => Err(advice),
         // A size with a unit is read as a float, which rounds the largest ones.
@@ -237,6 +221,7 @@ fn retention(entry: Entry<'_>) -> Result<Retention> {
             text.strip_suffix('B').filter(|bytes| bytes.parse::<u64>().is_ok()).unwrap_or(text),
         ),
     })?;
+    let limits: Vec<_> = limits.iter().map(|limit| limit.report(&mut warn)).collect();
     check_retention(&limits)
         .map_err(|_| entry.wrong("expected at most one age and one size, or none"))?;
     let mut retention = Retention::default();

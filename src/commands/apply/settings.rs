@@ -177,7 +177,7 @@ impl Settings {
             colocate: self.colocate,
             durability: DurabilityArg::Sync,
             cleanup: self.cleanup,
-            retention: limits.into_iter().flatten().map(Into::into).collect(),
+            retention: limits.into_iter().flatten().collect(),
             compaction: CompactionArgs {
                 compaction_lag: self.compaction_lag_ms.map(Duration::from_millis),
                 tombstone_retention: self.tombstone_retention_ms.map(Duration::from_millis),

@@ -10,6 +10,7 @@ use crate::support::{
     moment::{Moment, time_text, understood, zone_of},
     output::{Cell, Column, Kind, Listing},
     session::Session,
+    warnings::Warned,
 };
 
 /// How often a check begins again because a sweep has deleted objects under it.
@@ -66,7 +67,7 @@ pub(super) struct VerifyArgs {
     #[command(flatten)]
     source: Source,
     /// Check only the restore points from this time on, and list the periods that can be restored
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = Warned(moment))]
     since: Option<Moment>,
 }
 

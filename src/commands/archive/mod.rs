@@ -8,7 +8,10 @@ mod sync;
 use std::time::Duration;
 
 use prkdb_archive::{Archive, Folder, Location, store::Patience};
-use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
+use prkdb_documents::{
+    failure::{Failure, Result, Stop, without_numbers},
+    values::Parsed,
+};
 use prkdb_types::ErrorCode;
 
 pub(crate) use self::sync::{RestorePointArg, point_before};
@@ -150,7 +153,7 @@ fn patience(session: &Session) -> Patience {
     })
 }
 
-fn moment(text: &str) -> std::result::Result<Moment, String> {
+fn moment(text: &str) -> std::result::Result<Parsed<Moment>, String> {
     Moment::parse(text.strip_prefix('@').unwrap_or(text))
         .ok_or_else(|| format!("not a time; {FORMS}"))
 }

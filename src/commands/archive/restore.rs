@@ -33,6 +33,7 @@ use crate::{
         moment::{Moment, time_text},
         output::{Object, readable_size},
         session::Session,
+        warnings::Warned,
     },
 };
 
@@ -47,7 +48,7 @@ pub(super) struct Args {
     source: Source,
     /// Use the newest restore point at or before this time, such as 2027-01-04T14:03:00Z or -2h [default: the newest
     /// restore point]
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = Warned(moment))]
     at: Option<Moment>,
     /// Directory to create; it must not exist, or must be empty
     #[arg(

@@ -8,13 +8,14 @@ use prkdb_client::{
     wire,
 };
 use prkdb_documents::{
+    cell::{readable_duration, readable_size},
     collections::{RetentionArg, retention, ttl},
     failure::{self, Failure},
-    values,
+    values::{self, Parsed},
 };
 
 use super::CreateArgs;
-use crate::support::input;
+use crate::support::{input, warnings::Warned};
 
 /// Refuses two ages, two sizes, or `none` with another value, instead of silently using the last one.
 ///
@@ -32,14 +33,26 @@ pub(crate) fn check_retention(given: &[RetentionArg]) -> failure::Result {
     Ok(())
 }
 
+/// Describes the retention of a collection, as the end of a confirmation. `500m` looks like a size, but is an age.
+pub(super) fn retention_text(settings: &wire::CollectionSettings) -> String {
+    let age = readable_duration(settings.retention_ms);
+    let size = readable_size(settings.retention_bytes);
+    match (settings.retention_ms, settings.retention_bytes) {
+        (0, 0) => ", no retention".to_owned(),
+        (_, 0) => format!(", retention by age {age}"),
+        (0, _) => format!(", retention by size {size}"),
+        _ => format!(", retention by age {age} and by size {size}"),
+    }
+}
+
 /// Parses an age, a size, or `none`.
-pub(crate) fn retention_or_none(text: &str) -> Result<RetentionArg, String> {
-    if text == "none" { Ok(RetentionArg::None) } else { retention(text) }
+pub(crate) fn retention_or_none(text: &str) -> Result<Parsed<RetentionArg>, String> {
+    if text == "none" { Ok(Parsed::plain(RetentionArg::None)) } else { retention(text) }
 }
 
 /// Parses a time to live, or `none`.
-pub(crate) fn ttl_or_none(text: &str) -> Result<Ttl, String> {
-    if matches!(text, "none" | "never") { Ok(Ttl::Never) } else { ttl(text) }
+pub(crate) fn ttl_or_none(text: &str) -> Result<Parsed<Ttl>, String> {
+    if matches!(text, "none" | "never") { Ok(Parsed::plain(Ttl::Never)) } else { ttl(text) }
 }
 
 /// Partitioner: how a key is mapped to a partition.
@@ -82,10 +95,10 @@ pub(crate) enum CleanupArg {
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompactionArgs {
     /// Minimum age of records before they are compacted, such as 1h [default: 0]
-    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
     pub(crate) compaction_lag: Option<Duration>,
     /// How long compaction keeps a tombstone after it has removed the deleted values [default: 1d]
-    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
     pub(crate) tombstone_retention: Option<Duration>,
 }
 

@@ -15,6 +15,7 @@ use crate::{
         complete,
         output::{Cell, Column, Format, Kind, Listing, Object},
         session::{self, Session},
+        warnings::Warned,
     },
     transaction::warn_open,
 };
@@ -42,7 +43,7 @@ pub(super) struct Args {
     #[arg(add = complete::collections())]
     name: String,
     /// First offset to keep, or @TIME to keep everything from the first record at or after that time
-    #[arg(long, value_name = "latest|OFFSET|@TIME", value_parser = PositionArg::end)]
+    #[arg(long, value_name = "latest|OFFSET|@TIME", value_parser = Warned(PositionArg::end))]
     before: PositionArg,
     /// Truncate only this partition
     #[arg(long, value_name = "P")]

@@ -1,13 +1,14 @@
 //! Entry points for fuzzing the parsers of positions and record formats.
 
+use prkdb_documents::values::Parsed;
 use prkdb_types::RecordView;
 
 use super::{start_at::PositionArg, template::Template};
 
 /// Parses a start and an end position; returns both as text.
 pub fn place(text: &str) -> (Result<String, String>, Result<String, String>) {
-    let shown = |place: PositionArg| format!("{place:?}");
-    (text.parse().map(shown), PositionArg::end(text).map(shown))
+    let shown = |place: Parsed<PositionArg>| format!("{:?}", place.report(drop));
+    (PositionArg::start(text).map(shown), PositionArg::end(text).map(shown))
 }
 
 /// Parses a record format, and formats a record with it: for a file, and for a terminal.

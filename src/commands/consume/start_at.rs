@@ -1,9 +1,7 @@
 //! Positions in partitions, as options name them.
 
-use std::str::FromStr;
-
 use prkdb_client::{StartAt, wire};
-use prkdb_documents::failure::Result;
+use prkdb_documents::{failure::Result, values::Parsed};
 
 use crate::support::{
     moment::{FORMS, Moment, understood, zone_of},
@@ -32,33 +30,28 @@ pub(crate) enum PositionArg {
     Since(Moment),
 }
 
-impl FromStr for PositionArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> std::result::Result<Self, String> {
-        match text {
-            "earliest" => return Ok(Self::At(At::Earliest)),
-            "latest" => return Ok(Self::At(At::Latest)),
-            _ => {}
-        }
+impl PositionArg {
+    /// Parses a start position.
+    pub(crate) fn start(text: &str) -> std::result::Result<Parsed<Self>, String> {
         if let Some(time) = text.strip_prefix('@') {
-            let read = Moment::parse(time).map(Self::Since);
+            let read = Moment::parse(time).map(|moment| moment.map(Self::Since));
             return read.ok_or_else(|| format!("not a time; after the @ {FORMS}"));
         }
-        let offset = text.parse().map(|offset| Self::At(At::Offset(offset)));
-        offset.map_err(|_| "not earliest, latest, OFFSET or @TIME".into())
+        let at = match text {
+            "earliest" => At::Earliest,
+            "latest" => At::Latest,
+            _ => At::Offset(text.parse().map_err(|_| "not earliest, latest, OFFSET or @TIME")?),
+        };
+        Ok(Parsed::plain(Self::At(at)))
     }
-}
 
-impl PositionArg {
     /// Parses an end position, which cannot be `earliest`.
-    pub(crate) fn end(text: &str) -> std::result::Result<Self, String> {
-        match text.parse() {
-            Ok(Self::At(At::Earliest)) | Err(_) if !text.starts_with('@') => {
-                Err("not latest, OFFSET or @TIME".to_owned())
-            }
-            read => read,
+    pub(crate) fn end(text: &str) -> std::result::Result<Parsed<Self>, String> {
+        let read = Self::start(text);
+        if text == "earliest" || (read.is_err() && !text.starts_with('@')) {
+            return Err("not latest, OFFSET or @TIME".to_owned());
         }
+        read
     }
 
     /// Resolves the position, and prints how a time was understood.

@@ -10,6 +10,7 @@ use std::{
     fs,
     io::Read as _,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,7 +18,7 @@ use etcetera::{BaseStrategy as _, base_strategy::Xdg};
 use prkdb_documents::{
     failure::{Failure, Result},
     nearest::suggestion,
-    values,
+    values::{self, Parsed},
 };
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -63,10 +64,10 @@ pub struct Layer {
     pub output: Option<String>,
     /// Time limit of a command; 0 = none.
     #[serde(default, deserialize_with = "duration")]
-    pub timeout: Option<Duration>,
+    pub timeout: Option<Arc<Parsed<Duration>>>,
     /// Time limit for connecting to one address.
     #[serde(default, deserialize_with = "duration")]
-    pub connect_timeout: Option<Duration>,
+    pub connect_timeout: Option<Arc<Parsed<Duration>>>,
     /// Number of retries of an operation.
     #[serde(default)]
     pub retries: Option<u32>,
@@ -255,9 +256,9 @@ pub(crate) fn place(text: &str, position: usize) -> (usize, usize) {
 
 fn duration<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> std::result::Result<Option<Duration>, D::Error> {
+) -> std::result::Result<Option<Arc<Parsed<Duration>>>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    values::duration(&text).map(Some).map_err(D::Error::custom)
+    values::duration(&text).map(|parsed| Some(Arc::new(parsed))).map_err(D::Error::custom)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use prkdb_commands::{
     serve::Args,
-    support::{global::Global, panic},
+    support::{global::Global, panic, stderr::Stderr},
 };
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_node::{Process, security::SecurityConfig};
@@ -37,8 +37,10 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
     let config = config::config(&args)?;
     let refilter = logging::server(args.log_format.unwrap_or_default(), args.log_level.as_deref())?;
     if args.check {
+        args.warnings.iter().for_each(|warning| Stderr::plain().warning(warning));
         return check::run(&config, global);
     }
+    log_warnings(&args);
     if args.exit_with_stdin {
         exit_with_stdin()?;
     }
@@ -82,6 +84,10 @@ fn exit_with_stdin() -> Result {
     Ok(started.map(drop).map_err(|error| Failure::io("start a thread", &error))?)
 }
 
+fn log_warnings(args: &Args) {
+    args.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+}
+
 fn with_file(flags: &Args, file: Option<&Path>) -> Result<Args> {
     match file {
         Some(path) => flags.clone().with_file(path),
@@ -101,6 +107,7 @@ fn reload(
     let read = with_file(flags, file).and_then(|args| {
         let security = config::config(&args)?.security;
         refilter(args.log_level.as_deref())?;
+        log_warnings(&args);
         in_effect.reloaded(args.log_level, security.clone());
         Ok((file.map(Args::file_keys).transpose()?.unwrap_or_default(), security))
     });

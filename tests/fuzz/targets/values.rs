@@ -37,8 +37,9 @@ pub fn run(data: &[u8]) {
             assert_eq!(unescape_before(bytes, &[]), plain);
         }
         2 => {
-            if let Ok(duration) = values::duration(shown) {
-                let again = values::duration(&format!("{}ns", duration.as_nanos()));
+            let parse = |text: &str| values::duration(text).map(|parsed| parsed.report(drop));
+            if let Ok(duration) = parse(shown) {
+                let again = parse(&format!("{}ns", duration.as_nanos()));
                 assert!(duration.as_secs() > 1 << 33 || again == Ok(duration), "{duration:?}");
             }
         }
