@@ -17,8 +17,8 @@ use super::{
     Api, Query, Result,
     clients::Connected,
     cluster::NODE_TIME_MAX,
+    cursor::{self, Cursor},
     page::Page,
-    query,
     reply::{self, EVENTS, JSON, invalid},
     warnings::Warnings,
 };
@@ -172,7 +172,13 @@ impl Call {
         name: fn(&T) -> &str,
         item: fn(&T) -> Object,
     ) -> Result {
-        let after = self.query.base64("after")?.unwrap_or_default();
+        let after = Cursor::of(self)?;
+        if let Some(Cursor { last, must_exist: true }) = &after
+            && !all.iter().any(|one| name(one).as_bytes() == last)
+        {
+            return Err(cursor::refusal());
+        }
+        let after = after.map(|cursor| cursor.last).unwrap_or_default();
         let search = self.query.get::<String>("search")?.unwrap_or_default().to_lowercase();
         all.retain(|one| {
             *name(one).as_bytes() > *after && name(one).to_lowercase().contains(&search)
@@ -181,7 +187,7 @@ impl Call {
         let (mut page, mut last) = (self.page(listing)?, "");
         for one in &all {
             if page.is_full() {
-                return page.finish(Some(query::cursor(last.as_bytes())));
+                return page.finish(Some(cursor::next(self, last.as_bytes())));
             }
             page.add(&item(one));
             last = name(one);

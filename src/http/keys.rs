@@ -17,8 +17,8 @@ use prkdb_node::HttpResponse;
 use super::{
     Call, Result,
     conditions::{Conditions, Expected, tag},
+    cursor::{self, Cursor},
     events::{self, Events},
-    query,
     reply::{self, invalid},
 };
 
@@ -123,7 +123,7 @@ pub(super) async fn list(call: Call) -> Result {
             call.client().watch(watch.initial().after(call.after()?.unwrap_or_default())).await?;
         return events::stream(&call, |events| send_changes(changes, events));
     }
-    let scan = range(&call)?;
+    let scan = range(&call, last_key(&call).await?)?;
     if query.flag("count")? {
         query.only(&["count", "prefix", "from", "to"], "count")?;
         return call
@@ -138,7 +138,7 @@ pub(super) async fn list(call: Call) -> Result {
     let mut rows = call.client().scan(scan.limit(query.limit()? as u64 + 1)).await?;
     while let Some(mut row) = rows.next_row().await? {
         if page.is_full() {
-            return page.finish(last.as_deref().map(query::cursor));
+            return page.finish(last.as_deref().map(|last| cursor::next(&call, last)));
         }
         let size = row.value.len();
         row.value.truncate(preview(&row.value, bytes_max).len());
@@ -152,10 +152,21 @@ pub(super) async fn list(call: Call) -> Result {
     page.finish(None)
 }
 
-fn range(call: &Call) -> Result<Scan> {
+/// Returns the last key of the previous page.
+async fn last_key(call: &Call) -> Result<Option<Vec<u8>>> {
+    let Some(Cursor { last, must_exist }) = Cursor::of(call)? else { return Ok(None) };
+    if must_exist {
+        let only = Scan::new(&call.name).from(last.clone()).to([&last[..], &[0]].concat());
+        if call.client().scan(only.count_only()).await?.finish().await? == 0 {
+            return Err(cursor::refusal());
+        }
+    }
+    Ok(Some(last))
+}
+
+fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {
     let bound = |name| call.query.bytes(name).filter(|key| !key.is_empty());
     let (mut scan, mut from, mut to) = (Scan::new(&call.name), bound("from"), bound("to"));
-    let after = call.query.base64("after")?.filter(|key| !key.is_empty());
     if call.query.flag("reverse")? {
         scan = scan.reverse();
         to = after.into_iter().chain(to).min();

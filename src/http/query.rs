@@ -32,11 +32,6 @@ pub(super) fn text(bytes: Vec<u8>) -> Result<String> {
     })
 }
 
-/// Returns the `next` of a list whose last row has this key or name.
-pub(super) fn cursor(last: &[u8]) -> String {
-    BASE64_URL_SAFE_NO_PAD.encode(last)
-}
-
 impl Query {
     /// Reads a query that may have the parameters in `known`, and `ints`.
     pub(super) fn parse(query: &str, known: &str) -> Result<Self> {

@@ -170,6 +170,11 @@ pub(crate) async fn preview_level(
     require_level(node, level, what).await
 }
 
+/// Returns whether every member understands a feature level. A single node does, even before it has stored that level.
+pub fn supports_level(node: &Node, level: u32) -> bool {
+    node.cluster().has_level(level) || node.is_single().unwrap_or(false)
+}
+
 /// Creates a collection; returns its row, and whether it is new.
 pub async fn create(
     node: &Arc<Node>,

@@ -1,0 +1,76 @@
+//! The `next` of a list of keys or names. It has a prefix and a checksum, so that a key is not mistaken for it.
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use prkdb_node::catalog::supports_level;
+use prkdb_types::crc::crc32c;
+
+use super::{Call, Error, Result, reply::invalid};
+
+/// Below this feature level, a cursor is plain Base64, because the next request may reach an older node.
+const LEVEL_OF_CHECKSUMS: u32 = 9;
+/// Base64 does not contain a dot.
+const PREFIX: &str = "c1.";
+
+/// The key or name after which a list continues.
+pub(super) struct Cursor {
+    pub(super) last: Vec<u8>,
+    /// Set for the plain Base64 of an older version, which is valid only if `last` exists.
+    pub(super) must_exist: bool,
+}
+
+impl Cursor {
+    /// Reads the parameter `after`.
+    pub(super) fn of(call: &Call) -> Result<Option<Self>> {
+        let Some(text) = call.query.bytes("after").filter(|text| !text.is_empty()) else {
+            return Ok(None);
+        };
+        if let Some(last) = decode(&text) {
+            return Ok(Some(Self { last, must_exist: false }));
+        }
+        let last = call.query.base64("after").ok().flatten().filter(|last| !last.is_empty());
+        let must_exist = supports_level(&call.api.node, LEVEL_OF_CHECKSUMS);
+        Ok(Some(Self { last: last.ok_or_else(refusal)?, must_exist }))
+    }
+}
+
+/// Returns the `next` of a list whose last row has this key or name.
+pub(super) fn next(call: &Call, last: &[u8]) -> String {
+    if supports_level(&call.api.node, LEVEL_OF_CHECKSUMS) {
+        encode(last)
+    } else {
+        BASE64_URL_SAFE_NO_PAD.encode(last)
+    }
+}
+
+pub(super) fn refusal() -> Error {
+    invalid("the parameter 'after' is not the 'next' of an earlier page")
+        .hint("pass 'next' unchanged; to start a list of keys at a key, use ?from=KEY")
+        .into()
+}
+
+fn encode(last: &[u8]) -> String {
+    let bytes = [last, &crc32c(last).to_be_bytes()].concat();
+    format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
+}
+
+fn decode(text: &[u8]) -> Option<Vec<u8>> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX.as_bytes())?).ok()?;
+    let (last, checksum) = bytes.split_last_chunk()?;
+    (!last.is_empty() && crc32c(last) == u32::from_be_bytes(*checksum)).then(|| last.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_is_refused_if_truncated_or_changed() {
+        let cursor = encode(b"user\xff0009").into_bytes();
+        assert_eq!(decode(&cursor).unwrap(), b"user\xff0009");
+        for index in 0..cursor.len() {
+            let mut changed = cursor.clone();
+            changed[index] ^= 1;
+            assert_eq!((decode(&cursor[..index]), decode(&changed)), (None, None));
+        }
+    }
+}
