@@ -19,7 +19,7 @@ use tokio::{sync::OnceCell, time::Instant};
 use super::{Error, Result, append::Writers, limits::WINDOW_BYTES, reply::TRY_AGAIN};
 
 const CLIENTS_MAX: usize = 256;
-pub(super) const IDLE_MAX: Duration = Duration::from_mins(2);
+const IDLE_MAX: Duration = Duration::from_mins(2);
 
 pub(super) struct Connected {
     pub(super) client: Client,
@@ -95,8 +95,8 @@ impl Clients {
         connected
     }
 
-    pub(super) fn close_idle(&self, idle: Duration) {
-        self.known().retain(|_, slot| slot.used.elapsed() < idle);
+    pub(super) fn close_idle(&self) {
+        self.known().retain(|_, slot| slot.used.elapsed() < IDLE_MAX);
     }
 }
 

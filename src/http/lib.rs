@@ -53,7 +53,7 @@ use prkdb_node::{
     security::{Credential, Origin, Users},
 };
 use prkdb_types::ErrorCode;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -90,13 +90,13 @@ pub fn start(settings: Settings, port: &Port) -> Arc<dyn HttpApi> {
     }
     let (clients, limits) = (Clients::new(grpc), Limits::new(Arc::clone(&node)));
     let api = Arc::new(Api { node, settings, clients, limits, stop });
-    let kept = Arc::clone(&api);
+    // The remaining clients are closed with the API, after its last request.
+    let weak = Arc::downgrade(&api);
     tokio::spawn(async move {
         loop {
-            kept.clients.close_idle(clients::IDLE_MAX);
-            if timeout(STEP, kept.stop.cancelled()).await.is_ok() {
-                return kept.clients.close_idle(Duration::ZERO);
-            }
+            sleep(STEP).await;
+            let Some(api) = weak.upgrade() else { return };
+            api.clients.close_idle();
         }
     });
     api
@@ -220,7 +220,7 @@ impl Api {
         };
         let has_body = head.method != Method::HEAD && response.status() != StatusCode::NOT_MODIFIED;
         Ok(match metered.filter(|_| has_body) {
-            Some(metered) => metered.charge_answer(response),
+            Some(metered) => metered.charge_answer(response, &self.stop),
             None => response,
         })
     }

@@ -12,6 +12,7 @@ use prkdb_node::{
     quotas::{Client, Direction, REQUEST_BYTES_MIN},
 };
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::{Result, events::with_comments, limits::Limits, routes::Route};
 
@@ -71,8 +72,12 @@ impl Metered {
         }
     }
 
-    /// Charges the answer to a read. A stream of events is held back while the caller has a debt.
-    pub(super) fn charge_answer(self, response: HttpResponse) -> HttpResponse {
+    /// Charges the answer to a read. A stream of events is held back while the caller has a debt, but not beyond `stop`.
+    pub(super) fn charge_answer(
+        self,
+        response: HttpResponse,
+        stop: &CancellationToken,
+    ) -> HttpResponse {
         if self.direction == Direction::Write {
             return response;
         }
@@ -94,7 +99,8 @@ impl Metered {
                     frame
                 }
             });
-            StreamBody::new(with_comments(frames)).boxed_unsync()
+            let frames = with_comments(frames).take_until(stop.clone().cancelled_owned());
+            StreamBody::new(frames).boxed_unsync()
         })
     }
 }

@@ -1,11 +1,21 @@
 //! The connections of the HTTP port: their number, and how long they may be idle.
 
-use std::{collections::VecDeque, convert::Infallible, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::{
     Request,
-    body::Incoming,
+    body::{Body as _, Incoming},
     header::{CONNECTION, HeaderName, HeaderValue},
     server::conn::http1,
     service::service_fn,
@@ -15,10 +25,9 @@ use prkdb_driver::signal::lock;
 use tokio::{
     net::TcpStream,
     task::{AbortHandle, JoinSet},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
 
 use super::{
     Port,
@@ -40,8 +49,6 @@ const KEEP_ALIVE: (HeaderName, HeaderValue) =
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// A connection is closed when its client has taken nothing for this long. It is longer than any call.
 const STALL_TIME_MAX: Duration = Duration::from_secs(90);
-/// Requests that have begun when the server stops have this long to end.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// When a connection last made progress. Each request in progress holds a clone of the sender.
@@ -73,10 +80,8 @@ pub async fn serve(port: Port, api: Option<Arc<dyn HttpApi>>) {
             answer(Arc::clone(&node), api.clone(), stream, Arc::clone(&progress), stop.clone());
         oldest_first.push_back((connections.spawn(served), progress));
     }
-    let ending = async { while connections.join_next().await.is_some() {} };
-    if timeout(STOP_TIMEOUT, ending).await.is_err() {
-        debug!("http connections were open when the server stopped");
-    }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
 }
 
 /// Answers the requests of a connection.
@@ -87,7 +92,9 @@ async fn answer(
     progress: Arc<Progress>,
     stop: CancellationToken,
 ) {
-    let Ok((stream, origin)) = node.security().accept(tcp, &[b"http/1.1"]).await else { return };
+    let accepting = node.security().accept(tcp, &[b"http/1.1"]);
+    let Some(Ok((stream, origin))) = stop.run_until_cancelled(accepting).await else { return };
+    let is_event_stream = &AtomicBool::new(false);
     let latest = progress.subscribe();
     let mut first_head = pin!(sleep(FIRST_HEAD_TIME_MAX));
     let has_request = || latest.has_changed().unwrap_or(true);
@@ -99,9 +106,11 @@ async fn answer(
         let (node, api, origin) = (Arc::clone(&node), api.clone(), Arc::clone(&origin));
         let progress = Progress::clone(&progress);
         progress.send_replace(Instant::now());
+        is_event_stream.store(false, Relaxed);
         async move {
             let mut response = respond(&node, api, origin, request).await;
             *lock(&write_start) = None;
+            is_event_stream.store(response.body().size_hint().exact().is_none(), Relaxed);
             if !response.headers().contains_key(CONNECTION) {
                 response.headers_mut().extend([KEEP_ALIVE]);
             }
@@ -123,6 +132,8 @@ async fn answer(
     loop {
         let Some(left) = STALL_TIME_MAX.checked_sub(latest.borrow().elapsed()) else { return };
         tokio::select! {
+            // A request that has already arrived begins before the stop is noticed.
+            biased;
             _ = &mut served => return,
             () = &mut first_head, if !has_request() => if !has_request() { return },
             () = sleep(left) => {}
@@ -130,5 +141,7 @@ async fn answer(
         }
     }
     served.as_mut().graceful_shutdown();
-    let _closed = served.await;
+    // An event stream has ended by now. A client that does not read it must not delay the stop.
+    let _closed =
+        if is_event_stream.load(Relaxed) { served.now_or_never() } else { Some(served.await) };
 }

@@ -1,9 +1,10 @@
 //! The ports of a node. The node binds them, and the layer above says what listens at each.
 
-use std::{fmt, net::SocketAddr, pin::Pin, sync::Arc};
+use std::{fmt, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use crate::{Config, Node, NodeError, config::HttpListen};
 
@@ -75,26 +76,58 @@ impl Sockets {
     }
 
     /// Starts a task for each socket.
-    pub(super) fn serve(
-        self,
-        node: &Arc<Node>,
-        listeners: Listeners,
-        stop: &CancellationToken,
-    ) -> JoinSet<Result<(), NodeError>> {
+    pub(super) fn serve(self, node: &Arc<Node>, listeners: Listeners) -> Serving {
         let grpc = self.grpc.1;
-        let mut tasks = JoinSet::new();
-        let kafka = self.kafka.into_iter().map(Some).zip((0..).map(listeners.kafka));
-        let others = [(Some(self.grpc), listeners.grpc), (self.http, listeners.http)];
-        for (bound, Listener(serve)) in others.into_iter().chain(kafka) {
-            if let Some((socket, _)) = bound {
-                tasks.spawn(serve(Port {
-                    node: Arc::clone(node),
-                    socket,
-                    grpc,
-                    stop: stop.clone(),
-                }));
-            }
+        let start = |group: &mut ListenerGroup, (socket, _), Listener(serve)| {
+            let stop = group.stop.clone();
+            group.tasks.spawn(serve(Port { node: Arc::clone(node), socket, grpc, stop }));
+        };
+        let mut serving = Serving::default();
+        start(&mut serving.others, self.grpc, listeners.grpc);
+        if let Some(bound) = self.http {
+            start(&mut serving.http, bound, listeners.http);
         }
-        tasks
+        for (number, bound) in self.kafka.into_iter().enumerate() {
+            start(&mut serving.others, bound, (listeners.kafka)(number));
+        }
+        serving
+    }
+}
+
+/// The running listeners of a node.
+#[derive(Default)]
+pub(super) struct Serving {
+    /// Stops first, because the HTTP API is a gRPC client of its own node.
+    pub(super) http: ListenerGroup,
+    pub(super) others: ListenerGroup,
+}
+
+/// Listeners that stop together. Dropping them skips the drain, because a node that fails must acknowledge nothing more.
+#[derive(Default)]
+pub(super) struct ListenerGroup {
+    stop: CancellationToken,
+    tasks: JoinSet<Result<(), NodeError>>,
+}
+
+impl ListenerGroup {
+    /// Stops accepting requests, and gives the open requests some time to finish.
+    pub(super) async fn drain(mut self, limit: Duration) {
+        self.stop.cancel();
+        let drained = async {
+            while let Some(ended) = self.tasks.join_next().await {
+                if let Ok(Err(error)) = ended {
+                    warn!(%error, "the server ended with an error");
+                }
+            }
+        };
+        if timeout(limit, drained).await.is_err() {
+            warn!(?limit, "closing connections with unfinished calls");
+        }
+    }
+}
+
+impl Drop for ListenerGroup {
+    fn drop(&mut self) {
+        self.stop.cancel();
     }
 }

@@ -6,15 +6,15 @@ use prkdb_storage::dir::{DataDir, DirError, ReplicaDir};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     signal::unix::SignalKind,
-    task::JoinSet,
+    time::Instant,
 };
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::{
     boot::{self, Booted},
     directory,
-    listeners::{Listeners, Sockets},
+    listeners::{Listeners, Serving, Sockets},
     machine, open, readiness,
     signals::{Reload, Signals, dump_on_signal, exit_at_once, listen, reload_on_signal},
     truncated,
@@ -26,6 +26,9 @@ use crate::{
     fatal::Fatal,
     security::{SecurityConfig, check_key, upkeep},
 };
+
+/// The later phases of a shutdown get this much time, even if HTTP has used the whole timeout.
+const STOP_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// The announcement of a ready node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,10 +163,7 @@ async fn live(
         AbortOnDropHandle::new(tokio::spawn(crate::metrics::History::keep(Arc::clone(&node))));
     let reloads = tokio::spawn(reload_on_signal(Arc::clone(&node), on_reload, hangup));
     node.cluster().advertise_kafka(&all_kafka);
-    let stop_listening = CancellationToken::new();
-    // A node that ends early must acknowledge nothing more, so it skips the drain.
-    let _stop_on_return = stop_listening.clone().drop_guard();
-    let listening = sockets.serve(&node, listeners, &stop_listening);
+    let serving = sockets.serve(&node, listeners);
     let dumps = tokio::spawn(dump_on_signal(Arc::clone(&node), dump));
     let fatal = Fatal::default();
     let (fenced, ender) = (Arc::clone(&node), fatal.clone());
@@ -193,7 +193,7 @@ async fn live(
     on_stopping();
     dumps.abort();
     reloads.abort();
-    let stopping = stop(&node, &stop_listening, listening, booted);
+    let stopping = stop(&node, serving, booted);
     tokio::select! {
         stopped = stopping => match fatal.take() {
             Some(error) => Err(error),
@@ -273,13 +273,12 @@ pub(crate) async fn boot(
 }
 
 /// Finishes open requests, writes pending entries, and closes.
-async fn stop(
-    node: &Arc<Node>,
-    stop_listening: &CancellationToken,
-    mut listening: JoinSet<Result<(), NodeError>>,
-    booted: Booted,
-) -> Result<(), NodeError> {
+async fn stop(node: &Arc<Node>, serving: Serving, booted: Booted) -> Result<(), NodeError> {
     info!("stopping");
+    let limit = node.config().shutdown_timeout;
+    let began = Instant::now();
+    serving.http.drain(limit).await;
+    let time_left = limit.saturating_sub(began.elapsed()).max(STOP_TIME_MIN);
     // Other nodes go on taking writes. A single node takes its point after the last one.
     let is_alone = node.is_alone();
     if is_alone {
@@ -289,26 +288,13 @@ async fn stop(
     }
     cluster::leave(node).await;
     node.enter(Phase::Stopping);
-    let limit = node.config().shutdown_timeout;
-    stop_listening.cancel();
-    let drained = async {
-        while let Some(ended) = listening.join_next().await {
-            if let Ok(Err(error)) = ended {
-                warn!(%error, "the server ended with an error");
-            }
-        }
-    };
-    // A call that does not end delays no other writes: those are finished next.
-    if tokio::time::timeout(limit, drained).await.is_err() {
-        warn!(?limit, "closing connections with unfinished calls");
-        listening.abort_all();
-    }
+    serving.others.drain(time_left).await;
     if is_alone {
         crate::archive::take_last_point(node).await;
     }
     let _late = tokio::time::timeout(limit, upkeep::mark_if_secured(node)).await;
     let _late = tokio::time::timeout(limit, upkeep::write_audit_log(node)).await;
-    if tokio::time::timeout(limit.max(Duration::from_secs(1)), booted.stop()).await.is_err() {
+    if tokio::time::timeout(limit.max(STOP_TIME_MIN), booted.stop()).await.is_err() {
         return Err(NodeError::ShutdownTimeout { limit });
     }
     info!("stopped");
