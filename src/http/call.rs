@@ -19,6 +19,7 @@ use super::{
     cluster::NODE_TIME_MAX,
     cursor::{self, Cursor},
     page::Page,
+    pool::Ticket,
     reply::{self, EVENTS, JSON, invalid},
     warnings::Warnings,
 };
@@ -26,6 +27,7 @@ use super::{
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
     pub(super) caller: Caller,
+    pub(super) ticket: Arc<Ticket>,
     pub(super) connected: Arc<Connected>,
     /// The collection or the group in the path.
     pub(super) name: String,

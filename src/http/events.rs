@@ -88,8 +88,10 @@ pub(super) fn stream<F>(call: &Call, send: impl FnOnce(Events) -> F) -> Result
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
-    let (place, stop) = (call.api.limits.stream()?, call.api.stop.clone());
-    let node = Arc::clone(&call.api.node);
+    let api = Arc::clone(&call.api);
+    let ticket = Arc::clone(&call.ticket);
+    let place = api.limits.take(&api.limits.streams, &ticket)?;
+    ticket.begin_waiting();
     let (chunks, received) = mpsc::channel(1);
     let sending = send(Events {
         text: Vec::new(),
@@ -100,10 +102,11 @@ where
         let sending = async {
             tokio::select! {
                 sent = sending => sent,
-                failure = cut_off(&node) => Err(failure.into()),
+                failure = cut_off(&api.node) => Err(failure.into()),
+                limit = ticket.ended() => Err(api.limits.refusal_of_ended(limit)),
             }
         };
-        if let Some(Err(error)) = stop.run_until_cancelled(sending).await {
+        if let Some(Err(error)) = api.stop.run_until_cancelled(sending).await {
             let mut text = b"event: error\ndata: ".to_vec();
             reply::add_line(&mut text, &error.failure.to_json(), false);
             text.push(b'\n');

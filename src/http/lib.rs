@@ -30,6 +30,7 @@ mod identity;
 mod keys;
 mod limits;
 mod page;
+mod pool;
 mod query;
 mod rates;
 mod records;
@@ -61,6 +62,7 @@ use self::{
     clients::Clients,
     identity::CollectionId,
     limits::{CALL_TIME_MAX, Limits},
+    pool::{Owner, Ticket},
     query::Query,
     rates::Metered,
     reply::{Error, Result},
@@ -164,30 +166,30 @@ impl Api {
         parts: &[String],
         request: Request<Incoming>,
     ) -> Result {
-        let _place = self.limits.call()?;
         let (head, body) = request.into_parts();
         let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
         let name = format!("{} {}", route.method, route.path);
-        let length = body.size_hint().lower();
-        let admitted: Result<_> = async {
-            let caller = Users::identify(&self.node, origin, credential, &name).await?;
-            let client = Client::of_http(&self.node, &caller);
-            client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
-            let metered = Metered::of(&self.node, client, route, length);
-            if let Some(metered) = &metered {
-                metered.take_turn(&self.limits).await?;
-            }
-            Ok((caller, metered))
-        }
-        .await;
-        let (caller, metered) = match admitted {
-            Ok(admitted) => admitted,
+        let caller = match Users::identify(&self.node, origin, credential, &name).await {
+            Ok(caller) => caller,
             Err(refusal) => {
                 limits::discard(&head.headers, body).await;
-                return Err(refusal);
+                return Err(refusal.into());
             }
         };
-        let (body, _room) = self.limits.read(&head.headers, body).await?;
+        let limits = &self.limits;
+        let ticket =
+            Ticket::new(Owner::of(&caller), head.extensions.get().cloned().unwrap_or_default());
+        let _place = limits.take(&limits.calls, &ticket)?;
+        let client = Client::of_http(&self.node, &caller);
+        client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
+        let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
+        if let Some(metered) = &metered
+            && let Err(refusal) = metered.take_turn(limits, &ticket).await
+        {
+            let _ended = ticket.wait(limits::discard(&head.headers, body)).await;
+            return Err(refusal);
+        }
+        let (body, _room) = limits.wait(&ticket, limits.read(&head.headers, body)).await??;
         if let Some(metered) = &metered {
             metered.charge_body(body.len());
         }
@@ -201,6 +203,7 @@ impl Api {
             key: parts.get(1).map(|key| query::decode(key)).transpose()?,
             connected: self.clients.get(&self.node, &caller).await?,
             caller,
+            ticket,
             query,
             headers: head.headers,
             body,

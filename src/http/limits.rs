@@ -22,6 +22,7 @@ use tokio::{
 
 use super::{
     Error, Result,
+    pool::{Limit, Place, Pool, Ticket},
     reply::{TRY_AGAIN, invalid},
 };
 
@@ -51,10 +52,10 @@ const LARGE_ANSWER_BYTES: usize = 64 << 10;
 
 pub(super) struct Limits {
     node: Arc<Node>,
-    calls: Arc<Semaphore>,
-    waiting_calls: Arc<Semaphore>,
-    polls: Arc<Semaphore>,
-    streams: Arc<Semaphore>,
+    pub(super) calls: Arc<Pool>,
+    pub(super) waiting_calls: Arc<Pool>,
+    pub(super) polls: Arc<Pool>,
+    pub(super) streams: Arc<Pool>,
     pages: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
@@ -73,41 +74,40 @@ impl AsRef<[u8]> for Held {
 
 impl Limits {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        let [calls, waiting_calls, polls, streams, pages, bytes] =
-            [CALLS_MAX, WAITING_CALLS_MAX, POLLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX / 2]
-                .map(|count| Arc::new(Semaphore::new(count)));
-        Self { node, calls, waiting_calls, polls, streams, pages, bytes }
+        let connections = |size, unit| Pool::new(size, unit, names::HTTP_CONNECTIONS);
+        Self {
+            node,
+            calls: connections(CALLS_MAX, "requests"),
+            waiting_calls: connections(
+                WAITING_CALLS_MAX,
+                "requests that wait for a rate or a record",
+            ),
+            polls: connections(POLLS_MAX, "requests that wait for a record"),
+            streams: Pool::new(STREAMS_MAX, "event streams", names::HTTP_STREAMS),
+            pages: Arc::new(Semaphore::new(PAGES_MAX)),
+            bytes: Arc::new(Semaphore::new(BYTES_MAX / 2)),
+        }
     }
 
-    pub(super) fn call(&self) -> Result<OwnedSemaphorePermit> {
-        self.take(&self.calls, 1, (CALLS_MAX, "requests", names::HTTP_CONNECTIONS))
+    /// Gives a request a place in one of the pools.
+    pub(super) fn take(&self, pool: &Arc<Pool>, ticket: &Arc<Ticket>) -> Result<Place> {
+        pool.take(ticket).map_err(|limit| self.refusal(limit))
     }
 
-    pub(super) fn waiting_call(&self) -> Result<OwnedSemaphorePermit> {
-        let limit = (
-            WAITING_CALLS_MAX,
-            "requests that wait for a rate or a record",
-            names::HTTP_CONNECTIONS,
-        );
-        self.take(&self.waiting_calls, 1, limit)
-    }
-
-    pub(super) fn poll(&self) -> Result<OwnedSemaphorePermit> {
-        self.take(
-            &self.polls,
-            1,
-            (POLLS_MAX, "requests that wait for a record", names::HTTP_CONNECTIONS),
-        )
-    }
-
-    pub(super) fn stream(&self) -> Result<OwnedSemaphorePermit> {
-        self.take(&self.streams, 1, (STREAMS_MAX, "event streams", names::HTTP_STREAMS))
+    /// As [`Ticket::wait`], and refuses a request that was ended.
+    pub(super) async fn wait<T>(
+        &self,
+        ticket: &Ticket,
+        future: impl Future<Output = T>,
+    ) -> Result<T> {
+        ticket.wait(future).await.map_err(|limit| self.refusal_of_ended(limit))
     }
 
     /// Waits for the room to read a page.
-    pub(super) async fn page(&self) -> Result<OwnedSemaphorePermit> {
-        let waited = timeout(PAGE_WAIT_MAX, Arc::clone(&self.pages).acquire_owned()).await;
-        let limit = (PAGES_MAX, "pages", names::HTTP_BYTES);
+    pub(super) async fn page(&self, ticket: &Ticket) -> Result<OwnedSemaphorePermit> {
+        let free = timeout(PAGE_WAIT_MAX, Arc::clone(&self.pages).acquire_owned());
+        let waited = self.wait(ticket, free).await?;
+        let limit = Limit { size: PAGES_MAX, unit: "pages", name: names::HTTP_BYTES };
         waited.ok().and_then(std::result::Result::ok).ok_or_else(|| self.refusal(limit))
     }
 
@@ -117,22 +117,21 @@ impl Limits {
     }
 
     fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
-        self.take(&self.bytes, bytes, (BYTES_MAX, "bytes", names::HTTP_BYTES))
+        let limit = Limit { size: BYTES_MAX, unit: "bytes", name: names::HTTP_BYTES };
+        let count = u32::try_from(bytes).unwrap_or(u32::MAX);
+        Arc::clone(&self.bytes).try_acquire_many_owned(count).map_err(|_| self.refusal(limit))
     }
 
-    fn take(
-        &self,
-        from: &Arc<Semaphore>,
-        count: usize,
-        limit: (usize, &str, &'static str),
-    ) -> Result<OwnedSemaphorePermit> {
-        let count = u32::try_from(count).unwrap_or(u32::MAX);
-        Arc::clone(from).try_acquire_many_owned(count).map_err(|_| self.refusal(limit))
+    pub(super) fn refusal_of_ended(&self, limit: Limit) -> Error {
+        self.refusal(limit)
+            .failure
+            .context("the request was ended so that another user gets their share")
+            .into()
     }
 
-    fn refusal(&self, (limit, unit, name): (usize, &str, &'static str)) -> Error {
+    fn refusal(&self, Limit { size, unit, name }: Limit) -> Error {
         self.node.metrics().limit(name);
-        let message = format!("the node serves at most {limit} {unit} at a time ({name})");
+        let message = format!("the node serves at most {size} {unit} at a time ({name})");
         Failure::of(ErrorCode::Overloaded, message).hint(TRY_AGAIN).into()
     }
 

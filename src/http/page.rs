@@ -45,7 +45,7 @@ impl<'a> Page<'a> {
     /// Waits until the node has memory for a whole page.
     pub(super) async fn reserve(&mut self) -> Result<()> {
         if self.room.is_none() {
-            self.room = Some(self.call.api.limits.page().await?);
+            self.room = Some(self.call.api.limits.page(&self.call.ticket).await?);
         }
         self.fit_to_rate();
         Ok(())

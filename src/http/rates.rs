@@ -14,7 +14,7 @@ use prkdb_node::{
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Result, events::with_comments, limits::Limits, routes::Route};
+use super::{Result, events::with_comments, limits::Limits, pool::Ticket, routes::Route};
 
 /// How long a request waits for its user's rate: half of the time of a call.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -54,15 +54,15 @@ impl Metered {
     }
 
     /// Waits until the caller has no debt, and charges what the request announces.
-    pub(super) async fn take_turn(&self, limits: &Limits) -> Result<()> {
+    pub(super) async fn take_turn(&self, limits: &Limits, ticket: &Arc<Ticket>) -> Result<()> {
         let (sizes, deadline) = ((self.announced, WAITING_BYTES), Some(Instant::now() + WAIT_MAX));
         let mut turn =
             pin!(self.client.wait_and_charge(&self.node, self.direction, sizes, deadline));
         if let Some(result) = turn.as_mut().now_or_never() {
             return Ok(result?);
         }
-        let _permit = limits.waiting_call()?;
-        Ok(turn.await?)
+        let _place = limits.take(&limits.waiting_calls, ticket)?;
+        Ok(limits.wait(ticket, turn).await??)
     }
 
     /// Charges the part of a body that was not announced.

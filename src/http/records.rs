@@ -258,11 +258,7 @@ pub(super) async fn read(call: Call) -> Result {
     fill(&call, &mut position, ends, &selection, &mut page).await?;
     if let Some(wait) = wait.filter(|_| page.is_empty()) {
         page.release();
-        let _permits = (call.api.limits.poll()?, call.api.limits.waiting_call()?);
-        let mut consumer = position.follow(&call).await?;
-        let first = timeout(wait.min(WAIT_MAX), consumer.next_batch());
-        let first = call.api.stop.run_until_cancelled(first).await;
-        if let Some(batch) = first.and_then(std::result::Result::ok).transpose()?.flatten() {
+        if let Some((batch, consumer)) = long_poll(&call, &position, wait).await? {
             if !position.0.contains_key(&batch.partition) {
                 // Several partitions may have been added, and the next position must have them all.
                 drop((batch, consumer));
@@ -281,6 +277,24 @@ pub(super) async fn read(call: Call) -> Result {
         }
     }
     page.finish(Some(position.to_string()))
+}
+
+/// Waits for the first batch after a position. Returns `None` after `wait`, if the node stops, or if the request is ended.
+async fn long_poll(
+    call: &Call,
+    position: &Position,
+    wait: Duration,
+) -> Result<Option<(FetchedBatch, Consumer)>> {
+    let limits = &call.api.limits;
+    let _poll = limits.take(&limits.polls, &call.ticket)?;
+    let _waiting = limits.take(&limits.waiting_calls, &call.ticket)?;
+    let first = Box::pin(async {
+        let mut consumer = position.follow(call).await?;
+        let batch = timeout(wait.min(WAIT_MAX), consumer.next_batch()).await.unwrap_or(Ok(None))?;
+        Ok(batch.map(|batch| (batch, consumer)))
+    });
+    let waited = limits.wait(&call.ticket, call.api.stop.run_until_cancelled(first)).await;
+    waited.ok().flatten().unwrap_or(Ok(None))
 }
 
 /// Adds the records before some offsets to a page, until it is full.

@@ -85,8 +85,8 @@ pub use raft::log_filter;
 #[doc(hidden)]
 pub use raft::simulation;
 pub use server::{
-    Checked, CheckedLog, HttpApi, HttpBody, HttpResponse, Listener, Listeners, Port, Process,
-    Ready, Services, Stopped, check, check_fence, owner, run, serve_grpc, serve_http,
+    Checked, CheckedLog, HttpAdmission, HttpApi, HttpBody, HttpResponse, Listener, Listeners, Port,
+    Process, Ready, Services, Stopped, check, check_fence, owner, run, serve_grpc, serve_http,
 };
 
 /// The version of this program.

@@ -1,6 +1,13 @@
 //! The paths that every node serves over HTTP: `/livez`, `/readyz`, `/metrics` and `/version`. Others go to the API.
 
-use std::{convert::Infallible, pin::Pin, sync::Arc};
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 use hyper::{
@@ -28,6 +35,23 @@ const OLDER_METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub type HttpBody = UnsyncBoxBody<Bytes, Infallible>;
 /// A response.
 pub type HttpResponse = Response<HttpBody>;
+
+/// Whether the API has admitted the current request of a connection. Each request has this as an extension.
+///
+/// The API admits fewer requests than there are connections, so a full listener can close one of the others.
+#[derive(Clone, Debug, Default)]
+pub struct HttpAdmission(Arc<AtomicBool>);
+
+impl HttpAdmission {
+    /// Records whether the request counts towards the limits of the API.
+    pub fn set(&self, is_admitted: bool) {
+        self.0.store(is_admitted, Relaxed);
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.0.load(Relaxed)
+    }
+}
 
 /// Answers all other paths. The layer above the node provides it.
 pub trait HttpApi: Send + Sync {

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Port,
     half_close::{HalfClose, WriteStart},
-    http::{HttpApi, respond},
+    http::{HttpAdmission, HttpApi, respond},
 };
 use crate::{
     Node,
@@ -58,7 +58,7 @@ type Progress = tokio::sync::watch::Sender<Instant>;
 pub async fn serve(port: Port, api: Option<Arc<dyn HttpApi>>) {
     let Port { node, socket: listener, stop, .. } = port;
     let mut connections = JoinSet::new();
-    let mut oldest_first: VecDeque<(AbortHandle, Arc<Progress>)> = VecDeque::new();
+    let mut oldest_first: VecDeque<(AbortHandle, Arc<Progress>, HttpAdmission)> = VecDeque::new();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         while connections.try_join_next().is_some() {}
         let Ok((stream, _)) = accepted else {
@@ -66,19 +66,29 @@ pub async fn serve(port: Port, api: Option<Arc<dyn HttpApi>>) {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        oldest_first.retain(|(connection, _)| !connection.is_finished());
+        oldest_first.retain(|(connection, ..)| !connection.is_finished());
         if oldest_first.len() == HTTP_CONNECTIONS_MAX {
             node.metrics().limit(names::HTTP_CONNECTIONS);
-            // The API serves fewer requests at a time than there are connections, so one is idle.
-            let idle = oldest_first.iter().position(|(_, progress)| progress.sender_count() == 1);
-            if let Some((connection, _)) = oldest_first.remove(idle.unwrap_or(0)) {
+            let idle =
+                oldest_first.iter().position(|(_, progress, _)| progress.sender_count() == 1);
+            let not_admitted =
+                || oldest_first.iter().position(|(.., admission)| !admission.is_set());
+            let closed = idle.or_else(not_admitted);
+            if let Some((connection, ..)) = oldest_first.remove(closed.unwrap_or(0)) {
                 connection.abort();
             }
         }
         let progress = Arc::new(Progress::new(Instant::now()));
-        let served =
-            answer(Arc::clone(&node), api.clone(), stream, Arc::clone(&progress), stop.clone());
-        oldest_first.push_back((connections.spawn(served), progress));
+        let admission = HttpAdmission::default();
+        let served = answer(
+            Arc::clone(&node),
+            api.clone(),
+            stream,
+            Arc::clone(&progress),
+            admission.clone(),
+            stop.clone(),
+        );
+        oldest_first.push_back((connections.spawn(served), progress, admission));
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
@@ -90,6 +100,7 @@ async fn answer(
     api: Option<Arc<dyn HttpApi>>,
     tcp: TcpStream,
     progress: Arc<Progress>,
+    admission: HttpAdmission,
     stop: CancellationToken,
 ) {
     let accepting = node.security().accept(tcp, &[b"http/1.1"]);
@@ -100,7 +111,9 @@ async fn answer(
     let has_request = || latest.has_changed().unwrap_or(true);
     let write_start = WriteStart::default();
     let stream = HalfClose::new(stream, Arc::clone(&write_start));
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        admission.set(false);
+        request.extensions_mut().insert(admission.clone());
         let write_start = Arc::clone(&write_start);
         *lock(&write_start) = (!request.method().is_safe()).then(Instant::now);
         let (node, api, origin) = (Arc::clone(&node), api.clone(), Arc::clone(&origin));

@@ -24,7 +24,7 @@ mod truncated;
 pub use check::{Checked, CheckedLog, check, check_fence};
 pub use directory::owner;
 pub use grpc::{Services, serve as serve_grpc};
-pub use http::{HttpApi, HttpBody, HttpResponse};
+pub use http::{HttpAdmission, HttpApi, HttpBody, HttpResponse};
 pub use http_connections::serve as serve_http;
 pub use listeners::{Listener, Listeners, Port};
 pub(super) use run::boot;
