@@ -84,6 +84,15 @@ impl Access for AccessService {
         context.answer(Method::RevokeToken, reply).await
     }
 
+    async fn create_session(
+        &self,
+        request: Request<v1::CreateSessionRequest>,
+    ) -> Result<Response<v1::CreateTokenReply>, Status> {
+        let context = self.0.of(&request);
+        let reply = Box::pin(users::create_session(&context));
+        context.answer(Method::CreateSession, reply).await
+    }
+
     async fn set_quota(
         &self,
         request: Request<v1::SetQuotaRequest>,

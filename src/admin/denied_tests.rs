@@ -28,6 +28,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Access/ListTokens", &["administer cluster"]),
     ("Access/CreateToken", &["administer cluster"]),
     ("Access/RevokeToken", &["administer cluster"]),
+    ("Access/CreateSession", &["observe cluster"]),
     ("Access/SetQuota", &["administer cluster"]),
     ("Access/ListQuotas", &["observe cluster"]),
     ("Access/ListClients", &["observe cluster"]),

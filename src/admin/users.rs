@@ -5,6 +5,7 @@ use prkdb_node::{
     outcome::Failure,
     security::{
         Action, Principal, Proof, Resource, TokenRow, UserRow, Users, no_credentials, random,
+        sessions,
     },
 };
 use prkdb_proto::v1;
@@ -25,6 +26,11 @@ fn admit(context: &Context, owner: Option<&str>) -> Result<Fingerprint, Failure>
     let is_owner = owner.is_some() && owner == own_name(context);
     let action = if is_owner { Action::Observe } else { Action::Administer };
     context.authorise(action, Resource::Cluster)?;
+    authority(context)
+}
+
+/// Returns the fingerprint for new tokens, unless the node does not have a key or the caller is anonymous.
+fn authority(context: &Context) -> Result<Fingerprint, Failure> {
     let keys = context.node.security().keys().ok_or_else(|| {
         invalid("this node has no users: it runs without --cluster-key")
             .with_hint("prkdb auth init, then: prkdb serve --cluster-key cluster.key")
@@ -89,6 +95,23 @@ fn describe_token(user: &str, id: &str, row: &TokenRow) -> v1::TokenInfo {
     v1::TokenInfo { id, user, note, created_ms, expires_ms }
 }
 
+/// Returns a token with an unused ID, and its row without an expiry.
+fn new_token(context: &Context, authority: Fingerprint) -> Result<(Token, TokenRow), Failure> {
+    let token = loop {
+        let token = Token::new(random()?, random()?, authority);
+        if context.node.security().users().by_token.get(token.id()).is_none() {
+            break token;
+        }
+    };
+    let row = TokenRow {
+        hash: token.hash(),
+        created_ms: context.node.clock().wall_ms(),
+        authority: authority.as_bytes().to_vec(),
+        ..TokenRow::default()
+    };
+    Ok((token, row))
+}
+
 fn add_token(
     context: &Context,
     row: &mut UserRow,
@@ -102,25 +125,20 @@ fn add_token(
     if *lifetime_ms == Some(0) {
         return Err(invalid("the lifetime of a token must be greater than 0"));
     }
-    let created_ms = context.node.clock().wall_ms();
-    if row.tokens.len() >= TOKENS_MAX {
+    let (token, stored) = new_token(context, authority)?;
+    let created_ms = stored.created_ms;
+    let is_full =
+        |row: &UserRow| row.tokens.values().filter(|it| it.parent.is_none()).count() >= TOKENS_MAX;
+    if is_full(row) {
         row.tokens.retain(|_, token| token.expires_ms.is_none_or(|at| at > created_ms));
     }
-    if row.tokens.len() >= TOKENS_MAX {
+    if is_full(row) {
         return Err(invalid(format!("{user} has {TOKENS_MAX} tokens already (user-tokens)"))
             .with_hint("prkdb token revoke ID"));
     }
-    let token = loop {
-        let token = Token::new(random()?, random()?, authority);
-        if context.node.security().users().by_token.get(token.id()).is_none() {
-            break token;
-        }
-    };
     let wanted_ms = lifetime_ms.map(|ms| created_ms.saturating_add_unsigned(ms));
     let expires_ms = wanted_ms.into_iter().chain(own_end_ms(context)).min();
-    let authority = authority.as_bytes().to_vec();
-    let stored =
-        TokenRow { hash: token.hash(), created_ms, expires_ms, note: note.clone(), authority };
+    let stored = TokenRow { expires_ms, note: note.clone(), ..stored };
     let info = Some(describe_token(user, token.id(), &stored));
     row.tokens.insert(token.id().to_owned(), stored);
     context.changes(format_args!("token {}", token.id()));
@@ -284,6 +302,23 @@ pub(super) async fn create_token(
     }
     context.changes(format_args!("user '{}'", request.user));
     edit(context, &request.user, |row| add_token(context, row, authority, &request)).await
+}
+
+pub(super) async fn create_session(context: &Context) -> Result<v1::CreateTokenReply, Failure> {
+    context.authorise(Action::Observe, Resource::Cluster)?;
+    let authority = authority(context)?;
+    let login = context.principal().login().ok_or_else(|| {
+        invalid("a session needs a user")
+            .with_hint("sign in with a user's password, token or certificate")
+    })?;
+    sessions::require_level(&context.node).await?;
+    let (token, row) = new_token(context, authority)?;
+    context.changes(format_args!("user '{}', token {}", login.name, token.id()));
+    let open =
+        |user: &mut Option<UserRow>| sessions::open(user.as_mut(), login, token.id(), row.clone());
+    let session = Users::change(&context.node, &login.name, context.deadline, open).await?;
+    let info = Some(describe_token(&login.name, token.id(), &session));
+    Ok(v1::CreateTokenReply { info, token: token.expose() })
 }
 
 pub(super) async fn revoke_token(

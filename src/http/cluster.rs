@@ -12,13 +12,14 @@ use prkdb_documents::{
     status::{self, Asked},
     transactions::{self, TRANSACTIONS},
 };
-use prkdb_node::security::Proof;
+use prkdb_node::{
+    catalog::supports_level,
+    security::{Proof, sessions},
+};
 use tokio::time::sleep;
 
 use super::{Call, Result, reply::invalid};
 
-/// The lifetime of the token for which a password is exchanged: 12 hours.
-const SESSION_MS: u64 = 12 * 60 * 60 * 1000;
 /// A node that takes longer counts as down: the console must show a frozen node within seconds.
 pub(super) const NODE_TIME_MAX: Duration = Duration::from_millis(1500);
 /// While a sign-in waits, the state of the cluster is checked at this interval.
@@ -66,13 +67,19 @@ pub(super) async fn who_am_i(call: Call) -> Result {
 }
 
 pub(super) async fn sign_in(call: Call) -> Result {
-    let request = wire::CreateTokenRequest {
-        user: String::new(),
-        note: "session".to_owned(),
-        lifetime_ms: Some(SESSION_MS),
+    let create = async {
+        if supports_level(&call.api.node, sessions::LEVEL) {
+            return call.client().latest().create_session().await;
+        }
+        let request = wire::CreateTokenRequest {
+            user: String::new(),
+            note: sessions::NOTE.to_owned(),
+            lifetime_ms: Some(sessions::LIFETIME_MS),
+        };
+        call.client().create_token(request).await
     };
     let created = tokio::select! {
-        created = call.client().create_token(request) => created?,
+        created = create => created?,
         failure = lost_majority(&call) => return Err(failure.into()),
     };
     Ok(call.done(&access::new_token(access::TOKEN_CREATED, created, TimeStyle::Utc)))
@@ -86,7 +93,7 @@ async fn lost_majority(call: &Call) -> Failure {
         let lines = status::summary(&asked, &status::reasons(&asked));
         if let Some(cause) = lines.into_iter().find(|line| line.code == "no_quorum") {
             let failure =
-                Failure::of(ErrorCode::NoLeader, format!("create token: {}", cause.message));
+                Failure::of(ErrorCode::NoLeader, format!("create session: {}", cause.message));
             return failure
                 .hint("an existing token still works, and so does the password in each request");
         }

@@ -134,6 +134,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Access/ListTokens": ("administer", "cluster", "everybody may list, make and revoke their own tokens"),
     "Access/CreateToken": ("administer", "cluster", "as ListTokens; never with more rights than its user has"),
     "Access/RevokeToken": ("administer", "cluster", "as ListTokens"),
+    "Access/CreateSession": ("a user", "", "only for the caller, who must be a user"),
     "Access/SetQuota": ("administer", "cluster", ""),
     "Access/ListQuotas": ("list", "quotas", "a user sees their own rates, and the spaces of their collections"),
     "Access/ListClients": ("a user", "", "without the role monitor, only their own clients"),

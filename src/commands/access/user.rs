@@ -150,12 +150,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         }
         Command::Password { name, remove } => {
             let password = if remove { String::new() } else { ask_password(session, &name)? };
-            let notice = format!(
-                "tokens and console sessions stay valid; to revoke them, see: prkdb token list --user {name}"
-            );
-            alter(session, AlterUserRequest { password: Some(password), ..change(name) }).await?;
-            session.stderr.notice(&notice);
-            return Ok(());
+            AlterUserRequest { password: Some(password), ..change(name) }
         }
     };
     alter(session, request).await

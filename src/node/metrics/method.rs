@@ -201,6 +201,8 @@ methods! {
     CreateToken = "Access/CreateToken";
     /// The revocation of a token.
     RevokeToken = "Access/RevokeToken";
+    /// Creates a session.
+    CreateSession = "Access/CreateSession";
     /// A change of a quota.
     SetQuota = "Access/SetQuota";
     /// The list of quotas.

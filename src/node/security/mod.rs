@@ -13,6 +13,7 @@ mod principal;
 mod rights;
 mod role;
 mod scram;
+pub mod sessions;
 mod socket;
 mod store;
 mod transport;

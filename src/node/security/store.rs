@@ -17,7 +17,10 @@ use prkdb_types::{
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{Verifier, lock, marker};
+use super::{
+    Verifier, lock, marker,
+    sessions::{self, Parent},
+};
 use crate::{
     Node,
     catalog::{self, Turn},
@@ -84,6 +87,9 @@ pub struct TokenRow {
     /// The fingerprint of the authority in the token; empty in a row that an older release wrote.
     #[prost(bytes = "vec", tag = "5")]
     pub authority: Vec<u8>,
+    /// Set only for a session.
+    #[prost(oneof = "Parent", tags = "6, 7, 8")]
+    pub parent: Option<Parent>,
 }
 
 /// A user's row, parsed.
@@ -275,6 +281,7 @@ impl Users {
     }
 
     /// Changes a user's row, and returns the result of `edit`. A row of `None` means that the user does not exist.
+    /// The same write ends the sessions of a password or token that `edit` has removed.
     ///
     /// # Errors
     /// The errors of `edit` and of the write; [`ErrorCode::NotLeader`].
@@ -291,6 +298,9 @@ impl Users {
             let before = users.by_name.get(name);
             let mut row = before.map(|user| user.row.clone());
             let result = edit(&mut row)?;
+            if let Some(row) = &mut row {
+                sessions::remove_orphans(row);
+            }
             if row.as_ref() == before.map(|user| &user.row) {
                 return Ok(result);
             }

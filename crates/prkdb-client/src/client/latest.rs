@@ -334,6 +334,14 @@ impl Latest<'_> {
         self.0.shared.call(attempts, wire::ListTokensRequest { user }, call).await
     }
 
+    /// Creates a token that ends with the credential of this client.
+    pub async fn create_session(self) -> Result<wire::CreateTokenReply, ClientError> {
+        let attempts = self.0.attempts("create session", Effect::Once);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().create_session(request).await };
+        self.0.shared.call(attempts, wire::CreateSessionRequest {}, call).await
+    }
+
     /// Sets or removes the rates of a user, or the space of some collections.
     pub async fn set_quota(
         self,
