@@ -3,6 +3,7 @@
 //! `file` has the text, `read` parses it, and `plan` compares it with the cluster. The command keeps no state: the node
 //! decides each change of a collection, first in a dry run.
 
+mod code;
 mod file;
 mod plan;
 pub(crate) mod quotas;
@@ -48,7 +49,8 @@ complete list), write_rate and read_rate. The table [space] accepts \"PATTERN\" 
 clears a setting.
 
 Collections, users and settings that are not in the file are left unchanged. A change that removes data or \
-permissions, or that cannot be undone, requires a confirmation or --yes.
+permissions, or that cannot be undone, requires a confirmation: at the prompt, with --confirm and the code that \
+--dry-run prints, or with --yes.
 
 The whole file is checked before the first change. The exit code is 2 for an invalid file, 6 for a missing \
 permission, 7 for an impossible change, and 9 if the changes were not confirmed. If only some changes were applied, \
@@ -66,6 +68,11 @@ pub struct Args {
     /// Like --dry-run, but exit with code 7 if the plan contains changes
     #[arg(long)]
     check: bool,
+    /// Confirm only the plan for which --dry-run has printed this code
+    ///
+    /// The option is ignored with --yes, and if the plan does not need a confirmation.
+    #[arg(long, value_name = "CODE")]
+    confirm: Option<String>,
 }
 
 /// Runs `apply`.
@@ -88,18 +95,24 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         let client = session.client().await?;
         let steps = plan::make(session, &client, &file, &wanted).await?;
         print(session, &steps)?;
-        if steps.is_empty() || (args.dry_run && !args.check) {
+        if steps.is_empty() {
             return Ok(());
         }
         if args.check {
             let message = format!("{}: the cluster differs in {}", file.name(), counted(&steps));
             return Err(Failure::differs(message).hint("apply the file without --check").into());
         }
+        let code = code::of(session, &client, &steps).await?;
+        if args.dry_run {
+            if let Some(code) = code {
+                session.stderr.notice(&format!("to apply this plan, pass --confirm {code}"));
+            }
+            return Ok(());
+        }
         let question = format!("change {}", counted(&steps));
-        if steps.iter().any(|step| !step.risks.is_empty()) {
-            session.confirmation.destructive(&question)?;
-        } else {
-            session.confirmation.routine(&question)?;
+        match code {
+            Some(code) => session.confirmation.plan(&question, &code, args.confirm.as_deref())?,
+            None => session.confirmation.routine(&question)?,
         }
         carry_out(session, &client, &steps).await
     })

@@ -45,7 +45,10 @@ fileSecrets: []
 
 # Text of a file for `prkdb apply`, which runs after each installation and upgrade: --set-file apply=FILE.
 apply: ""
-# Confirm the changes in it that remove data or rights, or cannot be undone.
+# Confirms one plan that removes data or permissions, or cannot be undone. The log of the failed Job has the code, and so
+# does `prkdb apply --dry-run`.
+applyConfirm: ""
+# Confirms every such plan, including those of later upgrades with --reuse-values. Prefer applyConfirm.
 applyYes: false
 
 # The Job that removes the nodes above `replicas` before an upgrade stops their pods.

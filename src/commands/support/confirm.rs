@@ -66,6 +66,25 @@ impl Confirmation {
         }
     }
 
+    /// As [`Self::destructive`], for a plan that `--confirm` can confirm with its code.
+    ///
+    /// # Errors
+    /// The same; exit 9 if another code is given without `--yes`.
+    pub fn plan(&self, what: &str, code: &str, given: Option<&str>) -> Result {
+        match (given, &self.is_yes) {
+            (Some(given), _) if given == code => Ok(()),
+            (Some(given), Ok(false)) => {
+                let message = format!("refusing to {what}: '{given}' is not the code of this plan");
+                let hint = format!("review the plan, and pass --confirm {code}");
+                Err(Failure::not_confirmed(message).hint(hint).into())
+            }
+            (None, Ok(false)) if !self.can_ask() => Err(self
+                .refusal(what, &format!("--confirm {code} for this plan, or --yes for any plan"))
+                .into()),
+            _ => self.destructive(what),
+        }
+    }
+
     /// Asks for the name of the object before a severe change, unless `--confirm` has it.
     ///
     /// # Errors

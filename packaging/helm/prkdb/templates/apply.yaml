@@ -37,7 +37,16 @@ spec:
           {{- include "prkdb.client" . | nindent 10 }}
       containers:
         - name: apply
-          args: [apply, /etc/prkdb/apply/settings.toml, --timeout=1m{{ if .Values.applyYes }}, --yes{{ end }}]
+          args:
+            - apply
+            - /etc/prkdb/apply/settings.toml
+            - --timeout=1m
+            {{- with .Values.applyConfirm }}
+            - {{ printf "--confirm=%s" . | quote }}
+            {{- end }}
+            {{- if .Values.applyYes }}
+            - --yes
+            {{- end }}
           {{- include "prkdb.client" . | nindent 10 }}
             - {name: settings, mountPath: /etc/prkdb/apply, readOnly: true}
       volumes:
