@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prkdb_client::{Client, ClientError, ErrorCode, Outcome, wire::Voters};
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_proto::v1::ClusterMember;
 
 use super::{await_removal, print_voters};
@@ -22,7 +22,7 @@ pub(super) async fn remove(
     wait: Option<Duration>,
     dry_run: bool,
 ) -> Result {
-    let client = session.client().await?;
+    let client = session.client().await.map_err(with_rollback_hint)?;
     let listed = client.latest().list_members().await;
     let members = listed.map_err(|error| session::failure(&error))?.members;
     let (nodes, staying) =
@@ -61,6 +61,19 @@ pub(super) async fn remove(
         format!("removed {}", named(&nodes))
     };
     session.output.confirmation(&text)
+}
+
+/// The Helm chart runs this command before a rollback, even if the release does not have any pods.
+fn with_rollback_hint(stop: Stop) -> Stop {
+    let codes = [ErrorCode::Unreachable, ErrorCode::Deadline].map(ErrorCode::name);
+    match stop {
+        Stop::Failed(failure) if codes.contains(&failure.code()) => {
+            let hint = "check that the nodes are running; to roll back a Helm release with 0 replicas, pass --no-hooks, \
+                and choose a revision with its previous number of replicas";
+            failure.hint(hint).into()
+        }
+        other => other,
+    }
 }
 
 /// Returns the ids of some members that are no standbys. During a repair a node is listed twice.
