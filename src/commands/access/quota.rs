@@ -1,14 +1,17 @@
 //! `prkdb quota`: sets and lists the rates of users, and the space of collections.
 
 use clap::ArgGroup;
-use prkdb_client::latest::wire;
+use prkdb_client::{Client, latest::wire};
 use prkdb_documents::{
     cell::readable_size,
     failure::Result,
     quotas::{QUOTAS, rate_row, space_row},
     values,
 };
-use prkdb_types::quota::{rate_user, space_pattern};
+use prkdb_types::{
+    CollectionName,
+    quota::{is_in_space, rate_user, space_pattern},
+};
 
 use super::client::check_answered;
 use crate::support::{
@@ -105,6 +108,23 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
 }
 
+/// Warns of each collection whose values expire, but whose records are never removed.
+async fn warn_of_expiring_values(session: &Session, client: &Client, pattern: &str) {
+    // The quota is already set, so a failure here must not fail the command.
+    for collection in crate::apply::settings::collections(client).await.unwrap_or_default() {
+        let settings = collection.settings.unwrap_or_default();
+        let has_retention = settings.retention_ms > 0 || settings.retention_bytes > 0;
+        let name = collection.name;
+        let is_covered = CollectionName::parse(&name).is_ok_and(|name| is_in_space(pattern, &name));
+        if is_covered && settings.ttl_ms > 0 && !has_retention {
+            session.stderr.warning(&format!(
+                "collection '{name}' has a time to live but no retention, so its expired values keep counting towards \
+                 the quota; set --retention with prkdb collection alter"
+            ));
+        }
+    }
+}
+
 async fn set(session: &mut Session, args: SetArgs) -> Result {
     session.output.refuse_special_formats()?;
     let request = wire::SetQuotaRequest {
@@ -129,6 +149,9 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
             session.stderr.warning(&warning);
         }
         let bytes = Some(space_bytes).filter(|bytes| *bytes > 0);
+        if bytes.is_some() {
+            warn_of_expiring_values(session, &client, &collections).await;
+        }
         document.add("collections", collections.as_str()).add("space_bytes", bytes);
         format!("collections {collections}: space {}", text(bytes, ""))
     } else {

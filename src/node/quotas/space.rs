@@ -117,7 +117,8 @@ pub(crate) fn refuse_if_full(node: &Node, write: &mut Submission) {
     write.reply = Box::new(move |written| {
         reply(written.map_err(|failure| match failure.code {
             ErrorCode::QuotaExceeded => failure.with_hint(
-                "drop or truncate a collection, or ask an admin for more space; prkdb quota list shows the usage",
+                "set a retention, drop or truncate a collection, or ask an admin for more space; expired and deleted values \
+                 count until their records are removed; prkdb quota list shows the usage",
             ),
             _ => failure,
         }));
