@@ -167,9 +167,11 @@ impl Reader {
     async fn begin_next(&self, ready: &mut Ready, queues: &mut Option<Queues>) {
         let Some((first, _)) = ready.front() else { return };
         let direction = direction_of(first);
+        let has_rate = |direction| self.context.client().is_some_and(|it| it.has_rate(direction));
         // The queues stay when the quota ends, so that no write overtakes one that waits.
-        let is_limited =
-            queues.is_some() || self.context.client().is_some_and(|it| it.has_rate(direction));
+        let is_limited = queues.is_some()
+            || has_rate(direction)
+            || (wants_previous(first) && has_rate(Direction::Read));
         if !is_limited && (self.begin_gets(ready).await || self.begin_puts(ready).await) {
             return;
         }
@@ -182,6 +184,9 @@ impl Reader {
         if is_limited {
             let queues = queues.get_or_insert_with(|| Queues::start(self));
             return queues.push(&self.context, direction, request, responder);
+        }
+        if wants_previous(&request) {
+            self.charge(Direction::Read, cost(Direction::Read, size));
         }
         self.charge(direction, cost_of(&request, size));
         self.carry_out((request, size), responder, None).await;
@@ -279,6 +284,15 @@ fn direction_of(request: &v1::ExchangeRequest) -> Direction {
     match request.operation {
         Some(Operation::Get(_) | Operation::MultiGet(_)) => Direction::Read,
         _ => Direction::Write,
+    }
+}
+
+/// Returns whether a request is a write that also counts as a read.
+fn wants_previous(request: &v1::ExchangeRequest) -> bool {
+    match &request.operation {
+        Some(Operation::Put(put)) => put.want_previous,
+        Some(Operation::Delete(delete)) => delete.want_previous,
+        _ => false,
     }
 }
 

@@ -329,6 +329,26 @@ async fn write_once(context: &Context, change: Change) -> Result<v1::WriteReply,
     }
 }
 
+/// Waits for the caller's rates. The read rate comes before the write too, so that a refusal means that nothing was written.
+async fn begin_write(
+    context: &Context,
+    method: Method,
+    request: &impl prost::Message,
+    wants_previous: bool,
+) -> Result<(), Status> {
+    if wants_previous {
+        context.begin(method, Direction::Read, request).await?;
+    }
+    context.begin(method, Direction::Write, request).await
+}
+
+/// Charges the previous value that a write returns as a read.
+pub(super) fn charge_previous(context: &Context, reply: &v1::WriteReply) {
+    if let (Some(previous), Some(client)) = (&reply.previous, context.client()) {
+        client.charge_answer(previous.len());
+    }
+}
+
 #[prkdb_macros::service]
 impl Kv for KvService {
     async fn put(
@@ -336,16 +356,19 @@ impl Kv for KvService {
         request: Request<v1::PutRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let context = self.admission.of(&request);
-        context.begin(Method::Put, Direction::Write, request.get_ref()).await?;
+        let wants_previous = request.get_ref().want_previous;
+        begin_write(&context, Method::Put, request.get_ref(), wants_previous).await?;
         // PrkDB's own clients name the partition, and go to its leader by themselves.
-        if let v1::PutRequest { collection, key, partition: None, .. } = request.get_ref()
+        let response = if let v1::PutRequest { collection, key, partition: None, .. } =
+            request.get_ref()
             && let Some(leader) = keys::leader(&context, &request, (collection, key)).await
         {
-            return keys::write(&context, &leader, request, async |mut kv, put| kv.put(put).await)
-                .await;
-        }
-        let put = write_once(&context, Change::Put(request.into_inner()));
-        context.answer(Method::Put, put).await
+            keys::write(&context, &leader, request, async |mut kv, put| kv.put(put).await).await
+        } else {
+            let put = write_once(&context, Change::Put(request.into_inner()));
+            context.answer(Method::Put, put).await
+        };
+        response.inspect(|response| charge_previous(&context, response.get_ref()))
     }
 
     async fn get(
@@ -379,15 +402,18 @@ impl Kv for KvService {
         request: Request<v1::DeleteRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let context = self.admission.of(&request);
-        context.begin(Method::Delete, Direction::Write, request.get_ref()).await?;
-        if let v1::DeleteRequest { collection, key, partition: None, .. } = request.get_ref()
+        let wants_previous = request.get_ref().want_previous;
+        begin_write(&context, Method::Delete, request.get_ref(), wants_previous).await?;
+        let response = if let v1::DeleteRequest { collection, key, partition: None, .. } =
+            request.get_ref()
             && let Some(leader) = keys::leader(&context, &request, (collection, key)).await
         {
-            return keys::write(&context, &leader, request, async |mut kv, it| kv.delete(it).await)
-                .await;
-        }
-        let delete = write_once(&context, Change::Delete(request.into_inner()));
-        context.answer(Method::Delete, delete).await
+            keys::write(&context, &leader, request, async |mut kv, it| kv.delete(it).await).await
+        } else {
+            let delete = write_once(&context, Change::Delete(request.into_inner()));
+            context.answer(Method::Delete, delete).await
+        };
+        response.inspect(|response| charge_previous(&context, response.get_ref()))
     }
 
     async fn expire(

@@ -7,7 +7,7 @@ use prkdb_proto::v1;
 use prost::Message as _;
 use tokio::{sync::mpsc, time::Instant};
 
-use super::{Reader, Responder, cost_of, deadline_of};
+use super::{Reader, Responder, cost_of, deadline_of, wants_previous};
 use crate::{context::Context, limits::HeldBytes, outcome::of_a_read, quotas::Direction};
 
 struct Queued {
@@ -62,7 +62,13 @@ async fn work(reader: Reader, direction: Direction, mut queued: mpsc::UnboundedR
         while let Some(Queued { request, responder, deadline, _held }) = queued.recv().await {
             let size = request.encoded_len();
             let sizes = (cost_of(&request, size), size);
-            match reader.context.take_turn_at_cost(direction, sizes, Some(deadline)).await {
+            let turn = async {
+                if wants_previous(&request) {
+                    reader.context.take_turn(Direction::Read, size, Some(deadline)).await?;
+                }
+                reader.context.take_turn_at_cost(direction, sizes, Some(deadline)).await
+            };
+            match turn.await {
                 Ok(()) => reader.carry_out((request, size), responder, Some(deadline)).await,
                 Err(failure) => responder.send(Err(failure)),
             }

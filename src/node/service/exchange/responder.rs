@@ -22,7 +22,10 @@ use crate::{
     limits::HeldBytes,
     metrics::Method,
     outcome::{Failure, Reply, to_detail},
-    service::convert::{ReplyShape, write_reply},
+    service::{
+        convert::{ReplyShape, write_reply},
+        kv::charge_previous,
+    },
 };
 
 /// The channel has a slot for each of the stream's places, so it is never full.
@@ -173,6 +176,7 @@ impl Responder {
             drop(held);
             let answer = move || {
                 let reply = written.and_then(|written| write_reply(&written, &shape));
+                let reply = reply.inspect(|reply| charge_previous(&self.context, reply));
                 self.send(reply.map(exchange_reply::Result::Write));
             };
             match runtime {
