@@ -34,7 +34,12 @@ struct Files {
 
 impl Files {
     /// Reads the files. A bad one is logged and replaced by its content in `old`, if that is given.
-    fn read(key: &Path, config: &SecurityConfig, old: Option<&Self>) -> Result<Self, FileError> {
+    /// Also returns why the certificate was not read.
+    fn read(
+        key: &Path,
+        config: &SecurityConfig,
+        old: Option<&Self>,
+    ) -> Result<(Self, Option<String>), FileError> {
         fn or_old<T: Clone>(read: Result<T, FileError>, old: Option<&T>) -> Result<T, FileError> {
             let (Err(error), Some(old)) = (&read, old) else { return read };
             let hint = error.hint();
@@ -46,14 +51,16 @@ impl Files {
         let authorities = config.client_authorities.as_ref().map(|path| {
             prkdb_tls::certificates(&read_file(path)?).map_err(|invalid| invalid.in_file(path))
         });
-        Ok(Self {
+        let refusal = certificate.as_ref().and_then(|read| Some(read.as_ref().err()?.to_string()));
+        let files = Self {
             key: or_old(ClusterKey::read(key), old.map(|old| &old.key))?,
             certificate: or_old(certificate.transpose(), old.map(|old| &old.certificate))?,
             client_authorities: or_old(
                 authorities.transpose(),
                 old.map(|old| &old.client_authorities),
             )?,
-        })
+        };
+        Ok((files, refusal))
     }
 }
 
@@ -144,7 +151,8 @@ impl Security {
             }
             return Ok(());
         };
-        let files = Files::read(&path, &config, old.as_ref().map(|old| &old.files))?;
+        let (files, refusal) = Files::read(&path, &config, old.as_ref().map(|old| &old.files))?;
+        *lock(&self.refused_certificate) = refusal;
         let now_ms = self.now_ms();
         if old.is_some_and(|old| {
             old.config == config

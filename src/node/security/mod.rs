@@ -62,6 +62,8 @@ pub struct Security {
     /// Follows from `keys`. Every operation on an open node reads it.
     needs_credentials: AtomicBool,
     loading: Mutex<()>,
+    /// Why the last reload has kept the previous content of `--tls-cert`.
+    refused_certificate: Mutex<Option<String>>,
     keys_changed: watch::Sender<()>,
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
@@ -87,6 +89,7 @@ impl Security {
             keys: ArcSwapOption::empty(),
             needs_credentials: AtomicBool::new(config.security.cluster_key.is_some()),
             loading: Mutex::default(),
+            refused_certificate: Mutex::default(),
             keys_changed: watch::Sender::default(),
             users: ArcSwap::default(),
             users_read: Mutex::default(),

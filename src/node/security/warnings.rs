@@ -76,6 +76,11 @@ impl Security {
             message: format!("clients refuse the certificate of --tls-cert: {flaw}"),
             hint: "replace the file: the node reads it within a minute",
         }));
+        warnings.extend(lock(&self.refused_certificate).iter().map(|why| Warning {
+            code: "certificate_refused",
+            message: format!("the node keeps its previous certificate, and would not start with --tls-cert: {why}"),
+            hint: "replace the file: the node reads it within a minute",
+        }));
         let (mut callers, now) = (lock(&self.insecure_callers), self.clock.monotonic());
         forget_old(&mut callers, now);
         if keys.config.allow_insecure && !callers.is_empty() {

@@ -95,6 +95,9 @@ async fn the_next_connection_has_a_replaced_certificate_and_a_bad_one_is_ignored
     assert!(metrics.contains("prkdb_certificate_expiry_timestamp_seconds{certificate=\"file\"} "));
     cluster.write("site.pem", "half a file");
     reload(&cluster, "previous content stays");
+    wait_until("status reports the file", || {
+        cluster.ok(ADMIN, STATUS).contains("keeps its previous certificate")
+    });
     assert_eq!(trusted(), [true, false]);
     write_certificate(&cluster, "new.pem", 15);
     reload(&cluster, LOADED);
@@ -103,6 +106,7 @@ async fn the_next_connection_has_a_replaced_certificate_and_a_bad_one_is_ignored
     assert!(
         status.contains("file_certificate_expires") && !status.contains("certificate_expiring")
     );
+    assert!(!status.contains("keeps its previous certificate"), "{status}");
     working.await;
 }
 
