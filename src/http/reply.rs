@@ -74,7 +74,7 @@ impl Error {
         let mut response = bytes(JSON, text.into());
         *response.status_mut() = self.status;
         match self.status {
-            // Naming Basic would make browsers open their own dialog over the console.
+            // The listener adds Basic for clients other than browsers.
             StatusCode::UNAUTHORIZED => with_header(response, header::WWW_AUTHENTICATE, "Bearer"),
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
                 with_header(response, header::RETRY_AFTER, "1")

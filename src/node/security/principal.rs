@@ -212,7 +212,7 @@ impl Origin {
     }
 
     /// Returns whether the connection is protected from eavesdropping on the network.
-    pub(super) fn is_private(&self) -> bool {
+    pub(crate) fn is_private(&self) -> bool {
         self.is_encrypted || self.address.is_loopback()
     }
 }

@@ -69,6 +69,22 @@ pub(super) async fn respond(
     origin: Arc<Origin>,
     request: Request<Incoming>,
 ) -> HttpResponse {
+    // A browser would open its own dialog over the console. No client should send a password unencrypted.
+    let offers_basic = origin.is_private() && !request.headers().contains_key("sec-fetch-mode");
+    let mut response = dispatch(node, api, origin, request).await;
+    if offers_basic && response.status() == StatusCode::UNAUTHORIZED {
+        let basic = HeaderValue::from_static(r#"Basic realm="PrkDB", charset="UTF-8""#);
+        response.headers_mut().append(WWW_AUTHENTICATE, basic);
+    }
+    response
+}
+
+async fn dispatch(
+    node: &Arc<Node>,
+    api: Option<Arc<dyn HttpApi>>,
+    origin: Arc<Origin>,
+    request: Request<Incoming>,
+) -> HttpResponse {
     let route = PROBES.into_iter().find(|path| *path == request.uri().path());
     if let Some(api) = api.filter(|_| route.is_none()) {
         return api.answer(origin, request).await;
