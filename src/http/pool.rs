@@ -208,11 +208,11 @@ mod tests {
         let mut ended = Vec::new();
         let mut refusals = 0;
         for _ in 0..5000 {
-            if !open.is_empty() && rng.index(3) == 0 {
-                open.remove(rng.index(open.len()));
+            if !open.is_empty() && rng.below(3) == 0 {
+                open.remove(rng.below(open.len()));
                 continue;
             }
-            let user = rng.index(4).min(rng.index(4));
+            let user = rng.below(4).min(rng.below(4));
             let places = [0, 1, 2, 3].map(|user| open.iter().filter(|it| it.user == user).count());
             let largest = open.iter().filter(|it| it.is_waiting).map(|it| places[it.user]).max();
             let is_full = open.len() == SIZE;
@@ -229,7 +229,7 @@ mod tests {
                     );
                     ended.push(victim);
                 }
-                let is_waiting = rng.index(3) > 0;
+                let is_waiting = rng.below(3) > 0;
                 if is_waiting {
                     place.ticket.begin_waiting();
                 }

@@ -170,7 +170,7 @@ fn settings(args: &CreateArgs) -> wire::CollectionSettings {
         settings.set_cleanup(cleanup.into());
     }
     for retention in &args.retention {
-        match &retention.limit {
+        match retention {
             RetentionArg::Age(ms) => settings.retention_ms = *ms,
             RetentionArg::Size(bytes) => settings.retention_bytes = *bytes,
             RetentionArg::None => {}

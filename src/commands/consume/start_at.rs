@@ -108,19 +108,19 @@ mod tests {
             ("@1370044800", june),
             ("@1370044800000", june),
         ] {
-            assert_eq!(text.parse(), Ok(place), "{text}");
+            assert_eq!(PositionArg::start(text), Ok(Parsed::plain(place)), "{text}");
         }
         for text in
             ["", "-1", "@", "@1", "@1370044800000000", "@soon", "first", "18446744073709551616"]
         {
-            assert!(text.parse::<PositionArg>().is_err(), "{text}");
+            assert!(PositionArg::start(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn an_end_is_not_the_beginning() {
-        assert_eq!(PositionArg::end("latest"), Ok(PositionArg::At(At::Latest)));
-        assert_eq!(PositionArg::end("7"), Ok(PositionArg::At(At::Offset(7))));
+        assert_eq!(PositionArg::end("latest"), Ok(Parsed::plain(PositionArg::At(At::Latest))));
+        assert_eq!(PositionArg::end("7"), Ok(Parsed::plain(PositionArg::At(At::Offset(7)))));
         assert!(PositionArg::end("earliest").is_err());
         assert!(PositionArg::end("@soon").unwrap_err().contains("not a time"));
     }

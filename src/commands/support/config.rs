@@ -286,7 +286,10 @@ mod tests {
         let system = file("[defaults]\nretries = 9\noutput = \"csv\"\n");
         let files = Files { path: None, contents: vec![user, system] };
         let config = files.select(files.current().as_deref()).unwrap();
-        assert_eq!(config.get(|layer| layer.timeout), Some(Duration::from_secs(1)));
+        assert_eq!(
+            config.get(|layer| layer.timeout.clone()).unwrap().report(drop),
+            Duration::from_secs(1)
+        );
         assert_eq!(config.get(|layer| layer.retries), Some(1));
         assert_eq!(config.get(|layer| layer.output.clone()).as_deref(), Some("csv"));
         assert_eq!(config.confirm_policy(), ConfirmPolicy::Always);
