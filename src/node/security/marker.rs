@@ -2,6 +2,9 @@
 //!
 //! The users themselves cannot serve this purpose: they are known only after the log was replayed, and a restored backup
 //! has users but may start without a key.
+//!
+//! A node stores its first user before it can create that file, and may crash in between. It therefore creates the file `KEYED`
+//! before it uses a key. With `KEYED` alone, a start without a key is refused once the log turns out to have users.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -12,6 +15,7 @@ use super::Users;
 use crate::{Config, Node, NodeError};
 
 const NAME: &str = "SECURED";
+const KEYED: &str = "KEYED";
 
 /// What a running node knows about its file.
 #[derive(Debug, Default)]
@@ -26,10 +30,22 @@ pub(super) struct Marker {
 /// # Errors
 /// [`NodeError::Config`], unless the configuration allows callers without credentials.
 pub fn check_key(disk: &dyn Disk, config: &Config) -> Result<(), NodeError> {
+    require_key_if_exists(disk, config, NAME)
+}
+
+/// As [`check_key`], for a node that has replayed its log and does not serve yet.
+pub(crate) fn check_key_after_replay(node: &Node) -> Result<(), NodeError> {
+    if node.security().keys().is_some() || !Users::are_stored(node) {
+        return Ok(());
+    }
+    require_key_if_exists(node.disk(), node.config(), KEYED)
+}
+
+fn require_key_if_exists(disk: &dyn Disk, config: &Config, name: &str) -> Result<(), NodeError> {
     if config.security.cluster_key.is_some() || config.security.allow_insecure {
         return Ok(());
     }
-    let path = config.data_dir.join(NAME);
+    let path = config.data_dir.join(name);
     match disk.exists(&path) {
         Ok(false) => Ok(()),
         Ok(true) => Err(NodeError::Config {
@@ -43,6 +59,19 @@ pub fn check_key(disk: &dyn Disk, config: &Config) -> Result<(), NodeError> {
         Err(_) if disk.list(&config.data_dir).is_err() => Ok(()),
         Err(source) => Err(NodeError::Io { action: "look for", path, source }),
     }
+}
+
+/// Creates the file `KEYED`. A failure does not stop the node, which must also start with a full disk.
+pub(crate) async fn record_key(node: &Arc<Node>) {
+    let node = Arc::clone(node);
+    let _stopped = spawn_blocking(move || {
+        let data_dir = &node.config().data_dir;
+        if let Err(error) = store(node.disk(), data_dir, KEYED, true) {
+            let path = data_dir.join(KEYED);
+            tracing::error!(%error, path = %path.display(), "cannot record that this node has a cluster key");
+        }
+    })
+    .await;
 }
 
 /// Creates the file if the node has a key and users, and removes it if the node has a key and no users. After a failure, the
@@ -65,7 +94,7 @@ pub(super) async fn update(node: &Arc<Node>) {
     let node = Arc::clone(node);
     let _stopped = spawn_blocking(move || {
         let data_dir = &node.config().data_dir;
-        let stored = store(node.disk(), data_dir, is_needed);
+        let stored = store(node.disk(), data_dir, NAME, is_needed);
         if let (Err(error), false) = (&stored, marker.has_failed) {
             let path = data_dir.join(NAME);
             tracing::error!(%error, path = %path.display(), "cannot record whether this node needs its cluster key; will retry");
@@ -76,8 +105,8 @@ pub(super) async fn update(node: &Arc<Node>) {
     .await;
 }
 
-fn store(disk: &dyn Disk, data_dir: &Path, is_needed: bool) -> io::Result<()> {
-    let path = data_dir.join(NAME);
+fn store(disk: &dyn Disk, data_dir: &Path, name: &str, is_needed: bool) -> io::Result<()> {
+    let path = data_dir.join(name);
     match (disk.exists(&path)?, is_needed) {
         (false, false) => return Ok(()),
         (false, true) => disk.create(&path)?.sync_all()?,

@@ -68,7 +68,13 @@ pub(crate) async fn write_audit_log(node: &Node) {
 }
 
 /// Applies new settings, or reads the files of the present ones again.
-pub(crate) async fn reload(node: &Node, config: Option<SecurityConfig>) {
+pub(crate) async fn reload(node: &Arc<Node>, config: Option<SecurityConfig>) {
+    let is_first_key = node.security().keys().is_none()
+        && config.as_ref().is_some_and(|it| it.cluster_key.is_some());
+    // A node that has not claimed its data directory yet records the key when it does.
+    if is_first_key && node.identity().is_some() {
+        marker::record_key(node).await;
+    }
     let security = Arc::clone(node.security());
     if let Ok(Err(error)) = spawn_blocking(move || security.load(config)).await {
         tracing::error!(%error, "security settings not reloaded: the previous ones stay");

@@ -24,7 +24,7 @@ use crate::{
     cluster::{self, Role},
     core::{Node, Phase},
     fatal::Fatal,
-    security::{SecurityConfig, check_key, upkeep},
+    security::{SecurityConfig, check_key, check_key_after_replay, record_key, upkeep},
 };
 
 /// The later phases of a shutdown get this much time, even if HTTP has used the whole timeout.
@@ -183,6 +183,7 @@ async fn live(
             }
         }
     };
+    check_key_after_replay(&node)?;
     upkeep::read_users(&node).await;
     node.enter(Phase::Serving);
     announce(&node, (grpc, http, kafka), on_ready)?;
@@ -233,6 +234,9 @@ pub(crate) async fn boot(
     machine::check_file_system(directory.path());
     // The clone needs its own copy.
     node.adopt(directory.identity().clone());
+    if node.security().keys().is_some() {
+        record_key(node).await;
+    }
     if crate::shards::files::is_begun(node.disk(), directory.path())? {
         node.open_fence().await?;
     }
