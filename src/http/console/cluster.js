@@ -3,6 +3,7 @@
 import { call } from "./api.js";
 import { badge, facts, h, refresh, table } from "./dom.js";
 import { count, duration, size, time } from "./format.js";
+import { mayMonitor } from "./session.js";
 import { onStatus } from "./status.js";
 import { data } from "./value.js";
 import { poll } from "./view.js";
@@ -131,6 +132,6 @@ export function cluster({ signal }) {
     nodes.show(status.nodes);
     certificates.show(status.nodes.filter((node) => node.node_certificate_expires));
   });
-  return [h("h1", {}, "Cluster"), summary, h("h2", {}, "Nodes"), nodes.element, shards(signal), transactions(signal), clients(signal),
-    h("h2", {}, "Certificates"), certificates.element];
+  return [h("h1", {}, "Cluster"), summary, h("h2", {}, "Nodes"), nodes.element, shards(signal), mayMonitor() && transactions(signal),
+    clients(signal), h("h2", {}, "Certificates"), certificates.element];
 }

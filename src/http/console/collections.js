@@ -84,5 +84,13 @@ export function collection(view, name, tab) {
   const [current, page] = tabs.find(([title]) => title.toLowerCase() === tab) ?? tabs[0];
   const links = tabs.map(([title]) =>
     h("a", { href: `#/${collectionPath(name)}/${title.toLowerCase()}`, "aria-current": title === current && "page" }, title));
+  /** @param {Description} found */
+  function omitKeysWithoutIndex(found) {
+    if (found.key_index !== "off" || view.signal.aborted) return;
+    links.find((link) => link.textContent === "Keys")?.remove();
+    if (page === keys) location.replace(links[0].href);
+  }
+  // The tab itself reports why a collection cannot be read.
+  call(collectionPath(name), {}, { signal: view.signal }).then(omitKeysWithoutIndex, () => {});
   return [h("h1", {}, name), h("nav", { class: "tabs", "aria-label": "Collection" }, ...links), ...page(view, name)];
 }

@@ -76,6 +76,7 @@ export function table(empty, keyOf, columns) {
   const body = h("tbody");
   const head = h("thead", {}, h("tr", {}, ...columns.map(([title, , style]) => h("th", { class: style }, title))));
   const note = h("p", { class: "empty" }, "Loading…");
+  const element = h("div", { class: "card loading" }, h("table", {}, head, body), note);
   /** @type {Map<string, HTMLTableRowElement>} */
   const shown = new Map();
   const newRow = () => h("tr", {}, ...columns.map(([title, , style]) => h("td", { class: style, "data-title": title })));
@@ -95,10 +96,11 @@ export function table(empty, keyOf, columns) {
       if (line === next) next = line.nextSibling;
       else body.insertBefore(line, next);
     }
+    element.classList.remove("loading");
     note.hidden = rows.length > 0;
     refresh(note, empty);
   }
-  return { element: h("div", { class: "card" }, h("table", {}, head, body), note), show };
+  return { element, show };
 }
 
 /** @param {[string, Child][]} pairs */

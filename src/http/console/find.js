@@ -6,7 +6,7 @@ import { count } from "./format.js";
 import { recordTable } from "./records.js";
 import { distance, parsed, searchPage, written } from "./search.js";
 import { PREVIEW_BYTES } from "./value.js";
-import { failure } from "./view.js";
+import { failure, problem } from "./view.js";
 
 /** @typedef {import("./search.js").Position} Position */
 /** @typedef {Record<string, string>} Asked the fields of the form; `after` or `before` and `id` once a page is known */
@@ -35,16 +35,23 @@ async function bounds(name, asked, signal) {
 
 /**
  * Returns where a search starts, which may be outside of the bounds.
- * @type {(path: string, asked: Asked, end: Position, signal: AbortSignal) => Promise<Position>}
+ * @type {(path: string, asked: Asked, end: Position, signal: AbortSignal) => Promise<{ wanted: Position, warning?: string }>}
  */
 async function startOf(path, { after, before, at, partition }, end, signal) {
-  if (after || before) return parsed(after || before);
-  if (!at || at === "latest") return end;
+  if (after || before) return { wanted: parsed(after || before) };
+  if (!at || at === "latest") return { wanted: end };
   // Thirteen digits are milliseconds since 1970.
-  if (/^\d{1,12}$/.test(at)) return new Map([...end.keys()].map((number) => [number, Number(at)]));
+  if (/^\d{1,12}$/.test(at)) {
+    const last = Math.max(...end.values());
+    if (Number(at) > last) {
+      throw wrong(`Offset ${count(at)} is beyond the end, which is at ${count(String(last))}. To find a time, write a date, such as 2024-01-15 14:00.`);
+    }
+    return { wanted: new Map([...end.keys()].map((number) => [number, Number(at)])) };
+  }
   /** @type {import("./records.js").Entries} */
-  const { items, next = "" } = await call(path, { from: at, partition, limit: 1, preview: 0 }, { signal });
-  return new Map([...parsed(next), ...items.map((item) => /** @type {const} */ ([item.partition, Number(item.offset)]))]);
+  const { items, next = "", warning } = await call(path, { from: at, partition, limit: 1, preview: 0 }, { signal });
+  const found = items.map((item) => /** @type {const} */ ([item.partition, Number(item.offset)]));
+  return { wanted: new Map([...parsed(next), ...found]), warning };
 }
 
 /** @type {(view: import("./view.js").View, name: string) => HTMLElement[]} */
@@ -66,8 +73,9 @@ export function find(view, name) {
   /** @type {(asked: Asked, signal: AbortSignal, isShown: () => boolean) => Promise<void>} */
   async function load(asked, signal, isShown) {
     const { id, first, end } = await bounds(name, asked, signal);
-    const wanted = await startOf(path, asked, end, signal);
+    const { wanted, warning } = await startOf(path, asked, end, signal);
     signal.throwIfAborted();
+    refresh(errors, warning && problem("degraded", `Warning: ${warning}`));
     const start = new Map([...first].map(([number, low]) => [number, Math.max(low, Math.min(wanted.get(number) ?? low, end.get(number) ?? low))]));
     const isForward = Boolean(asked.after || (!asked.before && asked.at && asked.at !== "latest"));
     const from = (/** @type {string} */ side, /** @type {Position} */ position) => ({ ...asked, after: "", before: "", [side]: written(position), id });

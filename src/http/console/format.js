@@ -23,8 +23,19 @@ const inUnits = (units) => (value) => {
 
 export const size = inUnits([[1, "B"], [2 ** 10, "KiB"], [2 ** 20, "MiB"], [2 ** 30, "GiB"], [2 ** 40, "TiB"]]);
 
-/** Takes milliseconds. */
-export const duration = inUnits([[1e-3, "µs"], [1, "ms"], [1e3, "s"], [6e4, "min"], [36e5, "h"], [864e5, "d"]]);
+/**
+ * Formats milliseconds as the commands do: `250ms`, `1m 26s`, `7d 0h`.
+ * @param {Figure} value
+ */
+export function duration(value) {
+  if (value === null || value === undefined) return "–";
+  const all = Math.floor(Number(value) / 1000);
+  const [days, hours, minutes, seconds] = [all / 86_400, (all / 3600) % 24, (all / 60) % 60, all % 60].map(Math.floor);
+  if (days) return `${days}d ${hours}h`;
+  if (hours) return `${hours}h ${minutes}m`;
+  if (minutes) return `${minutes}m ${seconds}s`;
+  return seconds ? `${seconds}s` : `${SHORT.format(Number(value))}ms`;
+}
 
 /** @param {string | null | undefined} utc RFC 3339 */
 export const time = (utc) => utc?.replace("T", " ").replace(/\.\d+Z$/, " UTC") ?? "–";

@@ -1,12 +1,12 @@
 // Consumer groups: their lag, their members, and the reset of their offsets.
 
-import { call, collectionPath } from "./api.js";
+import { call, collectionPath, search } from "./api.js";
 import { Trends, chart, lines } from "./chart.js";
 import { badge, field, h, refresh, replace, table } from "./dom.js";
 import { count, duration, quoted, time } from "./format.js";
 import { insteadType, isSignedIn } from "./session.js";
 import { data } from "./value.js";
-import { form, poll, searchable } from "./view.js";
+import { form, poll, problem, searchable } from "./view.js";
 
 /** @typedef {import("./view.js").View} View */
 /** @typedef {Record<"group" | "state" | "members" | "lag" | "last_commit", string> & { collections: string[] }} Summary */
@@ -15,6 +15,13 @@ import { form, poll, searchable } from "./view.js";
 
 /** @param {Partition} item */
 const place = (item) => `${item.collection}/${item.partition}`;
+
+/**
+ * Returns the address of the records from the committed offset on. `at` fills the form, where a long number would be a time.
+ * @param {Partition} item
+ */
+const unreadRecords = ({ collection, partition, current }) =>
+  `#/${collectionPath(collection)}/find${search({ partition, at: current ?? "earliest", after: current && `${partition}:${current}` })}`;
 
 /** @type {(lags: Trends, name: string) => HTMLElement | null} */
 function trend(lags, name) {
@@ -51,9 +58,9 @@ export function groups(view) {
  * @type {(name: string, collection: string, to: string) => Promise<HTMLElement>}
  */
 async function planned(name, collection, to) {
-  /** @type {(body: object) => Promise<{ items: Partition[], plan: object, changed: boolean, timestamp_ms: string | null }>} */
+  /** @type {(body: object) => Promise<{ items: Partition[], plan: object, changed: boolean, timestamp_ms: string | null, warning?: string }>} */
   const post = (body) => call("groups/-/reset", { name }, { method: "POST", body: JSON.stringify(body) });
-  const { items, plan, timestamp_ms } = await post({ collection, to });
+  const { items, plan, timestamp_ms, warning } = await post({ collection, to });
   const steps = table("The plan is empty.", place, [
     ["Partition", place, "wide"],
     ["Offset now", (item) => count(item.current), "number"],
@@ -63,11 +70,13 @@ async function planned(name, collection, to) {
     ["Note", (item) => item.note],
   ]);
   steps.show(items);
-  const target = timestamp_ms === null ? `--to-${to}` : `--to-datetime ${new Date(Number(timestamp_ms)).toISOString()}`;
-  const result = h("div", { id: "plan" }, steps.element);
+  const moment = timestamp_ms && new Date(Number(timestamp_ms)).toISOString();
+  const target = moment ? `--to-datetime ${moment}` : `--to-${to}`;
+  const understood = moment && h("p", {}, `The group continues with the first records at or after ${time(moment)}.`);
+  const result = h("div", { id: "plan" }, warning && problem("degraded", `Warning: ${warning}`), understood, steps.element);
   async function carryOut() {
     const { changed } = await post({ plan });
-    replace(result, steps.element, h("p", {}, changed ? "The offsets were reset." : "Nothing had to be changed."));
+    replace(result, understood, steps.element, h("p", {}, changed ? "The offsets were reset." : "Nothing had to be changed."));
   }
   const line = `prkdb reset-offset --topic=${quoted(collection)} ${target} -- ${quoted(name)}`;
   result.append(isSignedIn() ? form("Reset as planned", carryOut) : insteadType(line));
@@ -77,7 +86,7 @@ async function planned(name, collection, to) {
 /** @type {(view: View, name: string) => HTMLElement[]} */
 export function group({ signal }, name) {
   const partitions = table("The group has no committed offsets.", place, [
-    ["Partition", (item) => h("a", { href: `#/${collectionPath(item.collection)}/tail` }, place(item)), "wide"],
+    ["Partition", (item) => h("a", { href: unreadRecords(item) }, place(item)), "wide"],
     ["Member", (item) => [item.member, item.transaction && `waits for transaction ${item.transaction}`].filter(Boolean).join(", ") || null],
     ["Last commit", (item) => time(item.committed), "long"],
     ["Offset", (item) => count(item.current), "number"],

@@ -2,11 +2,11 @@
 
 import { cluster } from "./cluster.js";
 import { collection, collections } from "./collections.js";
-import { h, replace } from "./dom.js";
+import { h, refresh, replace } from "./dom.js";
 import { group, groups } from "./groups.js";
 import { overview } from "./overview.js";
-import { PASSWORD_KEPT, account, isSignedIn, signInForm } from "./session.js";
-import { followStatus, problems } from "./status.js";
+import { PASSWORD_KEPT, account, isSignedIn, loadRoles, signInForm } from "./session.js";
+import { followStatus, onStatus, problems } from "./status.js";
 import { problem } from "./view.js";
 
 const SECTIONS = [
@@ -19,7 +19,7 @@ const SECTIONS = [
 const navigation = h("nav", { "aria-label": "Sections" });
 const user = h("div", { class: "account" });
 const page = h("div", { id: "page", tabindex: -1 });
-let isAdmitted = true;
+let isAdmitted = false;
 let shown = new AbortController();
 
 /** @param {string} part */
@@ -43,17 +43,21 @@ function show() {
   const content = name ? section?.one?.(view, name, tab) : section?.all(view);
   replace(navigation, ...SECTIONS.map((one) => h("a", { href: `#/${one.path}`, "aria-current": one === section && "page" }, one.title)));
   replace(page, ...(content ?? [h("h1", {}, "There is no such page")]));
+  onStatus(shown.signal, () => refresh(user, ...account()));
   document.title = `${section?.title ?? "Not found"} · PrkDB`;
 }
 
 /** Shows the pages while the cluster admits the caller, and then the form to sign in. */
 async function showWhileAdmitted() {
+  await loadRoles();
   isAdmitted = true;
   replace(user, ...account());
   show();
   const refusal = await followStatus();
   isAdmitted = false;
   shown.abort();
+  document.querySelector("dialog")?.close();
+  replace(user);
   replace(page, h("h1", {}, "This cluster requires authentication"), isSignedIn() && problem("degraded", refusal.message), signInForm());
   addEventListener(PASSWORD_KEPT, showWhileAdmitted, { once: true });
 }

@@ -4,6 +4,7 @@ import { call } from "./api.js";
 import { chart } from "./chart.js";
 import { badge, facts, h, refresh } from "./dom.js";
 import { count, duration, size, time } from "./format.js";
+import { mayMonitor } from "./session.js";
 import { onStatus } from "./status.js";
 import { poll } from "./view.js";
 
@@ -51,6 +52,7 @@ export function overview({ signal }) {
     ["Version", cluster.version],
     ...archiveFacts(archive),
   ])));
+  if (!mayMonitor()) return [h("h1", {}, "Overview"), summary, h("p", { class: "note" }, "Users with the role monitor also see rates and latencies here.")];
   const [note, missing] = [h("p", { class: "note" }), h("p", { class: "note" })];
   const errors = poll(signal, async () => {
     /** @type {{ missing_nodes: string[], items: Point[] }} */

@@ -2,9 +2,10 @@
 
 import { ApiError, TOKEN, base64, call, inMemory } from "./api.js";
 import { button, command, dialog, field, h } from "./dom.js";
-import { form } from "./view.js";
+import { hasClusterKey } from "./status.js";
+import { LATE_MS, form } from "./view.js";
 
-/** @typedef {import("./api.js").List<{ user: string, credential: string }>} Callers */
+/** @typedef {import("./api.js").List<{ user: string, credential: string, roles: string[] }>} Callers */
 
 const USER = "prkdb-user";
 /** Set if the console got the token for a password, and so may revoke it. */
@@ -14,13 +15,27 @@ export const PASSWORD_KEPT = "prkdb-password-kept";
 
 export const isSignedIn = () => sessionStorage.getItem(TOKEN) !== null;
 
+/** @type {string[] | undefined} */
+let roles;
+
+/** Loads the caller's roles. If that fails, pages show all their parts, and the node decides. */
+export async function loadRoles() {
+  /** @type {Promise<Callers>} */
+  const callers = call("session", {}, { signal: AbortSignal.timeout(LATE_MS) });
+  roles = await callers.then(({ items }) => items[0].roles, () => undefined);
+}
+
+export const mayMonitor = () => roles?.some((role) => role === "admin" || role === "monitor") ?? true;
+
 /** @param {string} line */
-export const insteadType = (line) =>
-  h("div", {}, h("p", { class: "note" }, "Sign in to make changes in the console, or run this command:"), command(line));
+export function insteadType(line) {
+  const note = hasClusterKey() ? "Sign in to make changes in the console, or run this command:" : "To make this change, run this command:";
+  return h("div", {}, h("p", { class: "note" }, note), command(line));
+}
 
 export function signInForm() {
-  const secret = h("input", { type: "password", required: true, autofocus: true, autocomplete: "current-password" });
-  const name = h("input", { autocomplete: "username" });
+  const secret = h("input", { type: "password", required: true, autocomplete: "current-password" });
+  const name = h("input", { autofocus: true, autocomplete: "username" });
   async function submit() {
     const headers = { Authorization: `Basic ${base64(`${name.value.trim()}:${secret.value}`)}` };
     /** @type {Callers} */
@@ -50,7 +65,7 @@ export function signInForm() {
   }
   // The node would refuse the secret, but only after it has crossed the network.
   if (!isSecureContext) return h("p", {}, "To sign in, open this page with https://.");
-  return form("Sign in", submit, field("Token or password", secret), field("User (with a password)", name));
+  return form("Sign in", submit, field("User (empty for a token)", name), field("Password or token", secret));
 }
 
 async function signOut() {
@@ -61,6 +76,6 @@ async function signOut() {
 
 /** The user and the button, for the top of each page. */
 export function account() {
-  const action = isSignedIn() ? button("Sign out", signOut) : button("Sign in", () => dialog("Sign in", signInForm()));
+  const action = isSignedIn() ? button("Sign out", signOut) : hasClusterKey() && button("Sign in", () => dialog("Sign in", signInForm()));
   return [h("span", { class: "note" }, sessionStorage.getItem(USER) ?? "Read-only"), action];
 }

@@ -34,6 +34,9 @@ export function onStatus(signal, show) {
   if (latest) show(latest);
 }
 
+/** Only a cluster with a key can have users. */
+export const hasClusterKey = () => Boolean(latest?.nodes.some((node) => node.node_certificate_expires));
+
 /** @param {Reason} reason */
 function banner({ severity, node, message, hint }) {
   const place = node === null || message.startsWith(`node ${node} `) ? "" : ` on node ${node}`;
