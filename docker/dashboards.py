@@ -50,6 +50,11 @@ def busiest(counter: str) -> dict[str, str]:
     return {COLLECTION: f"topk(10, {rate(counter, 'collection')})"}
 
 
+def if_ever_positive(expression: str, in_range: str) -> str:
+    """Keeps the series for which `in_range`, an expression over the whole time range, is above 0."""
+    return f"{expression} and ({in_range} > 0)"
+
+
 # fmt: off
 CLUSTER = [
     Panel("Nodes ready", "short", "Nodes that accept reads and writes.", {"": "sum(prkdb_ready)"}, "stat"),
@@ -58,8 +63,10 @@ CLUSTER = [
           {"": 'sum(max by (code) (prkdb_problem{severity="critical"}))'}, "alarm"),
     Panel("Other problems", "short", "The cluster is degraded, and serves. Run prkdb status.",
           {"": 'sum(max by (code) (prkdb_problem{severity="degraded"}))'}, "alarm"),
-    Panel("What is wrong", "short", "The reasons of prkdb status. Red: at least one node reports the reason.",
-          {"{{code}}": "max by (code) (prkdb_problem)"}, "state-timeline"),
+    Panel("What is wrong", "short", "The reasons of prkdb status. Red: a node reports the reason. Empty if there was none.",
+          {"{{code}}": if_ever_positive("max by (code) (prkdb_problem)",
+                                        "max by (code) (max_over_time(prkdb_problem[$__range] @ end()))")},
+          "state-timeline"),
     Panel("Failed requests", "reqps", "Requests that ended with an error, by its code.",
           {"{{code}}": rate('prkdb_rpc_requests_total{code!="ok"}', "code")}),
     Panel("Records written", "wps", "Each record counts once, on the node that led its shard.",
@@ -96,8 +103,8 @@ COLLECTIONS = [
     Panel("Bytes written", "binBps", "The ten collections that get the most bytes.",
           busiest("prkdb_collection_append_bytes_total")),
     Panel("Bytes read", "binBps", "The ten collections that consumers read most.", busiest("prkdb_collection_fetch_bytes_total")),
-    Panel("Size", "bytes", "The ten largest collections: one replica, before compaction.",
-          {COLLECTION: "topk(10, sum by (collection) (prkdb_collection_led_bytes))"}),
+    Panel("Size", "bytes", "The ten largest collections: one replica, before compaction. Empty without a leader.",
+          {COLLECTION: "topk(10, sum by (collection) (prkdb_collection_led_bytes) > 0)"}),
     Panel("Lag in records", "short", "Records after the committed offsets. Run prkdb consumer describe GROUP.",
           {"{{group}} in {{collection}}": "topk(10, max by (group, collection) (prkdb_group_collection_lag))"}),
     Panel("Lag in time", "s", "Age of the oldest record that a group has not committed, by its timestamp.",
@@ -109,7 +116,8 @@ NODES = [
     Panel("Log writes", "binBps", "Bytes written to logs, as leader or follower.", {NODE: rate("prkdb_append_bytes_total")}),
     Panel("Waiting writes", "short", "The longest queue of a shard.", {NODE: "max by (instance) (prkdb_waiting_writes)"}),
     Panel("Rejections", "reqps", "Requests over a limit. The reference of metrics has a remedy for each.",
-          {"{{limit}}": rate("prkdb_limit_rejections_total", "limit")}),
+          {"{{limit}}": if_ever_positive(rate("prkdb_limit_rejections_total", "limit"),
+                                         "sum by (limit) (increase(prkdb_limit_rejections_total[$__range] @ end()))")}),
     Panel("CPU", "percentunit", "100 % is one core.", {NODE: rate("process_cpu_seconds_total")}),
     Panel("Memory", "bytes", "Resident memory includes mapped segments, which the kernel can reclaim.",
           {NODE + " resident": "process_resident_memory_bytes", NODE + " key index": "sum by (instance) (prkdb_index_bytes)"}),
@@ -145,7 +153,10 @@ def select(expression: str) -> str:
 def panel_json(panel: Panel) -> dict[str, Any]:
     """Returns a panel without its position."""
     kind = "stat" if panel.kind == "alarm" else panel.kind
-    steps: list[dict[str, Any]] = [{"color": "green", "value": None}]
+    # Grafana gives missing data the base colour.
+    steps: list[dict[str, Any]] = [{"color": "gray", "value": None}, {"color": "green", "value": 0}]
+    if panel.kind == "stat":
+        steps[1:] = [{"color": "red", "value": 0}, {"color": "green", "value": 1}]
     if panel.kind in ("alarm", "state-timeline"):
         steps.append({"color": "red", "value": 1})
     options = {

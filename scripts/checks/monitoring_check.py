@@ -87,10 +87,11 @@ class Rig(Cluster):
         return bool(series) and all(math.isfinite(float(one["value"][1])) for one in series)
 
 
-def panel_expressions() -> list[str]:
-    """Returns the expressions of all panels, with values for Grafana's variables."""
+def panel_expressions(title: str = "") -> list[str]:
+    """Returns the expressions of one panel or of all panels, with values for Grafana's variables."""
     boards = [json.loads(path.read_text()) for path in (PROJECT / "docker/grafana").glob("*.json")]
-    found = [target["expr"] for board in boards for panel in board["panels"] for target in panel["targets"]]
+    panels = [panel for board in boards for panel in board["panels"] if title in ("", panel["title"])]
+    found = [target["expr"].replace("$__range", "30m") for panel in panels for target in panel["targets"]]
     return [it.replace("$job", "prkdb").replace("$instance", ".*").replace("$__rate_interval", "1m") for it in found]
 
 
@@ -100,7 +101,9 @@ def check_expressions(rig: Rig) -> None:
     rules = [rule for group in rig.ask("rules")["groups"] for rule in group["rules"]]
     # With `bool`, the comparison of an alert has a value while all is well. Both sides of an `unless` need one.
     queries = [rule["query"].replace(" unless ", " and ") for rule in rules]
-    expressions = panel_expressions() + [re.sub(r" ([<>]=?|==) ", r" \1 bool ", query) for query in queries]
+    # Likewise for the panels that hide the series that were always 0.
+    panels = [it.replace("@ end())) > 0", "@ end())) >= 0") for it in panel_expressions()]
+    expressions = panels + [re.sub(r" ([<>]=?|==) ", r" \1 bool ", query) for query in queries]
     reference = (PROJECT / "docs/reference/metrics.md").read_text()
     for name in re.findall(r"\b((?:prkdb|process)_\w+?)(?:_total|_bucket)?\b", " ".join(expressions)):
         assert f"| {name} |" in reference, f"{name} is not in the reference"
@@ -123,6 +126,8 @@ def check_kill(rig: Rig, node: Node) -> None:
     wait_until_none(lambda: [alert for alert in alerts if rig.has_values(alert)])
     node.kill()
     seconds = wait_until_none(lambda: [f"no {alert}" for alert in alerts if not rig.has_values(alert)])
+    shown = {one["metric"]["code"] for one in rig.ask("query", query=panel_expressions("What is wrong")[0])["result"]}
+    assert "node_down" in shown and "certificate_refused" not in shown, shown
     print(f"a killed node is seen after {seconds:.1f} s")
 
 
@@ -139,6 +144,7 @@ def main() -> None:
         top_check.check_down(rig.binary, environment, node=3)
         rig.nodes[1].kill()
         top_check.check_no_majority(rig.binary, environment)
+        wait_until_none(lambda: [it for it in panel_expressions("Size") if rig.has_values(it)])
 
 
 if __name__ == "__main__":
