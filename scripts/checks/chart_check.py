@@ -281,6 +281,24 @@ def scrape(release: Release) -> None:
     release.say(f"the PodMonitor's settings get metrics, and there are {len(rules)} rules")
 
 
+def confirm_one_plan(release: Release) -> None:
+    """Confirms a shorter retention. The values that Helm keeps must not confirm the next one."""
+    file = release.home / "settings.toml"
+    values = "--reuse-values", f"--set-file=apply={file}"
+    file.write_text('[collections."shop.orders"]\nretention = ["7d"]\n')
+    planned = subprocess.run(release.command(f"apply {file} --dry-run"), env=release.env, capture_output=True, text=True)
+    codes = re.findall(r"--confirm (\w+)", planned.stderr)
+    expect(codes, f"the dry run does not print a code: {planned.stderr}")
+    release.change("upgrade", *values, f"--set=applyConfirm={codes[0]}")
+
+    file.write_text(file.read_text().replace("7d", "1h"))
+    done = release.api.helm("--namespace=db", "upgrade", "prkdb", CHART, f"--timeout={TIME_LIMIT_SECONDS}s", *values)
+    job = json.dumps(release.api.call("GET", f"{JOBS}/prkdb-apply"))
+    expect(done.returncode and codes[0] in job and "exit code 9" in job, f"the second plan was not refused: {job}")
+    expect('retention = ["7d"]' in release.prkdb("export"), "the retention is not the confirmed one")
+    release.say("applyConfirm confirms its plan, and not the next upgrade that reuses the values")
+
+
 def scale_and_restart(release: Release) -> Load:
     """Goes from three nodes to five and back, and replaces every pod, under load."""
     load, first = Load(release), release.addresses()
@@ -370,6 +388,7 @@ def main(binary: str, home: str) -> None:
         lint(release)
         install(release)
         scrape(release)
+        confirm_one_plan(release)
         load = scale_and_restart(release)
         # The bridge of the pods exists only in this network namespace, so the port is free.
         with Minio(release.home, f"{NETWORK}.1:9000") as minio:

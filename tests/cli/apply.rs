@@ -92,6 +92,28 @@ create collection shop.users split_keys - m
     assert!(node.must("export").contains(r#"split_keys = ["m", "t"]"#));
 }
 
+// Helm keeps its values, so `--yes` there confirmed every later plan.
+#[test]
+fn code_confirms_one_plan_of_one_cluster_once() {
+    let file = |age: &str| format!("[collections.default]\nretention = '{age}'");
+    let option = |said: Said, exit: i32| {
+        assert_eq!(said.code, exit, "{}", said.stderr);
+        let (_, rest) = said.stderr.split_once("--confirm ").unwrap();
+        format!("--confirm {}", rest.split_whitespace().next().unwrap())
+    };
+    let node = Node::start();
+    let confirm = option(node.apply(&file("7d"), "--dry-run"), 0);
+    for options in ["", "--confirm other"] {
+        assert_eq!(option(node.apply(&file("7d"), options), 9), confirm);
+    }
+    assert_ne!(option(node.apply(&file("1h"), &confirm), 9), confirm);
+    assert_ne!(option(Node::start().apply(&file("7d"), &confirm), 9), confirm);
+    node.plan(&file("7d"), &confirm);
+    node.plan(&file("none"), &confirm);
+    assert_ne!(option(node.apply(&file("7d"), &confirm), 9), confirm);
+    node.plan(&file("7d"), &format!("{confirm} --yes"));
+}
+
 #[test]
 fn settings_that_the_file_does_not_name_stay_and_none_clears_one() {
     let node = Node::start();

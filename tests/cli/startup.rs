@@ -183,8 +183,7 @@ fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
 
     // A follower can crash after it has stored the first user, and before it has created the file.
     fs::remove_file(&marker).unwrap();
-    let line = "--listen 127.0.0.1:0 --http none --data-dir d";
-    refused(&home, line, 2, &["--cluster-key", "--allow-insecure"]);
+    refused(&home, "--listen 127.0.0.1:0 --data-dir d", 2, &["--cluster-key", "--allow-insecure"]);
 
     // A restored backup has the users, but has never had a key.
     fs::remove_file(marker.with_file_name("KEYED")).unwrap();

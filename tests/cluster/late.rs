@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use prkdb_client::{Delete, Put, Transport, wire};
 use prkdb_proto::v1;
-use prkdb_testkit::{wait_until, within_limit};
+use prkdb_testkit::{TIME_LIMIT, wait_until, within_limit};
 
 use crate::{
     clients::client_of,
@@ -66,6 +66,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Access/DropUser", "", "user drop ann --yes", "user create ann --role monitor --no-token", "user list"),
     ("Access/CreateToken", "", "token create --user ann", "", "token list"),
     ("Access/RevokeToken", "", "@revoke", "token create --user ann", "token list"),
+    ("Access/CreateSession", "", "@session", "", "token list"),
     ("Access/SetQuota", "", "quota set --user ann --write-rate 1MiB", "quota set --user ann --write-rate 2MiB", "quota list --columns user,write-rate"),
 ];
 
@@ -246,6 +247,22 @@ impl Scene {
             "kafka-transaction" => {
                 let node = client.latest().status().await.unwrap().node.unwrap();
                 open_transaction(&node.kafka_address, self.token.as_ref().unwrap());
+            }
+            "session" => {
+                // The relay adds the token itself.
+                let token = self.token.as_deref().filter(|_| cluster.addresses.contains(&at));
+                let credentials =
+                    token.map(|token| prkdb_client::Credentials::token(token).unwrap());
+                let options = prkdb_client::ClientOptions::at(&at.to_string()).unwrap();
+                let options = prkdb_client::ClientOptions {
+                    timeout: Some(TIME_LIMIT),
+                    connect_timeout: TIME_LIMIT,
+                    ..options
+                };
+                let client = prkdb_client::Client::connect(options.with_credentials(credentials))
+                    .await
+                    .unwrap();
+                client.latest().create_session().await.map_err(|error| error.to_string())?;
             }
             "revoke" => {
                 let id = cluster.must(0, "token list --user ann --columns id --no-headers");

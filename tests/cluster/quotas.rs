@@ -5,8 +5,9 @@
 use std::fs;
 
 use bytes::Bytes;
+use prkdb_client::{Client, ClientOptions, Credentials, ErrorCode, Outcome, Put, Transport};
 use prkdb_proto::v1::{self, kv_client::KvClient};
-use prkdb_testkit::wait_until;
+use prkdb_testkit::{TIME_LIMIT, wait_until};
 use serde_json::Value;
 use tonic::{
     Code, Request,
@@ -123,6 +124,46 @@ async fn a_debt_holds_back_the_calls_with_records_in_its_direction_and_no_others
     cluster.must(0, "user drop ads --yes");
     cluster.must(0, "user create ads --no-token");
     assert_eq!(cluster.must(0, "quota list --columns user --no-headers"), "*");
+}
+
+// The previous value used to bypass the read rate.
+#[tokio::test(flavor = "multi_thread")]
+async fn previous_value_is_charged_as_a_read_and_its_write_waits_for_the_read_rate() {
+    let cluster = secured(1);
+    cluster.must(0, "collection create ads.keys --ttl 1h");
+    assert!(
+        cluster.says(0, 0, "quota set --collections ads.* --space 1GiB").contains("no retention")
+    );
+    let options = ClientOptions::at(&cluster.addresses[0].to_string()).unwrap();
+    let token = Credentials::token_file(cluster.home().join("ads")).unwrap();
+    let options = options.with_credentials(token);
+    let large = "x".repeat(LARGE);
+    for transport in [Transport::Unary, Transport::Stream] {
+        let options = ClientOptions {
+            transport,
+            retries: 0,
+            timeout: Some(TIME_LIMIT),
+            connect_timeout: TIME_LIMIT,
+            ..options.clone()
+        };
+        let client = Client::connect(options).await.unwrap();
+        let put = |value: &str| Put::new("ads.keys", "k", value.to_owned());
+        client.put(put(&large)).await.unwrap();
+        let before = charged(&cluster, 0, "read");
+        client.put(put(&large).return_previous()).await.unwrap();
+        assert_eq!(charged(&cluster, 0, "read") - before, LARGE);
+
+        cluster.must(0, "quota set --user ads --read-rate 1");
+        client.put(put("kept").return_previous()).await.unwrap();
+        let refused = client.put(put("lost").return_previous()).await.unwrap_err();
+        assert_eq!(
+            (refused.code(), refused.outcome()),
+            (ErrorCode::Overloaded, Some(Outcome::NotApplied))
+        );
+        assert_eq!(cluster.must(0, "get -c ads.keys k"), "kept");
+        client.put(put("without a read")).await.unwrap();
+        cluster.must(0, "quota set --user ads --read-rate none");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

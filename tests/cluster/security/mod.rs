@@ -4,10 +4,13 @@ mod certificates;
 mod credentials;
 mod debug;
 mod guests;
+mod http;
 mod matrix;
 mod mistakes;
 mod reload;
+mod sessions;
 mod users;
+mod values;
 
 use std::{
     fs,
@@ -96,6 +99,13 @@ impl Cluster {
         let options = ClientOptions { timeout: Some(TIME_LIMIT), ..options };
         let credentials = token.map(|token| Credentials::token(token).unwrap());
         Client::connect(options.with_credentials(credentials)).await.unwrap()
+    }
+
+    /// Returns the status and the document of a request to the HTTP API. `options` are those of curl.
+    fn api(&self, node: usize, path: &str, options: &[&str]) -> (u16, serde_json::Value) {
+        let response = self.curl(node, "http", &format!("/v1/{path}"), options);
+        let (body, status) = response.split_at(response.len() - 3);
+        (status.parse().unwrap(), serde_json::from_str(body).expect(&response))
     }
 
     /// Returns the body and then the status of a request to a node's HTTP port; the status is `000` without an answer.

@@ -1,0 +1,83 @@
+//! A text has the same value and the same warning in options, variables, files, queries and bodies.
+
+use super::{NOBODY, Who};
+use crate::nodes::Cluster;
+
+const MONTH_MS: u64 = 2_630_016_000;
+/// A duration, its milliseconds, and its warning.
+const TEXTS: [(&str, u64, Option<&str>); 3] = [
+    ("30m", 1_800_000, None),
+    ("30months", 30 * MONTH_MS, None),
+    ("30M", 30 * MONTH_MS, Some("the M in '30M' means months; write 30m for minutes")),
+];
+
+#[test]
+fn duration_has_the_same_value_and_warning_at_every_entry() {
+    let cluster = Cluster::configured(1, "group_expiry = '15M'").started();
+    assert!(cluster.has_logged(0, "the M in '15M' means months"));
+    cluster.ok(NOBODY, "reset-offset g --topic default --to-earliest --allow-new");
+    for (number, (text, ms, warning)) in TEXTS.into_iter().enumerate() {
+        let fill = |template: &str| template.replace("DUR", text).replace('#', &number.to_string());
+        let command = |variables: Who<'_>, line: &str| {
+            let (code, _, stderr) = cluster.run(variables, &fill(line), "");
+            let found = stderr.lines().filter_map(|line| line.get(line.find("the M in")?..));
+            assert_eq!((code, found.collect()), (0, Vec::from_iter(warning)), "{line}: {stderr}");
+        };
+        cluster.write("client.toml", &fill("[defaults]\ntimeout = 'DUR'"));
+        cluster.write("node.toml", &fill("scrub_every = 'DUR'"));
+        cluster.write("apply.toml", &fill("[collections.file#]\nttl = 'DUR'"));
+        for line in [
+            "collection create option# --ttl DUR",
+            "apply apply.toml",
+            "put option v --ttl DUR",
+            "consume default --from @-DUR --exit-at-end",
+            "collection truncate option# --before @-DUR --yes",
+            "reset-offset g --topic default --to-datetime=-DUR --dry-run",
+            "serve --check --data-dir new --scrub-every DUR",
+            "serve --check --data-dir new --config node.toml",
+        ] {
+            command(NOBODY, line);
+        }
+        command(&[("PRKDB_TIMEOUT", text)], "get option");
+        command(&[("PRKDB_TIMEOUT", "")], "get option --config client.toml");
+        for (method, path, body) in [
+            ("PUT", "collections/body#", r#"{"ttl": "DUR"}"#),
+            ("PUT", "collections/default/keys/query?ttl=DUR", "v"),
+            ("GET", "collections/default/records?from=-DUR", ""),
+            ("GET", "collections/default/records?wait=DUR", ""),
+            ("POST", "groups/g/reset", r#"{"collection": "default", "to": "-DUR"}"#),
+        ] {
+            let (status, document) =
+                cluster.api(0, &fill(path), &["-X", method, "-d", &fill(body)]);
+            assert!(status < 300 && document["warning"].as_str() == warning, "{path}: {document}");
+        }
+        let path = fill("/v1/collections/default/records?from=-DUR");
+        let lines = cluster.curl(0, "http", &path, &["-i", "-H", "Accept: application/x-ndjson"]);
+        assert_eq!(lines.lines().find_map(|line| line.strip_prefix("prkdb-warning: ")), warning);
+
+        for name in ["option", "file", "body"] {
+            assert_eq!(cluster.api(0, &format!("collections/{name}{number}"), &[]).1["ttl_ms"], ms);
+        }
+        let (_, keys) = cluster.api(0, "collections/default/keys", &[]);
+        for index in 0..2 {
+            let left = keys["items"][index]["ttl_ms"].as_u64().unwrap();
+            assert!((ms / 2..=ms).contains(&left), "{text}: {keys}");
+        }
+    }
+
+    let (_, zero) = cluster.api(0, "collections/default/keys/k?ttl=0", &["-X", "PUT", "-d", "v"]);
+    cluster.refused(NOBODY, "put k v --ttl 0", 0, zero["warning"].as_str().unwrap());
+    let (_, bare) =
+        cluster.api(0, "collections/bare", &["-X", "PUT", "-d", r#"{"retention": "86400"}"#]);
+    cluster.refused(
+        NOBODY,
+        "collection alter bare --retention 86400",
+        0,
+        bare["warning"].as_str().unwrap(),
+    );
+    for line in
+        ["collection create aged --retention 500m", "collection alter default --retention 500m"]
+    {
+        assert!(cluster.ok(NOBODY, line).ends_with("retention by age 8h 20m"), "{line}");
+    }
+}
