@@ -51,6 +51,11 @@ pub struct Args {
     #[arg(long, value_name = "F")]
     key_field: Option<String>,
     /// Time to live of the values, such as 30s or 1h, or 'never' [default: the collection's setting]
+    ///
+    /// A JSON line can have its own time to live in the field "ttl_ms": milliseconds, or "never". If that field is
+    /// null, this option or the default of the collection applies. In a line that PrkDB has printed, null means that
+    /// the value does not expire unless you pass this option.
+    #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
     #[arg(long, value_name = "DUR", value_parser = Warned(values::ttl))]
     ttl: Option<Ttl>,
     /// Write only keys that do not exist, and reject deletions; sends one request per record

@@ -48,6 +48,20 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Write the state, logs, metrics and options of all nodes to one file
+    ///
+    /// The bundle has the output of status, and the lists of shards, collections, groups, transactions and clients. For
+    /// each node, it has the last 4 MiB of the log since its start, its metrics, its rates and latencies of the last
+    /// hour, its options in effect, and the names and sizes of its files. The file is created with mode 0600. If it
+    /// already exists, the exit code is 7.
+    ///
+    /// Log messages put keys in double quotes, so the bundle replaces all quoted text with an ellipsis. From
+    /// third-party libraries, it includes only warnings and errors, because their other messages can contain records.
+    /// For the complete log, including messages from before a restart, see the node's stderr.
+    ///
+    /// The command does not write to any shard. All nodes must be reachable at their advertised addresses. While a
+    /// shard does not have a leader, lists may be missing, and nodes accept the admins that they knew before. A node
+    /// that is still starting accepts only the cluster key, because it may not know about revoked tokens. From a
+    /// version without this command, only the status and the metrics are collected.
     #[command(
         after_help = "Examples:\n  prkdb debug bundle incident.tar.gz\n  prkdb debug bundle - | tar -tz\n\nThe file contains names and addresses, but no records, keys, tokens or passwords. All nodes are contacted in parallel, with a timeout of five seconds per request. If parts are missing, the file is still written, its errors.txt lists them, and the exit code is 8."
     )]
@@ -64,7 +78,7 @@ enum Command {
     after_help = "Examples:\n  prkdb debug log-level debug --for 10m\n  prkdb debug log-level default --node 1\n\nA node returns to its configured level after that time, and when it restarts or reloads its configuration. If some nodes do not respond, the exit code is 8."
 )]
 struct LevelArgs {
-    /// Log level of PrkDB's own messages, or default to restore the configured level
+    /// Log level of PrkDB's own messages, or default to restore the configured level; trace logs every disk sync
     #[arg(value_parser = ["info", "debug", "trace", DEFAULT])]
     level: String,
     /// How long the level applies, up to 24h

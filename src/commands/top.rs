@@ -32,6 +32,11 @@ use crate::support::{
 const EXAMPLES: &str = "\
 Keys: q quits, s sorts by the next column, p pauses, space refreshes now.
 
+Rates and latencies include only successful requests. PUTS/S and GETS/S count operations on single keys, and \
+RECORDS/S also counts batches. IN/S counts a batch at the leader of its shard, and again when a split or a move \
+copies it. LAG is in log entries for a node, and in records for a group. A narrow terminal omits the less important \
+columns.
+
 Examples:
   prkdb top
   prkdb top --interval 5s";

@@ -50,6 +50,10 @@ pub struct ExpireArgs {
     #[arg(long = "in", value_name = "DUR", value_parser = Warned(values::duration))]
     after: Option<Duration>,
     /// Change the time to live only if the value has this version
+    ///
+    /// The command writes the record again, so the key gets a new version. If another client changes the key meanwhile,
+    /// the command retries with the new value, or exits with code 7 if this option is given. If a response is lost and
+    /// the key has changed since, it reports an unknown outcome, and does not modify the new value.
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
 }
@@ -63,6 +67,10 @@ pub struct PersistArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Change the time to live only if the value has this version
+    ///
+    /// The command writes the record again, so the key gets a new version. If another client changes the key meanwhile,
+    /// the command retries with the new value, or exits with code 7 if this option is given. If a response is lost and
+    /// the key has changed since, it reports an unknown outcome, and does not modify the new value.
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
 }

@@ -13,7 +13,14 @@ Examples:
   prkdb client list --sort in:desc --limit 10
 
 IN and OUT are the bytes of keys and records per second, over the last 5 to 10 seconds. THROTTLED is how long a rate \
-limit has delayed the client's requests. Without the monitor role, you see only your own clients.";
+limit has delayed the client's requests. Without the monitor role, you see only your own clients.
+
+NAME is Kafka's client.id or the user agent, up to 128 characters. STALLED is how long a response to a fetch, scan \
+or watch has been waiting to be read. Concurrent delays add up in THROTTLED. --columns and JSON also have IN-TOTAL, \
+OUT-TOTAL and ID. An HTTP client is listed for a minute after its last request.
+
+The command also works without a cluster key or a leader. If a node does not respond, the clients of the other nodes \
+are printed, and the exit code is 8.";
 
 /// The columns that are printed unless --columns names others.
 const USUAL_COLUMNS: usize = 9;
