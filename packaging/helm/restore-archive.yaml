@@ -1,9 +1,9 @@
 # Fills the claim of pod 1 from an archive, before the release `prkdb` is installed. See docs/guide/kubernetes.md.
-# Set the image, the size and class of the claim, the URL, and the Secret or the service account.
 #
 # The steps are those for a backup, with the Job prkdb-restore-archive, and with these differences:
 # 1. If a pod still runs, check the archive before you delete a claim: kubectl exec prkdb-1 -- prkdb archive verify URL
-# 2. Set the image, the claim's size, the URL, and the Secret or the service account. The claim must hold all shards.
+# 2. Set the image, the claim's size and class, the URL, and the Secret or the service account.
+#    The claim must hold all shards.
 # 3. For an earlier restore point, add --at=TIME to args.
 # The new release may keep archive.url, and gets a folder of its own there. The next restore then needs --cluster=ID, from
 # `prkdb archive list`.

@@ -55,6 +55,7 @@ class Pod(threading.Thread):
         # The exit code of its last container, and whether that ended without being asked to.
         self.code: int | None = None
         self.has_ended_alone = False
+        self.last_container: Json = {}
 
     def run(self) -> None:
         """Lives the life of the pod."""
@@ -65,6 +66,7 @@ class Pod(threading.Thread):
                 ip -n {self.link} link set eth0 up; ip -n {self.link} link set lo up""")
             self.volumes = {volume["name"]: self.prepare(volume) for volume in self.spec["volumes"]}
             for container in [*self.spec.get("initContainers", []), *self.spec["containers"]]:
+                self.last_container = container
                 self.code = self.run_container(container)
                 if self.code or self.is_deleted.is_set():
                     break
@@ -118,7 +120,12 @@ class Pod(threading.Thread):
     def report(self, phase: str, is_ready: bool) -> None:
         """Stores the state of the pod."""
         ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now()}
-        status = {"phase": phase, "podIP": self.ip, "podIPs": [{"ip": self.ip}], "conditions": [ready]}
+        status: Json = {"phase": phase, "podIP": self.ip, "podIPs": [{"ip": self.ip}], "conditions": [ready]}
+        if phase == "Failed" and self.last_container in self.spec["containers"]:
+            # The failure policy of a Job reads the exit code.
+            status["containerStatuses"] = [
+                {"name": self.last_container["name"], "state": {"terminated": {"exitCode": self.code}}}
+            ]
         self.kubelet.api.call("PATCH", self.path + "/status", {"status": status})
 
     def variables(self, container: Json) -> dict[str, str]:
