@@ -26,10 +26,16 @@ use self::{
 use crate::support::{
     output::Format,
     session::{self, Session},
+    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
 Keys: q quits, s sorts by the next column, p pauses, space refreshes now.
+
+Rates and latencies include only successful requests. PUTS/S and GETS/S count operations on single keys, and \
+RECORDS/S also counts batches. IN/S counts a batch at the leader of its shard, and again when a split or a move \
+copies it. LAG is in log entries for a node, and in records for a group. A narrow terminal omits the less important \
+columns.
 
 Examples:
   prkdb top
@@ -43,7 +49,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Refresh interval, over which rates are computed; at least 100ms
-    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
+    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = Warned(values::duration))]
     interval: Duration,
 }
 

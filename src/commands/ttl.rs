@@ -15,6 +15,7 @@ use crate::support::{
     input::{self, Encoding},
     output::{Cell, Column, Kind, Object, escape_bytes},
     session::{self, Session},
+    warnings::Warned,
 };
 
 const EXPIRES_AT: Column = Column::new("EXPIRES-AT", "expires_at", Kind::Time);
@@ -46,9 +47,13 @@ pub struct ExpireArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Time to live, such as 30s or 1h [default: expire now]
-    #[arg(long = "in", value_name = "DUR", value_parser = values::duration)]
+    #[arg(long = "in", value_name = "DUR", value_parser = Warned(values::duration))]
     after: Option<Duration>,
     /// Change the time to live only if the value has this version
+    ///
+    /// The command writes the record again, so the key gets a new version. If another client changes the key meanwhile,
+    /// the command retries with the new value, or exits with code 7 if this option is given. If a response is lost and
+    /// the key has changed since, it reports an unknown outcome, and does not modify the new value.
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
 }
@@ -62,6 +67,10 @@ pub struct PersistArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Change the time to live only if the value has this version
+    ///
+    /// The command writes the record again, so the key gets a new version. If another client changes the key meanwhile,
+    /// the command retries with the new value, or exits with code 7 if this option is given. If a response is lost and
+    /// the key has changed since, it reports an unknown outcome, and does not modify the new value.
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
 }

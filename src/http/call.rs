@@ -17,14 +17,17 @@ use super::{
     Api, Query, Result,
     clients::Connected,
     cluster::NODE_TIME_MAX,
+    cursor::{self, Cursor},
     page::Page,
-    query,
+    pool::Ticket,
     reply::{self, EVENTS, JSON, invalid},
+    warnings::Warnings,
 };
 
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
     pub(super) caller: Caller,
+    pub(super) ticket: Arc<Ticket>,
     pub(super) connected: Arc<Connected>,
     /// The collection or the group in the path.
     pub(super) name: String,
@@ -34,6 +37,14 @@ pub(super) struct Call {
     pub(super) has_int_strings: bool,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
+    pub(super) warnings: Warnings,
+}
+
+#[derive(Serialize)]
+struct WithWarning<T> {
+    #[serde(flatten)]
+    document: T,
+    warning: String,
 }
 
 /// JSON lines have no registered media type, and several usual ones.
@@ -128,7 +139,16 @@ impl Call {
 
     fn encode(&self, document: &impl Serialize) -> Bytes {
         let mut text = Vec::new();
-        reply::add_line(&mut text, document, self.has_int_strings);
+        match self.warnings.text() {
+            Some(warning) => {
+                reply::add_line(
+                    &mut text,
+                    &WithWarning { document, warning },
+                    self.has_int_strings,
+                );
+            }
+            None => reply::add_line(&mut text, document, self.has_int_strings),
+        }
         text.into()
     }
 
@@ -154,7 +174,13 @@ impl Call {
         name: fn(&T) -> &str,
         item: fn(&T) -> Object,
     ) -> Result {
-        let after = self.query.base64("after")?.unwrap_or_default();
+        let after = Cursor::of(self)?;
+        if let Some(Cursor { last, must_exist: true }) = &after
+            && !all.iter().any(|one| name(one).as_bytes() == last)
+        {
+            return Err(cursor::refusal());
+        }
+        let after = after.map(|cursor| cursor.last).unwrap_or_default();
         let search = self.query.get::<String>("search")?.unwrap_or_default().to_lowercase();
         all.retain(|one| {
             *name(one).as_bytes() > *after && name(one).to_lowercase().contains(&search)
@@ -163,7 +189,7 @@ impl Call {
         let (mut page, mut last) = (self.page(listing)?, "");
         for one in &all {
             if page.is_full() {
-                return page.finish(Some(query::cursor(last.as_bytes())));
+                return page.finish(Some(cursor::next(self, last.as_bytes())));
             }
             page.add(&item(one));
             last = name(one);

@@ -20,6 +20,7 @@ mod cluster;
 mod collections;
 mod conditions;
 mod connected;
+mod cursor;
 mod events;
 mod files;
 mod groups;
@@ -29,12 +30,14 @@ mod identity;
 mod keys;
 mod limits;
 mod page;
+mod pool;
 mod query;
 mod rates;
 mod records;
 mod reply;
 mod rotation;
 mod routes;
+mod warnings;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -51,7 +54,7 @@ use prkdb_node::{
     security::{Credential, Origin, Users},
 };
 use prkdb_types::ErrorCode;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -59,10 +62,12 @@ use self::{
     clients::Clients,
     identity::CollectionId,
     limits::{CALL_TIME_MAX, Limits},
+    pool::{Owner, Ticket},
     query::Query,
     rates::Metered,
     reply::{Error, Result},
     routes::{Found, Route},
+    warnings::Warnings,
 };
 
 /// How often idle clients are closed.
@@ -87,13 +92,13 @@ pub fn start(settings: Settings, port: &Port) -> Arc<dyn HttpApi> {
     }
     let (clients, limits) = (Clients::new(grpc), Limits::new(Arc::clone(&node)));
     let api = Arc::new(Api { node, settings, clients, limits, stop });
-    let kept = Arc::clone(&api);
+    // The remaining clients are closed with the API, after its last request.
+    let weak = Arc::downgrade(&api);
     tokio::spawn(async move {
         loop {
-            kept.clients.close_idle(clients::IDLE_MAX);
-            if timeout(STEP, kept.stop.cancelled()).await.is_ok() {
-                return kept.clients.close_idle(Duration::ZERO);
-            }
+            sleep(STEP).await;
+            let Some(api) = weak.upgrade() else { return };
+            api.clients.close_idle();
         }
     });
     api
@@ -161,30 +166,30 @@ impl Api {
         parts: &[String],
         request: Request<Incoming>,
     ) -> Result {
-        let _place = self.limits.call()?;
         let (head, body) = request.into_parts();
         let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
         let name = format!("{} {}", route.method, route.path);
-        let length = body.size_hint().lower();
-        let admitted: Result<_> = async {
-            let caller = Users::identify(&self.node, origin, credential, &name).await?;
-            let client = Client::of_http(&self.node, &caller);
-            client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
-            let metered = Metered::of(&self.node, client, route, length);
-            if let Some(metered) = &metered {
-                metered.take_turn(&self.limits).await?;
-            }
-            Ok((caller, metered))
-        }
-        .await;
-        let (caller, metered) = match admitted {
-            Ok(admitted) => admitted,
+        let caller = match Users::identify(&self.node, origin, credential, &name).await {
+            Ok(caller) => caller,
             Err(refusal) => {
                 limits::discard(&head.headers, body).await;
-                return Err(refusal);
+                return Err(refusal.into());
             }
         };
-        let (body, _room) = self.limits.read(&head.headers, body).await?;
+        let limits = &self.limits;
+        let ticket =
+            Ticket::new(Owner::of(&caller), head.extensions.get().cloned().unwrap_or_default());
+        let _place = limits.take(&limits.calls, &ticket)?;
+        let client = Client::of_http(&self.node, &caller);
+        client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
+        let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
+        if let Some(metered) = &metered
+            && let Err(refusal) = metered.take_turn(limits, &ticket).await
+        {
+            let _ended = ticket.wait(limits::discard(&head.headers, body)).await;
+            return Err(refusal);
+        }
+        let (body, _room) = limits.wait(&ticket, limits.read(&head.headers, body)).await??;
         if let Some(metered) = &metered {
             metered.charge_body(body.len());
         }
@@ -198,9 +203,11 @@ impl Api {
             key: parts.get(1).map(|key| query::decode(key)).transpose()?,
             connected: self.clients.get(&self.node, &caller).await?,
             caller,
+            ticket,
             query,
             headers: head.headers,
             body,
+            warnings: Warnings::default(),
         };
         if route.method != "GET" && origin.is_abandoned() {
             let message =
@@ -216,7 +223,7 @@ impl Api {
         };
         let has_body = head.method != Method::HEAD && response.status() != StatusCode::NOT_MODIFIED;
         Ok(match metered.filter(|_| has_body) {
-            Some(metered) => metered.charge_answer(response),
+            Some(metered) => metered.charge_answer(response, &self.stop),
             None => response,
         })
     }

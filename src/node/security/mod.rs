@@ -13,6 +13,7 @@ mod principal;
 mod rights;
 mod role;
 mod scram;
+pub mod sessions;
 mod socket;
 mod store;
 mod transport;
@@ -34,6 +35,7 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 pub use keys::Keys;
 pub use marker::check_key;
+pub(crate) use marker::{check_key_after_replay, record_key};
 pub use password::{Passwords, Verifier};
 pub use policy::{Action, AllowAll, DenyAll, MaySee, Policy, Resource};
 pub use principal::{Caller, Credential, Login, Origin, Principal, Proof};
@@ -61,6 +63,8 @@ pub struct Security {
     /// Follows from `keys`. Every operation on an open node reads it.
     needs_credentials: AtomicBool,
     loading: Mutex<()>,
+    /// Why the last reload has kept the previous content of `--tls-cert`.
+    refused_certificate: Mutex<Option<String>>,
     keys_changed: watch::Sender<()>,
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
@@ -86,6 +90,7 @@ impl Security {
             keys: ArcSwapOption::empty(),
             needs_credentials: AtomicBool::new(config.security.cluster_key.is_some()),
             loading: Mutex::default(),
+            refused_certificate: Mutex::default(),
             keys_changed: watch::Sender::default(),
             users: ArcSwap::default(),
             users_read: Mutex::default(),
