@@ -51,3 +51,29 @@ async fn a_node_that_stays_away_is_named_when_the_timeout_is_over() {
     assert_eq!(error.code().name(), "unreachable", "{error}");
     assert!(error.to_string().contains(&address), "{error}");
 }
+
+/// The producer stopped permanently, so every later call failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn producer_resumes_after_an_outage_that_exceeds_its_retries() {
+    let mut server = Server::start();
+    let options = ClientOptions::at(&server.address.to_string()).unwrap();
+    let client = Client::connect(options.clone()).await.unwrap();
+    client.ensure_collection("events", 1).await.unwrap();
+    let impatient = Client::connect(ClientOptions { retries: 0, ..options }).await.unwrap();
+    let producer = Producer::open(&impatient, "events", ProducerOptions::default()).await.unwrap();
+    let send = async || producer.send(Record::new(b"record")).await?.await;
+    send().await.unwrap();
+
+    server.kill();
+    send().await.unwrap_err();
+    producer.resume(0).await.unwrap();
+    send().await.unwrap_err();
+    assert!(!producer.flush().await.unwrap_err().is_retryable());
+    server.start_again();
+    assert!(matches!(send().await, Err(prkdb_client::ClientError::Halted { partition: 0 })));
+    let is_reachable = async || impatient.list_offsets("events", Vec::new()).await.is_ok();
+    prkdb_testkit::wait_until_async("the node is reachable", is_reachable).await;
+    producer.resume(0).await.unwrap();
+    assert_eq!(send().await.unwrap().offset, 1);
+    producer.close().await.unwrap();
+}

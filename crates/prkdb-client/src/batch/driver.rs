@@ -24,7 +24,8 @@ use tonic::{Status, Streaming};
 use crate::{
     attempts::{Attempts, Effect, Fault, Next},
     batch::{
-        BatchAnswer, Purpose, splits, streams::ask_for_leaders, window::Windows, writer::Core,
+        BatchAnswer, OnTimeout, Purpose, splits, streams::ask_for_leaders, window::Windows,
+        writer::Core,
     },
     client::Client,
     detail,
@@ -100,7 +101,7 @@ impl Driver {
     ) -> Result<(), ClientError> {
         // This also runs if the task is aborted: callers that wait for a slot must not wait forever.
         let closing = Closing(Arc::clone(&self.core));
-        let ended = self.serve_all(&answers).await;
+        let ended = self.outlast_timeouts(&answers).await;
         let error = ended.clone().err().unwrap_or(ClientError::Closed);
         let operation = self.core.purpose.operation();
         let last = self.core.with(|windows| windows.end(operation, &error));
@@ -112,6 +113,42 @@ impl Driver {
         }
         drop(closing);
         ended
+    }
+
+    async fn outlast_timeouts(
+        &mut self,
+        answers: &mpsc::Sender<BatchAnswer>,
+    ) -> Result<(), ClientError> {
+        loop {
+            let error = match self.serve_all(answers).await {
+                Err(error) if error.is_retryable() && self.core.on_timeout == OnTimeout::Halt => {
+                    error
+                }
+                ended => return ended,
+            };
+            let operation = self.core.purpose.operation();
+            let failed = self.core.with(|windows| windows.fail_all(operation, &error));
+            self.core.room.notify_waiters();
+            for answer in failed {
+                if answers.send(answer).await.is_err() {
+                    return Ok(());
+                }
+            }
+            if !self.wait_for_batch().await {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until there is a batch to send. Returns false if the writer has finished instead.
+    async fn wait_for_batch(&mut self) -> bool {
+        while !self.core.with(|windows| windows.is_waiting()) {
+            if self.core.with(|windows| windows.is_done()) {
+                return false;
+            }
+            self.core.work.notified().await;
+        }
+        true
     }
 
     async fn serve_all(&mut self, answers: &mpsc::Sender<BatchAnswer>) -> Result<(), ClientError> {
@@ -132,11 +169,10 @@ impl Driver {
                     self.ask_for_leaders();
                     self.address = leader(attempts.next(fault).await?);
                     // An idle writer reconnects for its next batch, so that it outlasts any restart in between.
-                    while !self.core.with(|windows| windows.is_waiting()) {
-                        if self.core.with(|windows| windows.is_done()) {
+                    if !self.core.with(|windows| windows.is_waiting()) {
+                        if !self.wait_for_batch().await {
                             return Ok(());
                         }
-                        self.core.work.notified().await;
                         attempts = self.attempts();
                     }
                 }

@@ -14,6 +14,7 @@ mod writer;
 
 pub use answer::{Acked, BatchAnswer, BatchAnswers, BatchFailed, BatchNotApplied};
 pub(crate) use splits::records_of;
+pub(crate) use writer::OnTimeout;
 pub use writer::{BatchWriter, Purpose, Slot, WriterOptions};
 
 #[cfg(test)]

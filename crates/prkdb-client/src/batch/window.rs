@@ -52,6 +52,15 @@ pub(super) struct Window {
     history: History,
 }
 
+impl Window {
+    fn halt_at(&mut self, sequence: u32) {
+        self.next_sequence = sequence;
+        self.halted = true;
+        self.taken = false;
+        self.generation += 1;
+    }
+}
+
 /// What is known about the batches that an earlier writer with the same producer has sent to a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum History {
@@ -347,7 +356,7 @@ impl Windows {
         let Some(window) = self.partitions.get_mut(&partition) else { return Vec::new() };
         let mut from_here = window.batches.iter_mut().skip_while(|waiting| waiting.id != id);
         let Some(failed) = from_here.next() else { return Vec::new() };
-        window.next_sequence = failed.base_sequence;
+        let sequence = failed.base_sequence;
         let (is_judged, is_not_applied) = said(&error);
         let reason = error.to_string();
         let unknown = || ClientError::UnknownOutcome { operation, reason: reason.clone() };
@@ -364,18 +373,28 @@ impl Windows {
                 })
             });
         }
-        window.halted = true;
-        window.taken = false;
-        window.generation += 1;
+        window.halt_at(sequence);
         self.settled(partition)
     }
 
     /// Ends the writer: unanswered batches that were sent may be applied; the others are not.
     pub(super) fn end(&mut self, operation: &'static str, error: &ClientError) -> Vec<BatchAnswer> {
         self.ended = Some(error.clone());
+        self.fail_all(operation, error)
+    }
+
+    /// Fails all unanswered batches, and halts their partitions. Each resumes with the sequence of its first failed batch.
+    pub(super) fn fail_all(
+        &mut self,
+        operation: &'static str,
+        error: &ClientError,
+    ) -> Vec<BatchAnswer> {
         self.unsent.clear();
         let mut answers = Vec::new();
         for (partition, window) in &mut self.partitions {
+            if let Some(first) = window.batches.front() {
+                window.halt_at(first.base_sequence);
+            }
             for waiting in window.batches.drain(..) {
                 let error = if waiting.is_sent || waiting.in_doubt {
                     let reason = error.to_string();

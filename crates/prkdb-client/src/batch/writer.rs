@@ -73,10 +73,20 @@ pub struct BatchWriter {
     handle: Arc<Handle>,
 }
 
+/// What a writer does when an outage exceeds the timeout of its client. The unanswered batches fail in both cases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnTimeout {
+    /// The writer ends. Users of a [`BatchWriter`] rely on the end of its answers.
+    End,
+    /// The partitions of those batches halt until they are resumed.
+    Halt,
+}
+
 /// The state that the writer and the driver of one stream share.
 #[derive(Debug)]
 pub(super) struct Core {
     pub(super) purpose: Purpose,
+    pub(super) on_timeout: OnTimeout,
     pub(super) collection: String,
     pub(super) producer_id: i64,
     /// The id of the collection that the first stream was opened for; 0 until then.
@@ -95,6 +105,7 @@ impl Core {
     pub(super) fn beside(&self) -> Self {
         Self {
             purpose: self.purpose,
+            on_timeout: self.on_timeout,
             collection: self.collection.clone(),
             producer_id: self.producer_id,
             collection_id: Arc::clone(&self.collection_id),
@@ -138,6 +149,15 @@ impl BatchWriter {
         collection: &str,
         options: WriterOptions,
     ) -> Result<(Self, BatchAnswers), ClientError> {
+        Self::open_with(client, collection, options, OnTimeout::End).await
+    }
+
+    pub(crate) async fn open_with(
+        client: &Client,
+        collection: &str,
+        options: WriterOptions,
+        on_timeout: OnTimeout,
+    ) -> Result<(Self, BatchAnswers), ClientError> {
         let producer_id = match options.producer_id {
             Some(id) => id,
             None => draw_producer_id()?,
@@ -152,6 +172,7 @@ impl BatchWriter {
         }
         let core = Arc::new(Core {
             purpose: options.purpose,
+            on_timeout,
             collection: collection.to_owned(),
             producer_id,
             collection_id: Arc::default(),

@@ -9,7 +9,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    batch::{BatchAnswers, BatchWriter, Purpose, Slot, WriterOptions},
+    batch::{BatchAnswers, BatchWriter, OnTimeout, Purpose, Slot, WriterOptions},
     client::Client,
     clock::Clock,
     error::ClientError,
@@ -35,7 +35,7 @@ use crate::{
 /// After a batch failed, its partition is halted: its later records are not applied, records without a key go to other
 /// partitions, and a record that belongs to it is refused until [`Self::resume`].
 ///
-/// If an outage lasts longer than the timeout of the client, the producer stops permanently. Open a new one then.
+/// If an outage lasts longer than the timeout of the client, the unanswered batches fail, and halt their partitions in the same way.
 ///
 /// Call [`Self::close`] at the end: dropping the last clone abandons the unacknowledged records, and their deliveries
 /// report that.
@@ -111,7 +111,8 @@ impl Producer {
             producer_id: options.producer_id,
             ..WriterOptions::default()
         };
-        let (writer, answers) = BatchWriter::open(client, collection, writer_options).await?;
+        let (writer, answers) =
+            BatchWriter::open_with(client, collection, writer_options, OnTimeout::Halt).await?;
         let sticky = first_partition(writer.producer_id(), partitions.count());
         let settings = Arc::new(Settings::new(&options, partitions, &writer.limits()));
         let outbox = Mutex::new(Outbox::new(Arc::clone(&settings), sticky));

@@ -308,7 +308,16 @@ impl Outbox {
         }
         let (partition, error) = self.lost.first_key_value()?;
         let error = self.failure(*partition).unwrap_or(error).clone();
-        Some(if self.ended.is_some() { as_final(error) } else { error })
+        Some(if self.ended.is_some() {
+            as_final(error)
+        } else {
+            without_retry(
+                error,
+                &format!(
+                    "records of partition {partition} have failed, so resume it and send them again"
+                ),
+            )
+        })
     }
 
     /// Returns whether everything sent to a partition is answered.
@@ -413,13 +422,17 @@ impl Outbox {
 
 /// Converts the error that has ended a producer into one that is not retryable, because no later call can succeed.
 pub(super) fn as_final(error: ClientError) -> ClientError {
+    without_retry(error, "the producer has stopped, so open a new one")
+}
+
+fn without_retry(error: ClientError, advice: &str) -> ClientError {
     if !error.is_retryable() || is_unknown(&error) {
         return error;
     }
     let code = Some(error.code()).filter(|code| code.retry() != Retry::Automatic);
     ClientError::Request {
         code: code.unwrap_or(ErrorCode::Unreachable),
-        message: format!("the producer has stopped, so open a new one: {error}"),
+        message: format!("{advice}: {error}"),
     }
 }
 

@@ -297,12 +297,11 @@ async fn retries_run_out_with_an_unknown_outcome_for_what_was_sent_and_none_for_
     let waiting = producer.send(Record::new(b"1234").partition(0)).await.unwrap();
     assert_eq!(sent.await.unwrap_err().outcome(), Some(Outcome::Unknown));
     assert_eq!(waiting.await.unwrap_err().outcome(), Some(Outcome::NotApplied));
+    assert_eq!(producer.flush().await.unwrap_err().outcome(), Some(Outcome::Unknown));
+    let refused = producer.send(Record::new(b"1234").partition(0)).await.unwrap_err();
+    assert!(!refused.is_retryable(), "{refused}");
+    producer.send(Record::new(b"1234").partition(1)).await.unwrap().await.unwrap();
     assert_eq!(producer.close().await.unwrap_err().outcome(), Some(Outcome::Unknown));
-    let ended = producer.resume(0).await.unwrap_err();
-    assert_eq!(ended.exit_code(), 4, "why the producer ended: {ended}");
-    let refused = producer.send(Record::new(b"1234").partition(1)).await.unwrap_err();
-    assert_eq!(refused.exit_code(), 4);
-    assert!(!refused.is_retryable() && !ended.is_retryable(), "{refused}");
 }
 
 #[tokio::test]
