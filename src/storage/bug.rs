@@ -165,6 +165,10 @@ pub enum Bug {
     TermNotConfirmed,
     /// A partition of a consumer group is assigned to its next owner before the previous one has released it.
     PartitionGivenTwice,
+    /// A commit is accepted although it does not continue from the group's offset.
+    ContinuesIgnored,
+    /// A member that retries its join is not recognised as the member that the first attempt has added.
+    OwnJoinNotRecognised,
     /// A watch starts to follow the log only when its initial keys have ended.
     WatchFollowsAfterInitial,
     /// A move of a partition is committed without a seal.
