@@ -166,7 +166,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: bad, severity: warning, group: billing}
             exp_annotations:
-              summary: Group billing of bad is over 10 minutes behind, and its lag is growing
+              summary: Group billing of bad is over 10 minutes behind, and is not catching up
               description: Start the consumers of the group, or add members.
               runbook: prkdb consumer lag
               guide: docs/guide/runbooks.md#a-group-lags
@@ -295,6 +295,42 @@ tests:
       - expr: count(ALERTS{alertname="PrkdbWritesFail",alertstate="firing"})
         eval_time: 15m
         exp_samples: [{labels: "{}", value: 5}]
+
+  - name: a group with a constant lag is behind
+    interval: 1m
+    input_series:
+      - series: prkdb_group_lag_seconds{job="prkdb",instance="a",group="constant"}
+        values: 7200+0x30
+      - series: prkdb_group_lag_seconds{job="prkdb",instance="a",group="at-retention"}
+        values: 700+60x19 1840-5x10
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PrkdbGroupBehind",alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: "{}", value: 2}]
+
+  - name: a group stays out of range across an election, until it is reset
+    interval: 1m
+    input_series:
+      - series: prkdb_group_out_of_range{job="prkdb",instance="a",group="billing"}
+        values: 0 2x2 stale
+      - series: prkdb_group_out_of_range{job="prkdb",instance="b",group="billing"}
+        values: _x5 2x4 0x5
+      - series: prkdb_group_out_of_range{job="prkdb",instance="a",group="recovers"}
+        values: 0 1 1 0x12
+    alert_rule_test:
+      - alertname: PrkdbGroupOutOfRange
+        eval_time: 5m
+      - alertname: PrkdbGroupOutOfRange
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {job: prkdb, severity: critical, group: billing}
+            exp_annotations:
+              summary: Group billing of prkdb has lost unread records, or its offset is beyond the end
+              description: Reset the group to the oldest remaining record, or delete the group if it is no longer used.
+              runbook: prkdb consumer lag
+              guide: docs/guide/runbooks.md#a-group-lags
+      - alertname: PrkdbGroupOutOfRange
+        eval_time: 13m
 
   - name: a group stays behind while another node takes over
     interval: 1m

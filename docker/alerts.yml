@@ -16,6 +16,8 @@ groups:
       # Only a leader reports these. The last value counts for two minutes, which bridges an election.
       - record: prkdb:group_lag_seconds
         expr: max by (job, group) (last_over_time(prkdb_group_lag_seconds[2m]))
+      - record: prkdb:group_out_of_range
+        expr: max by (job, group) (last_over_time(prkdb_group_out_of_range[2m]))
       - record: prkdb:replica_lag
         expr: max by (job, shard, node) (last_over_time(prkdb_replica_lag[2m]))
       # Every call that writes, by gRPC or by Kafka's protocol. The HTTP API makes gRPC calls.
@@ -113,12 +115,22 @@ groups:
           guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
       - alert: PrkdbGroupBehind
-        expr: prkdb:group_lag_seconds > 600 and delta(prkdb:group_lag_seconds[5m]) > 0
+        expr: prkdb:group_lag_seconds > 600 unless prkdb:group_lag_seconds offset 5m - prkdb:group_lag_seconds >= 60
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.job }} is over 10 minutes behind, and its lag is growing"
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} is over 10 minutes behind, and is not catching up"
           description: Start the consumers of the group, or add members.
+          runbook: prkdb consumer lag
+          guide: docs/guide/runbooks.md#a-group-lags
+
+      - alert: PrkdbGroupOutOfRange
+        expr: prkdb:group_out_of_range > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} has lost unread records, or its offset is beyond the end"
+          description: Reset the group to the oldest remaining record, or delete the group if it is no longer used.
           runbook: prkdb consumer lag
           guide: docs/guide/runbooks.md#a-group-lags
 

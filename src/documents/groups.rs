@@ -17,6 +17,7 @@ pub const GROUPS: Listing = Listing {
         Column::new("LAG", "lag", Kind::Number),
         Column::new("COORDINATOR", "coordinator", Kind::Number),
         Column::new("LAST-COMMIT", "last_commit", Kind::Time),
+        Column::new("OUT-OF-RANGE", "out_of_range", Kind::Number),
     ],
     empty: "(no consumer groups)",
 };
@@ -34,6 +35,7 @@ pub const PARTITIONS: Listing = Listing {
         Column::new("COMMITTED", "committed", Kind::Time),
         Column::new("MEMBER", "member", Kind::Text),
         Column::new("TRANSACTION", "transaction", Kind::Text),
+        Column::new("OUT-OF-RANGE", "out_of_range", Kind::Text),
     ],
     empty: "(no commits)",
 };
@@ -62,18 +64,28 @@ pub fn places(set: &wire::PartitionSet) -> impl Iterator<Item = String> {
 }
 
 pub fn row(group: wire::Group) -> Vec<Cell> {
-    let wire::Group { name, state, members, collections, lag, coordinator, last_commit_ms } = group;
+    let wire::Group {
+        name,
+        state,
+        members,
+        collections,
+        lag,
+        coordinator,
+        last_commit_ms,
+        out_of_range,
+    } = group;
     vec![
         Cell::Text(name),
         Cell::Text(state),
         Cell::Number(u64::from(members)),
         Cell::List(collections),
-        Cell::Number(lag),
+        last_commit_ms.map_or(Cell::Absent, |_| Cell::Number(lag)),
         match coordinator {
             0 => Cell::Absent,
             node => Cell::Number(node),
         },
         last_commit_ms.map_or(Cell::Absent, Cell::Time),
+        Cell::Number(out_of_range.into()),
     ]
 }
 
@@ -124,6 +136,7 @@ pub fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
             partition.open_transaction.map_or(Cell::Absent, |id| {
                 Cell::Text(if id.is_empty() { "(open)".to_owned() } else { id })
             }),
+            Cell::Flag(partition.out_of_range),
         ];
         rows.push(row);
     }

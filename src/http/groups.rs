@@ -1,6 +1,6 @@
 //! Lists and describes consumer groups, commits their offsets, and resets them.
 
-use prkdb_client::wire::{
+use prkdb_client::latest::wire::{
     self,
     plan_offset_reset_request::{Destination, Scope},
     position::Place,
@@ -26,6 +26,7 @@ use super::{
 struct Commit {
     collection: String,
     after: String,
+    continues: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -70,7 +71,7 @@ fn name(call: &Call) -> Result<String> {
 }
 
 pub(super) async fn list(call: Call) -> Result {
-    let all = call.client().list_groups().await?;
+    let all = call.client().latest().list_groups().await?;
     call.list(
         GROUPS,
         all,
@@ -89,16 +90,28 @@ pub(super) async fn describe(call: Call) -> Result {
 }
 
 pub(super) async fn commit(call: Call) -> Result {
-    let (group, Commit { collection, after }) = (name(&call)?, call.json_body()?);
+    let (group, Commit { collection, after, continues }) = (name(&call)?, call.json_body()?);
     let (position, of_event) = Position::parse(&after)?;
     let mut collection_id = 0;
     for id in of_event.into_iter().chain(CollectionId::sent(&call.headers)?) {
         id.expect(CollectionId::current(call.client(), &collection).await?, &collection)?;
         collection_id = id.number;
     }
-    let offsets = position.0.into_iter();
-    let offsets =
-        offsets.map(|(partition, offset)| wire::CommittedOffset { partition, offset }).collect();
+    let continues = continues.as_deref().map(Position::parse).transpose()?.map(|(it, _)| it.0);
+    if let Some(continues) = &continues {
+        if let Some(missing) = position.0.keys().find(|it| !continues.contains_key(it)) {
+            let failure =
+                invalid(format!("'after' has partition {missing}, but 'continues' does not"));
+            return Err(failure.hint("send 'next' and 'continues' of the same page").into());
+        }
+        // The coordinator may be an older node, which would ignore the field.
+        prkdb_node::groups::continues::require_support(&call.api.node).await?;
+    }
+    let offsets = position.0.into_iter().map(|(partition, offset)| {
+        let continues = continues.as_ref().and_then(|it| it.get(&partition).copied());
+        wire::CommittedOffset { partition, offset, continues }
+    });
+    let offsets = offsets.collect();
     let mut document = Object::document("prkdb.consumer-commit/1");
     document.add("group", &*group).add("collection", &*collection).add("next", after);
     let request = wire::CommitOffsetsRequest {
@@ -108,7 +121,7 @@ pub(super) async fn commit(call: Call) -> Result {
         offsets,
         ..Default::default()
     };
-    call.client().commit_offsets(request).await?;
+    call.client().latest().commit_offsets(request).await?;
     Ok(call.done(&document))
 }
 

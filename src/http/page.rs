@@ -27,6 +27,8 @@ pub(super) struct Page<'a> {
     text: Vec<u8>,
     /// Pages of records and keys reserve their memory before they are read.
     room: Option<OwnedSemaphorePermit>,
+    /// The position at which the page of a group begins.
+    pub(super) continues: Option<String>,
 }
 
 impl<'a> Page<'a> {
@@ -39,6 +41,7 @@ impl<'a> Page<'a> {
             bytes_max: ANSWER_BYTES_MAX,
             text: Vec::new(),
             room: None,
+            continues: None,
         })
     }
 
@@ -105,21 +108,25 @@ impl<'a> Page<'a> {
 
     /// Answers with one document, or with one for each row. `next` is also a header, since rows have no place for it.
     pub(super) fn finish(mut self, next: Option<String>) -> Result {
+        let positions =
+            [("next", "prkdb-next", next), ("continues", "prkdb-continues", self.continues.take())];
+        let positions =
+            positions.iter().filter_map(|(field, header, it)| Some((field, header, it.as_ref()?)));
         if !self.has_lines {
             if self.text.pop().is_none() {
                 self.begin_document();
             }
-            let next = next.as_ref().map(|next| format!(",\"next\":\"{next}\""));
-            self.text.extend(format!("]{}}}\n", next.unwrap_or_default()).as_bytes());
+            self.text.push(b']');
+            for (field, _, position) in positions.clone() {
+                self.text.extend(format!(",\"{field}\":\"{position}\"").as_bytes());
+            }
+            self.text.extend(b"}\n");
         }
         self.text.shrink_to_fit();
         let kind = if self.has_lines { NDJSON } else { JSON };
         let response = reply::bytes(kind, self.call.api.limits.hold(self.text.into())?);
-        Ok(match next {
-            Some(next) => {
-                reply::with_header(response, HeaderName::from_static("prkdb-next"), &next)
-            }
-            None => response,
-        })
+        Ok(positions.fold(response, |response, (_, header, position)| {
+            reply::with_header(response, HeaderName::from_static(header), position)
+        }))
     }
 }

@@ -14,7 +14,13 @@ use prkdb_documents::{
     records::{AsObject, RECORDS},
     values,
 };
-use prkdb_node::router::Route;
+use prkdb_node::{
+    groups::{
+        continues,
+        start::{Start, first_offset},
+    },
+    read::is_in_range,
+};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -62,7 +68,7 @@ impl Selection {
 }
 
 /// The next offset in each partition: `0:120,1:88`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Position(pub(super) BTreeMap<u32, u64>);
 
 impl Position {
@@ -77,7 +83,7 @@ impl Position {
             if pair.is_none_or(|(partition, offset)| position.0.insert(partition, offset).is_some())
             {
                 return Err(invalid(
-                    "after and until take partitions and their next offsets, such as 0:120,1:88",
+                    "after, until and continues take partitions and their next offsets, such as 0:120,1:88",
                 )
                 .into());
             }
@@ -122,15 +128,6 @@ pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, Strin
             .and_then(|moment| moment.ms(call.api.node.clock().wall_ms(), Zone::Utc))
             .map(Place::TimestampMs)
             .ok_or_else(|| format!("neither earliest, latest nor a time: {FORMS}")),
-    }
-}
-
-/// Returns the offset at which a partition began; `None` if this node does not know that yet.
-fn first_offset(route: &Route, partition: u32) -> Option<u64> {
-    route.place(partition).ok()?;
-    match route.collection.layout.ranges.get(partition as usize) {
-        Some(range) => (!range.is_inheriting).then_some(range.first_offset),
-        None => Some(0),
     }
 }
 
@@ -200,14 +197,18 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
     // If records of a new partition were removed before its reader saw it, that is reported as for any other partition.
     let route = call.api.node.route(&call.name).ok();
     for Item { partition, log_start, log_end, offset, held, .. } in items {
-        let added = route.as_ref().filter(|_| first_added.is_some_and(|first| partition >= first));
-        let first = added.and_then(|route| first_offset(route, partition));
-        let next = known.get(&partition).copied().or(first).unwrap_or(if from.is_some() {
-            offset
-        } else {
-            log_start
-        });
-        if !(log_start..=log_end.saturating_add(held)).contains(&next) {
+        let committed = known.get(&partition).copied();
+        let is_added = first_added.is_some_and(|first| partition >= first);
+        let start = match &route {
+            Some(route) => Start::of(&route.collection, partition, committed, is_added),
+            None => committed.map(Start::Offset),
+        };
+        let next = match start {
+            Some(Start::Offset(next)) => next,
+            None if from.is_some() => offset,
+            Some(Start::Earliest) | None => log_start,
+        };
+        if !is_in_range(next, log_start, log_end.saturating_add(held)) {
             let message = format!(
                 "partition {partition} has the offsets {log_start} to {log_end}, not {next}"
             );
@@ -241,6 +242,7 @@ pub(super) async fn read(call: Call) -> Result {
         return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
     let (mut position, ends) = bounds(&call, call.after()?).await?;
+    let mut began = position.clone();
     if call.query.bytes("until").is_none()
         && (call.after()?.is_some() || call.query.bytes("group").is_some())
         && let Ok(route) = call.api.node.route(&call.name)
@@ -248,7 +250,7 @@ pub(super) async fn read(call: Call) -> Result {
         && route.collection.partitions.len() == ends.len()
     {
         let preferred = rotation::preferred_ends(&position.0, &ends, |partition| {
-            let split = first_offset(&route, partition).unwrap_or(u64::MAX);
+            let split = first_offset(&route.collection, partition).unwrap_or(u64::MAX);
             route.collection.layout.ancestors(partition).map(|parent| (parent, split)).collect()
         });
         fill(&call, &mut position, preferred, &selection, &mut page).await?;
@@ -265,6 +267,7 @@ pub(super) async fn read(call: Call) -> Result {
                 // Several partitions may have been added, and the next position must have them all.
                 drop((batch, consumer));
                 let (all, ends) = bounds(&call, Some(position.to_string())).await?;
+                began.0 = all.0.clone().into_iter().chain(began.0).collect();
                 position = all;
                 fill(&call, &mut position, ends, &selection, &mut page).await?;
             } else if page.try_reserve() {
@@ -278,6 +281,8 @@ pub(super) async fn read(call: Call) -> Result {
             }
         }
     }
+    let is_fenced = call.query.bytes("group").is_some() && continues::is_supported(&call.api.node);
+    page.continues = is_fenced.then(|| began.to_string());
     page.finish(Some(position.to_string()))
 }
 

@@ -222,9 +222,7 @@ async fn fetch_group(
         let (mut route, mut starts) = (call.topic(Action::Observe, &name).await, BTreeMap::new());
         if let Ok(known) = &route {
             let is_asked = |number: u32| indexes.contains(&number.cast_signed());
-            match prkdb_node::groups::commits::starts_of_added(call.node(), known, &group, is_asked)
-                .await
-            {
+            match prkdb_node::groups::start::offsets(call.node(), known, &group, is_asked).await {
                 Ok(found) => starts = found,
                 Err(failure) => route = Err(failure.into()),
             }

@@ -248,7 +248,7 @@ impl Cursor<'_> {
             }
             (self.data.bounds, self.data.log_end) = (Some(bounds), shard.log_end(partition));
             let end = if self.is_committed { bounds.high_watermark } else { self.data.log_end };
-            if !(bounds.log_start..=self.data.log_end).contains(&from) {
+            if !prkdb_node::read::is_in_range(from, bounds.log_start, self.data.log_end) {
                 // The offset becomes valid when the recovery ends. A reset to the latest offset could skip new records.
                 if from > self.data.log_end && call.node().is_recovering_shard(self.place.shard) {
                     return Err(Code::NotLeaderOrFollower.into());

@@ -176,7 +176,7 @@ impl Reader {
             let number = place.number;
             let found =
                 resolve(node, *place, *position).and_then(|Resolved { offset, bounds, .. }| {
-                    if (bounds.log_start..=handle.shard.log_end(place.partition)).contains(&offset)
+                    if is_in_range(offset, bounds.log_start, handle.shard.log_end(place.partition))
                     {
                         return Ok(offset);
                     }
@@ -328,6 +328,11 @@ impl Reader {
         let waiting: BTreeSet<u32> = self.ready.iter().copied().collect();
         self.ready.extend(grown.into_iter().filter(|partition| !waiting.contains(partition)));
     }
+}
+
+/// Returns whether a fetch may start at an offset. `log_end` includes the records of open transactions.
+pub fn is_in_range(offset: u64, log_start: u64, log_end: u64) -> bool {
+    (log_start..=log_end).contains(&offset)
 }
 
 fn out_of_range(collection: &str, number: u32, offset: u64, bounds: Bounds) -> Failure {

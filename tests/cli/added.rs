@@ -99,13 +99,30 @@ fn the_end_is_where_a_group_began_and_not_where_it_meets_a_new_partition() {
 }
 
 #[test]
-fn records_that_were_removed_do_not_wait() {
+fn removed_records_are_reported_and_are_not_part_of_the_lag() {
     let node = Node::start();
     node.write("n.log", lines(20, |n| n.to_string()));
     node.done("produce t n.log --create=1");
     node.done("consume t --group g -n 10");
     node.done("collection truncate t --before 15 --yes");
-    assert_eq!(node.done("consumer lag g --no-headers --columns lag"), "5\n");
-    assert_eq!(node.done("consumer list --no-headers --columns lag"), "5\n");
+    for command in ["lag g", "describe g", "list"] {
+        let said = node.run(&format!("consumer {command} --no-headers --columns lag"));
+        assert_eq!((said.code, said.stdout.as_str()), (0, "5\n"));
+        assert!(said.stderr.contains("warning: group 'g' is out of range"), "{}", said.stderr);
+    }
     assert_eq!(node.done(METRIC), "5\n");
+    let out_of_range = METRIC.replace("lag", "out_of_range");
+    assert_eq!(node.done(&out_of_range), "1\n");
+    // Each failure suggests a reset, after which the group can continue.
+    for group in ["g --no-commit", "new --from 99"] {
+        let read = format!("consume t --exit-at-end --no-headers --group {group}");
+        let said = node.run(&read);
+        assert_eq!(said.code, 1, "{}", said.stderr);
+        if group.starts_with("new") {
+            assert_eq!(node.done("consumer list --no-headers --columns lag"), "5\n-\n");
+        }
+        node.done(said.stderr.split_once("hint: prkdb ").unwrap().1.trim());
+        assert_eq!(node.done(&read).lines().count(), 5);
+    }
+    assert_eq!(node.done(&out_of_range), "0\n0\n");
 }

@@ -223,7 +223,7 @@ fn consumer_groups_are_listed_by_name() {
     assert_eq!(
         node.run("group list").text(),
         "GROUP\tSTATE\tMEMBERS\tCOLLECTIONS\tLAG\tCOORDINATOR\tLAST-COMMIT\n\
-         a\tempty\t0\t-\t7\t-\t-\n\
+         a\tempty\t0\t-\t-\t-\t-\n\
          b\tempty\t0\tx,y\t7\t-\t2013-01-01T00:00:00.000Z\n"
     );
     let json = node.run("consumer list -o json --sort group:desc");

@@ -125,6 +125,17 @@ fn a_group_with_members_is_left_alone_unless_they_are_put_out() {
     node.done("consumer wait g --state stable");
     let members = node.done("consumer members g --no-headers --columns partitions");
     assert_eq!(members, "t/0,t/1\n");
+    let dry_run = node.run("reset-offset g --topic t --to-earliest --dry-run");
+    assert!(
+        dry_run.code == 0 && dry_run.stderr.contains("has active members"),
+        "{}",
+        dry_run.stderr
+    );
+    let id = node.done("consumer members g --no-headers --columns member");
+    prkdb_testkit::wait_until("a wait that times out lists the member", || {
+        let said = node.run("consumer wait g --state empty --timeout 1s");
+        said.code == 5 && said.stderr.contains(id.trim())
+    });
     // The member goes on at the new place by itself.
     node.done("reset-offset g --topic t --to-earliest --force-active --confirm g");
     for _ in 0..40 {
@@ -196,4 +207,21 @@ fn no_commit_reports_removed_records_of_an_added_partition() {
     assert_eq!(node.done(&line).lines().count(), 40);
     node.done("collection truncate t --partition 2 --before 5 --yes");
     assert_eq!(node.run(&line).code, 1);
+}
+
+/// The exit code of the signal hid the error of the last commit.
+#[test]
+fn lost_commit_is_reported_after_a_signal() {
+    let node = with_numbers();
+    let handler = "echo started; while [ ! -e released ]; do sleep 0.05; done";
+    let mut child = node.follow(&["consume", "t", "--group", "g", "--exec", handler]);
+    let mut output = BufReader::new(child.stdout.take().unwrap());
+    output.read_line(&mut String::new()).unwrap();
+    node.done("reset-offset g --topic t --to-earliest --force-active --confirm g");
+    signal(&child, "-TERM");
+    let mut errors = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(errors.any(|line| line.contains("waiting for the running command")));
+    node.write("released", "");
+    assert_eq!(errors.filter(|line| line.contains("were not committed")).count(), 1);
+    assert_eq!(child.wait().unwrap().code(), Some(143));
 }

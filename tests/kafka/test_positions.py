@@ -62,7 +62,7 @@ def test_removed_records_of_an_added_partition_are_reported(node, outsider):
     node.prkdb("produce t --partition 1", input="removed\nkept\n")
     node.prkdb("collection truncate t --partition 1 --before 1 --yes")
     assert "would begin at offset 0" in node.prkdb("consume t --group g --exit-at-end", code=1)
-    assert outsider.committed([TopicPartition("t", 1)], PATIENCE)[0].offset == 1
+    assert outsider.committed([TopicPartition("t", 1)], PATIENCE)[0].offset == 0
 
 
 def test_a_member_without_commits_is_described_and_keeps_its_own_start(node):

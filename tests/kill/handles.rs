@@ -16,7 +16,7 @@ use crate::{
     server::Server,
 };
 
-async fn commit(client: &Client, batches: &[&FetchedBatch]) -> Result<(), ErrorCode> {
+pub(crate) async fn commit(client: &Client, batches: &[&FetchedBatch]) -> Result<(), ErrorCode> {
     let mut tx = client.begin();
     for batch in batches {
         tx.consumed(batch).unwrap();

@@ -23,4 +23,5 @@ mod rounds;
 mod server;
 mod streams;
 mod transactions;
+mod workers;
 mod writers;

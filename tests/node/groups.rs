@@ -24,7 +24,7 @@ fn committing(group: &str, offset: u64) -> CommitOffsetsRequest {
     CommitOffsetsRequest {
         group: group.to_owned(),
         collection: EVENTS.to_owned(),
-        offsets: vec![CommittedOffset { partition: 0, offset }],
+        offsets: vec![CommittedOffset { partition: 0, offset, continues: None }],
         ..CommitOffsetsRequest::default()
     }
 }
@@ -91,7 +91,7 @@ async fn clients_write_nothing_into_what_the_node_keeps() {
     }
     let asked = FetchOffsetsRequest { group: "g".to_owned(), collection: EVENTS.to_owned() };
     let kept = rig.groups().fetch_offsets(asked).await.unwrap().into_inner();
-    assert_eq!(kept.offsets, [CommittedOffset { partition: 0, offset: 3 }]);
+    assert_eq!(kept.offsets, [CommittedOffset { partition: 0, offset: 3, continues: None }]);
     rig.stop().await;
 }
 
@@ -120,7 +120,7 @@ async fn a_commit_counts_from_the_owner_alone() {
     commit(&joined.member, 4).await.unwrap();
     let asked = FetchOffsetsRequest { group: "g".to_owned(), collection: EVENTS.to_owned() };
     let kept = rig.groups().fetch_offsets(asked).await.unwrap().into_inner();
-    assert_eq!(kept.offsets, [CommittedOffset { partition: 0, offset: 5 }]);
+    assert_eq!(kept.offsets, [CommittedOffset { partition: 0, offset: 5, continues: None }]);
     rig.stop().await;
 }
 
@@ -141,7 +141,7 @@ async fn a_late_commit_changes_nothing_when_the_member_has_its_partition_again()
     create(&rig, 2).await;
     Producer::open(&rig, EVENTS).await.unwrap().produce(1, 1, 10, 8).await;
     let commit = async |member: &JoinReply, sequence, offset| {
-        let offsets = vec![CommittedOffset { partition: 1, offset }];
+        let offsets = vec![CommittedOffset { partition: 1, offset, continues: None }];
         let member = member.member.clone();
         let request = CommitOffsetsRequest { member, sequence, offsets, ..committing("g", 0) };
         rig.groups().commit_offsets(request).await.unwrap();

@@ -82,7 +82,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             stderr.warning(&survivors);
         }
         let is_member = matches!(source, Source::Group(_));
-        let left = source.leave().await;
+        let left = source.leave(stderr).await;
         let is_at_end = ended?;
         left?;
         if is_at_end && is_member {

@@ -9,7 +9,7 @@ use prkdb_client::{
 use prkdb_documents::failure::Result;
 use tokio::time::Instant;
 
-use super::{args::Args, ends::ends, group, last};
+use super::{args::Args, ends::ends, group, last, stopping};
 use crate::support::{
     session::{self, RECONNECT_TIMEOUT, Session},
     stderr::Stderr,
@@ -110,10 +110,14 @@ impl Source {
         }
     }
 
-    pub(super) async fn leave(self) -> Result {
+    /// Commits and leaves the group. A lost commit causes a warning, because a signal or an earlier error hides the result.
+    pub(super) async fn leave(self, stderr: Stderr) -> Result {
         let Self::Group(member) = self else { return Ok(()) };
-        let hint = "the last commit has failed, so the next run may repeat some records";
-        Ok(member.leave().await.map_err(|error| session::failure(&error).hint(hint))?)
+        let has_lost_commit = member.has_lost_commit();
+        let left = member.leave().await;
+        stopping::set_uncommitted(has_lost_commit || left.is_err());
+        stopping::warn_of_uncommitted(stderr);
+        Ok(left.map_err(|error| session::failure(&error))?)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Lets a signal end `consume` after a whole record, however slow the reader of its output is.
 
 use std::{
-    sync::atomic::{AtomicU8, Ordering},
+    sync::atomic::{AtomicBool, AtomicU8, Ordering},
     time::Duration,
 };
 
@@ -16,6 +16,22 @@ const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The exit code of the first signal; 0 before it.
 static SIGNAL: AtomicU8 = AtomicU8::new(0);
+
+/// A group member has delivered records that are not committed.
+static HAS_UNCOMMITTED: AtomicBool = AtomicBool::new(false);
+
+pub(super) fn set_uncommitted(has_uncommitted: bool) {
+    HAS_UNCOMMITTED.store(has_uncommitted, Ordering::Relaxed);
+}
+
+/// Warns once if delivered records are not committed. Every exit of a group member calls it.
+pub(super) fn warn_of_uncommitted(stderr: Stderr) {
+    if HAS_UNCOMMITTED.swap(false, Ordering::Relaxed) {
+        stderr.warning(
+            "some delivered records were not committed, so the group may receive them again",
+        );
+    }
+}
 
 /// Returns the exit code if a signal has come. It is cheap enough for each record.
 pub(super) fn signalled() -> Option<u8> {
@@ -33,7 +49,10 @@ pub(super) async fn watch(mut signals: Signals, stderr: Stderr) {
         if tokio::time::timeout(CLEARING_UP, signals.second(first)).await.is_ok()
             || progress() == before
         {
-            let warning = tokio::task::spawn_blocking(move || warn_of_cut_record(stderr));
+            let warning = tokio::task::spawn_blocking(move || {
+                warn_of_cut_record(stderr);
+                warn_of_uncommitted(stderr);
+            });
             let _blocked = tokio::time::timeout(WARNING_TIMEOUT, warning).await;
             #[expect(clippy::exit, reason = "the main thread may be blocked in a write")]
             std::process::exit(code.into());

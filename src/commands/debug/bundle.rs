@@ -136,7 +136,7 @@ impl Bundle {
         let (shards, collections, groups, transactions, clients) = tokio::join!(
             latest.list_shards(),
             latest.list_collections(Which::All),
-            client.list_groups(),
+            latest.list_groups(),
             latest.list_transactions(),
             latest.list_clients(),
         );

@@ -9,12 +9,22 @@ import { data } from "./value.js";
 import { form, poll, searchable } from "./view.js";
 
 /** @typedef {import("./view.js").View} View */
-/** @typedef {Record<"group" | "state" | "members" | "lag" | "last_commit", string> & { collections: string[] }} Summary */
+/** @typedef {Record<"group" | "state" | "members" | "out_of_range" | "last_commit", string> & { collections: string[], lag: string | null }} Summary */
 /** @typedef {Record<"collection" | "partition", string> & Record<string, string | null>} Partition */
 /** @typedef {Record<"member" | "instance" | "client" | "silent_ms", string> & { partitions: string[] }} Member */
 
 /** @param {Partition} item */
 const place = (item) => `${item.collection}/${item.partition}`;
+
+/**
+ * Returns the lag of a group or a partition. Removed records are not part of it, so their loss is marked.
+ * @param {Summary | Partition} item
+ */
+function lag(item) {
+  if (!Number(item.out_of_range)) return count(item.lag);
+  const title = "Unread records were removed, or the offset is beyond the end. Reset the group.";
+  return h("span", {}, h("span", { class: "badge", "data-state": "critical", title }, "out of range"), ` ${count(item.lag)}`);
+}
 
 /** @type {(lags: Trends, name: string) => HTMLElement | null} */
 function trend(lags, name) {
@@ -34,13 +44,13 @@ export function groups(view) {
     ["State", (item) => badge(item.state)],
     ["Collections", (item) => item.collections.join(", ")],
     ["Members", (item) => count(item.members), "number"],
-    ["Lag", (item) => count(item.lag), "number"],
+    ["Lag", lag, "number"],
     ["Trend", (item) => trend(lags, item.group)],
     ["Last commit", (item) => time(item.last_commit), "long"],
   ]);
   /** @param {Summary[]} items */
   function show(items) {
-    lags.add(items.map((item) => [item.group, item.lag]));
+    lags.add(items.filter((item) => item.lag !== null).map((item) => [item.group, Number(item.lag)]));
     list.show(items);
   }
   return [h("h1", {}, "Groups"), searchable(view, { path: "groups", parameter: "search", title: "Search groups" }, { ...list, show })];
@@ -82,7 +92,7 @@ export function group({ signal }, name) {
     ["Last commit", (item) => time(item.committed), "long"],
     ["Offset", (item) => count(item.current), "number"],
     ["End", (item) => count(item.log_end), "number"],
-    ["Lag", (item) => count(item.lag), "number"],
+    ["Lag", lag, "number"],
   ]);
   /** @param {Member} item */
   const id = (item) => item.member;
@@ -99,8 +109,8 @@ export function group({ signal }, name) {
     const found = await call("groups/-", { name });
     partitions.show(found.items);
     members.show(found.members);
-    lags.add([[name, found.items.reduce((sum, item) => sum + Number(item.lag), 0)]]);
-    refresh(picture, chart("Lag since this page was opened", (lag) => count(lag?.toString()), { records: lags.of(name) }));
+    if (found.items.some((item) => item.lag !== null)) lags.add([[name, found.items.reduce((sum, item) => sum + Number(item.lag), 0)]]);
+    refresh(picture, chart("Lag since this page was opened", (records) => count(records?.toString()), { records: lags.of(name) }));
     refresh(collection, ...[...new Set(found.items.map((item) => item.collection))].map((one) => h("option", {}, one)));
   });
   const to = h("input", { value: "earliest", required: true });

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{
     COLLECTION, Change, Commit, CommitKey, Edit, Group, RowEdit, check_coordinates, check_name,
-    settings, store,
+    continues, settings, start::Start, store,
 };
 use crate::{
     Node, catalog,
@@ -125,44 +125,6 @@ async fn read_stable(context: &Context, name: &str, collection: u32) -> Result<G
     Ok(group)
 }
 
-/// Returns where a group begins in added partitions and the children of splits that it has not read yet: at their first
-/// offsets, as if it had committed those. It so gets every record, whatever its settings say.
-///
-/// # Errors
-/// [`ErrorCode::NoLeader`].
-pub async fn starts_of_added(
-    node: &Node,
-    route: &Route,
-    group: &Group,
-    is_asked: impl Fn(u32) -> bool,
-) -> Result<BTreeMap<u32, u64>, Failure> {
-    let (row, mut starts, mut unknown) = (&route.collection, BTreeMap::new(), Vec::new());
-    let key = |partition| CommitKey { collection: row.id, partition };
-    let is_committed = |number| group.commits.contains_key(&key(number));
-    // A consumer that never commits would read these partitions again at every start.
-    if of_collection(group, row.id).next().is_none() {
-        return Ok(starts);
-    }
-    for place in &row.partitions {
-        let number = place.number;
-        if !is_asked(number) || is_committed(number) || !group.is_added(key(number)) {
-            continue;
-        }
-        match row.layout.ranges.get(number as usize) {
-            Some(range)
-                if !range.is_inheriting && row.layout.ancestors(number).any(is_committed) =>
-            {
-                starts.insert(number, range.first_offset);
-            }
-            _ => unknown.push((*place, Position::Earliest)),
-        }
-    }
-    let found = Box::pin(resolve_all(node, &unknown)).await?;
-    starts
-        .extend(unknown.iter().zip(found).map(|((place, _), found)| (place.number, found.offset)));
-    Ok(starts)
-}
-
 /// Returns a group's committed offsets in a collection.
 ///
 /// # Errors
@@ -178,18 +140,31 @@ pub async fn fetch(
         .map(|(key, commit)| v1::CommittedOffset {
             partition: key.partition,
             offset: commit.offset,
+            continues: None,
         })
         .collect();
     let collection_id = route.collection.id;
     let partitions_at_start =
         group.partitions_at_start.get(&collection_id).copied().unwrap_or_default();
-    Ok(v1::FetchOffsetsReply { collection_id, offsets, partitions_at_start })
+    let starts = (partitions_at_start..route.table.partitions())
+        .filter(|&partition| {
+            group.committed(CommitKey { collection: collection_id, partition }).is_none()
+        })
+        .filter_map(|partition| match Start::of_group(&group, &route.collection, partition)? {
+            Start::Offset(offset) => {
+                Some(v1::CommittedOffset { partition, offset, continues: None })
+            }
+            Start::Earliest => None,
+        })
+        .collect();
+    Ok(v1::FetchOffsetsReply { collection_id, offsets, partitions_at_start, starts })
 }
 
 /// Commits offsets of a group in a collection.
 ///
 /// # Errors
-/// [`ErrorCode::PermissionDenied`], [`ErrorCode::NotOwner`], [`ErrorCode::GroupActive`], [`ErrorCode::OffsetOutOfRange`].
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::NotOwner`], [`ErrorCode::GroupActive`], [`ErrorCode::OffsetOutOfRange`],
+/// [`ErrorCode::OffsetsMoved`].
 pub async fn commit(
     context: &Context,
     request: v1::CommitOffsetsRequest,
@@ -209,28 +184,10 @@ pub async fn commit(
     };
     check_same(&route, request.collection_id)?;
     let node = &context.node;
-    let is_known = |one: &&v1::CommittedOffset| {
-        let known = route.place(one.partition).and_then(|place| all_bounds(node, place));
-        known.is_ok_and(|known| one.offset <= known.high_watermark)
-    };
-    // Another node may have more of these partitions by now.
-    let doubtful: Vec<_> = request
-        .offsets
-        .iter()
-        .filter(|one| !is_known(one))
-        .map(|one| (&route, one.partition))
-        .collect();
-    Box::pin(catch_up(node, doubtful.into_iter())).await?;
-    let mut wanted = BTreeMap::new();
-    for v1::CommittedOffset { partition, offset } in request.offsets {
-        let end = all_bounds(node, route.place(partition)?)?.high_watermark;
-        if offset > end {
-            let name = route.collection.name.as_str();
-            let message = format!("{name}/{partition} ends at {end}: there is no offset {offset}");
-            return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
-        }
-        wanted.insert(CommitKey { collection: route.collection.id, partition }, offset);
+    if request.offsets.iter().any(|one| one.continues.is_some()) {
+        continues::require_support(node).await?;
     }
+    let wanted = checked_offsets(node, &route, &request.offsets).await?;
     let keys: Vec<CommitKey> = wanted.keys().copied().collect();
     let by = (request.member, request.sequence);
     let mut attempts = Attempts::default();
@@ -239,6 +196,20 @@ pub async fn commit(
         // commits that it replaces.
         let group = store::read_commits(node, &request.group, &keys).await?;
         check_owner(&route, (&request.group, &group), &by.0, &keys)?;
+        let continued = request.offsets.iter().try_for_each(|one| {
+            let place = (&*route, one.partition);
+            continues::check(
+                (&request.group, &group),
+                place,
+                one.continues,
+                ErrorCode::OffsetsMoved,
+            )
+        });
+        if let Err(moved) = continued {
+            let is_retry =
+                wanted.iter().all(|(key, offset)| group.committed(*key) == Some(*offset));
+            return if is_retry { Ok(v1::CommitOffsetsReply {}) } else { Err(moved) };
+        }
         let commits: Vec<Change> = wanted
             .iter()
             .filter(|(key, _)| group.last_sequence(&by.0, **key).is_none_or(|last| last < by.1))
@@ -253,6 +224,33 @@ pub async fn commit(
             return Ok(v1::CommitOffsetsReply {});
         }
     }
+}
+
+/// Returns the offsets of a commit by partition. Refuses an offset beyond the end of its partition.
+async fn checked_offsets(
+    node: &Node,
+    route: &Arc<Route>,
+    offsets: &[v1::CommittedOffset],
+) -> Result<BTreeMap<CommitKey, u64>, Failure> {
+    let is_known = |one: &&v1::CommittedOffset| {
+        let known = route.place(one.partition).and_then(|place| all_bounds(node, place));
+        known.is_ok_and(|known| one.offset <= known.high_watermark)
+    };
+    // Another node may have more of these partitions by now.
+    let doubtful: Vec<_> =
+        offsets.iter().filter(|one| !is_known(one)).map(|one| (route, one.partition)).collect();
+    Box::pin(catch_up(node, doubtful.into_iter())).await?;
+    let mut checked = BTreeMap::new();
+    for &v1::CommittedOffset { partition, offset, .. } in offsets {
+        let end = all_bounds(node, route.place(partition)?)?.high_watermark;
+        if offset > end {
+            let name = route.collection.name.as_str();
+            let message = format!("{name}/{partition} ends at {end}: there is no offset {offset}");
+            return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
+        }
+        checked.insert(CommitKey { collection: route.collection.id, partition }, offset);
+    }
+    Ok(checked)
 }
 
 /// Deletes a group without members, and its commits. The caller must be allowed to read their collections.

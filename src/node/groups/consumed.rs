@@ -9,7 +9,7 @@ use prkdb_types::ErrorCode;
 use super::{
     COLLECTION, Change, CommitKey, Edit, Group, check_name,
     commits::{check_owner, check_same, not_found},
-    store,
+    continues, store,
 };
 use crate::{
     Node,
@@ -25,12 +25,20 @@ pub(crate) struct Consumed {
     group: String,
     /// Id of the member, and the sequence number of its commit.
     by: (String, u64),
-    /// The first offset and the one after the last, by partition.
-    ranges: BTreeMap<CommitKey, (Arc<Route>, u64, u64)>,
+    ranges: BTreeMap<CommitKey, Range>,
     /// The shard with the group's rows.
     pub(crate) shard: u32,
     /// Id of the collection with the group's rows.
     rows: u32,
+}
+
+/// The processed records of one partition.
+#[derive(Debug)]
+struct Range {
+    route: Arc<Route>,
+    from: u64,
+    next: u64,
+    continues: Option<u64>,
 }
 
 impl Consumed {
@@ -47,8 +55,17 @@ impl Consumed {
         check_name(&group)?;
         let mut ranges = BTreeMap::new();
         for consumed in &request.consumed {
-            let commit_events_request::Consumed { collection_id, partition, from, next, .. } =
-                *consumed;
+            let commit_events_request::Consumed {
+                collection_id,
+                partition,
+                from,
+                next,
+                continues,
+                ..
+            } = *consumed;
+            if continues.is_some() {
+                continues::require_support(&context.node).await?;
+            }
             let mut route = context.known_route(Action::Read, &consumed.collection).await?;
             if check_same(&route, collection_id).is_err() || route.place(partition).is_err() {
                 route = context.current_route(Action::Read, &consumed.collection).await?;
@@ -56,7 +73,7 @@ impl Consumed {
             check_same(&route, collection_id)?;
             route.place(partition)?;
             let key = CommitKey { collection: route.collection.id, partition };
-            if from > next || ranges.insert(key, (route, from, next)).is_some() {
+            if from > next || ranges.insert(key, Range { route, from, next, continues }).is_some() {
                 let name = &consumed.collection;
                 let message = format!(
                     "{name}/{partition} is named twice, or its offsets {from} to {next} go backwards"
@@ -84,7 +101,7 @@ impl Consumed {
     ) -> Result<Option<Failure>, Failure> {
         let keys: Vec<CommitKey> = self.ranges.keys().copied().collect();
         let group = store::commits_in(node, (snapshot, self.rows), &self.group, &keys)?;
-        let change = |(key, (_, _, next)): (&CommitKey, &(_, u64, u64))| Change {
+        let change = |(key, Range { next, .. }): (&CommitKey, &Range)| Change {
             key: *key,
             offset: Some(*next),
         };
@@ -106,7 +123,7 @@ impl Consumed {
     ) -> Result<bool, Failure> {
         let keys: Vec<CommitKey> = self.ranges.keys().copied().collect();
         let group = store::commits_in(node, (snapshot, self.rows), &self.group, &keys)?;
-        Ok(self.ranges.iter().all(|(key, (_, _, next))| {
+        Ok(self.ranges.iter().all(|(key, Range { next, .. })| {
             group
                 .commits
                 .get(key)
@@ -115,8 +132,10 @@ impl Consumed {
     }
 
     fn check(&self, group: &Group) -> Result<(), Failure> {
-        for (key, (route, from, _)) in &self.ranges {
+        for (key, Range { route, from, continues, .. }) in &self.ranges {
             check_owner(route, (&self.group, group), &self.by.0, &[*key])?;
+            let place = (&**route, key.partition);
+            continues::check((&self.group, group), place, *continues, ErrorCode::NotOwner)?;
             // The member may have lost the partition and got it back, after another one has processed these records.
             if let Some(commit) = group.commits.get(key).filter(|commit| commit.offset > *from) {
                 let (name, partition, offset) =

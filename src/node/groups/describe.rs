@@ -14,6 +14,7 @@ use super::{
     commits::{catch_up, committed_to, not_found, read, routes_of},
     join::sets,
     lag::{lag, vacant},
+    start::Start,
     store, visible_part,
 };
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
     context::Context,
     forward::figures,
     outcome::Failure,
+    read::is_in_range,
     router::Route,
     security::{Action, Resource},
     transactions::Holders,
@@ -177,6 +179,7 @@ async fn describe(
         members: u32::try_from(members.len()).unwrap_or(u32::MAX),
         collections,
         lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
+        out_of_range: partitions.iter().map(|partition| u32::from(partition.out_of_range)).sum(),
         last_commit_ms: group.commits.values().map(|commit| commit.committed_ms).max(),
     };
     Ok(v1::GroupDescription { group: Some(summary), partitions, members })
@@ -199,8 +202,10 @@ async fn partitions_of(
         let (mut bounds, held) = (figures::bounds(node, *place)?, figures::of(node, *place).held);
         let log_end = bounds.high_watermark;
         bounds.high_watermark += held;
-        let lag = lag(committed, group.is_added(key), bounds);
-        behind.extend((lag > Some(0)).then_some((*place, committed.unwrap_or(0))));
+        let next =
+            Start::of_group(group, &route.collection, place.number).map(|it| it.offset(bounds));
+        let lag = next.map(|next| lag(next, bounds));
+        behind.extend((lag > Some(0)).then_some((*place, next.unwrap_or(0))));
         partitions.push(v1::GroupPartition {
             collection: route.collection.name.as_str().to_owned(),
             partition: place.number,
@@ -208,6 +213,8 @@ async fn partitions_of(
             log_start: bounds.log_start,
             log_end,
             lag,
+            out_of_range: next
+                .is_some_and(|next| !is_in_range(next, bounds.log_start, bounds.high_watermark)),
             committed_ms: commit.map(|commit| commit.committed_ms),
             open_transaction: (held > 0)
                 .then(|| holders.name(context, key.collection, key.partition)),

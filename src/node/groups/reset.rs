@@ -19,6 +19,7 @@ use super::{
     is_visible,
     lag::vacant,
     plan::{OutOfRange, Wanted, add_note, plan},
+    start::Start,
     store, visible_part,
 };
 use crate::{
@@ -26,7 +27,7 @@ use crate::{
     context::Context,
     forward::figures::{self, resolve_all},
     outcome::{Failure, invalid},
-    read::Position,
+    read::{Position, is_in_range},
     router::Route,
     rows::Attempts,
     security::{Action, Resource},
@@ -201,7 +202,10 @@ impl Planner<'_> {
                         }
                         continue;
                     };
-                    commit.map_or(Wanted::Earliest, Wanted::Offset)
+                    match Start::of(&route.collection, partition, *commit, true) {
+                        Some(Start::Offset(offset)) => Wanted::Offset(offset),
+                        Some(Start::Earliest) | None => Wanted::Earliest,
+                    }
                 }
             };
             self.add(&route, partition, wanted, None)?;
@@ -260,7 +264,8 @@ impl Planner<'_> {
         let bounds = figures::all_bounds(node, place)?;
         let key = CommitKey { collection: collection_id, partition };
         let current = self.group.commits.get(&key).map(|commit| commit.offset);
-        let next = current.or(self.group.is_added(key).then_some(bounds.log_start));
+        let next = Start::of_group(&self.group, &route.collection, partition)
+            .map(|start| start.offset(bounds));
         let called = format!("{name}/{partition}");
         let mut planned = plan(&called, wanted, next, bounds, self.out_of_range)?;
         if let Some(remark) = remark {
@@ -346,11 +351,15 @@ pub async fn reset(
             }
             before.push(v1::PlannedOffset { current, ..(*planned).clone() });
         }
-        let changed = u32::try_from(changes.len()).unwrap_or(u32::MAX);
+        let reply = v1::ResetConsumerOffsetReply {
+            changed: u32::try_from(changes.len()).unwrap_or(u32::MAX),
+            offsets: before,
+            removed_kafka_members: u32::try_from(group.roster.kafka_members().count()).ok(),
+        };
         // Members must not commit the offsets that they have read: they are removed, and own no partitions.
         let is_active = !group.roster.members.is_empty();
         if changes.is_empty() && !is_active {
-            return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
+            return Ok(reply);
         }
         let row = if is_active { RowEdit::Dismiss } else { RowEdit::Keep };
         let reset = reset_row(node, &request.reason, &group, &changes);
@@ -361,7 +370,7 @@ pub async fn reset(
             if is_active {
                 Box::pin(node.coordinator().dismiss(node, &request.group)).await?;
             }
-            return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
+            return Ok(reply);
         }
     }
 }
@@ -438,8 +447,7 @@ fn check_current(
 /// Refuses an offset whose record was removed.
 fn check_there(node: &Node, route: &Route, planned: &v1::PlannedOffset) -> Result<(), Failure> {
     let bounds = figures::all_bounds(node, route.place(planned.partition)?)?;
-    let there = bounds.log_start..=bounds.high_watermark;
-    match planned.new.filter(|new| !there.contains(new)) {
+    match planned.new.filter(|new| !is_in_range(*new, bounds.log_start, bounds.high_watermark)) {
         None => Ok(()),
         Some(new) => {
             let called = format!("{}/{}", route.collection.name.as_str(), planned.partition);

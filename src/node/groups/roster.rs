@@ -109,6 +109,11 @@ impl Roster {
         self.members.insert(id.to_owned(), member);
     }
 
+    /// Returns the members that are Kafka consumers.
+    pub(super) fn kafka_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|member| self.classic.is_some() || member.polled.is_some())
+    }
+
     /// Removes a member. Its partitions have no owner then.
     pub fn leave(&mut self, id: &str) {
         self.members.remove(id);

@@ -87,6 +87,8 @@ const TABLE: &[Metric] = &[
         |it| labelled(it.lags.by_collection.iter().map(|(names, records)| (names.each_ref(), *records)))),
     gauge("prkdb_group_lag_seconds", &["group"], "Age of the oldest unread batch of a group, by its first timestamp",
         |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.age)))),
+    gauge("prkdb_group_out_of_range", &["group"], "Partitions in which a group's unread records were removed, or its offset is beyond the end",
+        |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.out_of_range)))),
 
     counter("prkdb_user_bytes", USER, "Bytes that this node has charged to a user for writes or reads",
         |it| labelled(it.node.quotas().totals().into_iter().map(|(names, (bytes, _))| (names, bytes)))),

@@ -11,11 +11,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn list_groups(&self) -> Result<Vec<wire::Group>, ClientError> {
-        let attempts = self.attempts("list groups", Effect::None);
-        let message = wire::ListGroupsRequest {};
-        let call =
-            |link: Arc<Link>, request| async move { link.groups().list_groups(request).await };
-        Ok(self.shared.call(attempts, message, call).await?.groups)
+        Ok(self.latest().list_groups().await?.iter().map(pinned).collect())
     }
 
     /// Describes consumer groups, by partition; without names, all groups.
@@ -49,11 +45,7 @@ impl Client {
         &self,
         request: wire::CommitOffsetsRequest,
     ) -> Result<(), ClientError> {
-        let effect = if request.member.is_empty() { Effect::Repeatable } else { Effect::Sequenced };
-        let attempts = self.attempts("commit offsets", effect);
-        let call =
-            |link: Arc<Link>, request| async move { link.groups().commit_offsets(request).await };
-        self.shared.call(attempts, request, call).await.map(|_: wire::CommitOffsetsReply| ())
+        self.latest().commit_offsets(pinned(&request)).await
     }
 
     /// Deletes a group without members, with its offsets.
@@ -91,11 +83,7 @@ impl Client {
         &self,
         request: wire::ResetConsumerOffsetRequest,
     ) -> Result<wire::ResetConsumerOffsetReply, ClientError> {
-        let attempts = self.attempts("reset offsets", Effect::Once);
-        let call = |link: Arc<Link>, request| async move {
-            link.admin().reset_consumer_offset(request).await
-        };
-        self.shared.call(attempts, request, call).await
+        Ok(pinned(&self.latest().reset_consumer_offset(request).await?))
     }
 
     /// Deletes committed offsets of a group without members, and returns the partitions that had one. Without

@@ -4,13 +4,13 @@
 
 mod members;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
 use prost::Message;
 
 use super::{Client, Listing, incomplete, partitions::check_layout};
-use crate::{Health, WatchStream, attempts::Effect, error::ClientError, link::Link};
+use crate::{Health, StartAt, WatchStream, attempts::Effect, error::ClientError, link::Link};
 
 pub use prkdb_proto::v1 as wire;
 
@@ -310,6 +310,50 @@ impl Latest<'_> {
         let call =
             |link: Arc<Link>, request| async move { link.groups().describe_groups(request).await };
         Ok(self.0.shared.call(attempts, message, call).await?.groups)
+    }
+
+    /// As [`Client::list_groups`].
+    pub async fn list_groups(self) -> Result<Vec<wire::Group>, ClientError> {
+        let attempts = self.0.attempts("list groups", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().list_groups(request).await };
+        Ok(self.0.shared.call(attempts, wire::ListGroupsRequest {}, call).await?.groups)
+    }
+
+    /// As [`Client::commit_offsets`].
+    pub async fn commit_offsets(
+        self,
+        request: wire::CommitOffsetsRequest,
+    ) -> Result<(), ClientError> {
+        let effect = if request.member.is_empty() { Effect::Repeatable } else { Effect::Sequenced };
+        let attempts = self.0.attempts("commit offsets", effect);
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().commit_offsets(request).await };
+        self.0.shared.call(attempts, request, call).await.map(|_: wire::CommitOffsetsReply| ())
+    }
+
+    /// As [`Client::reset_consumer_offset`].
+    pub async fn reset_consumer_offset(
+        self,
+        request: wire::ResetConsumerOffsetRequest,
+    ) -> Result<wire::ResetConsumerOffsetReply, ClientError> {
+        let attempts = self.0.attempts("reset offsets", Effect::Once);
+        let call = |link: Arc<Link>, request| async move {
+            link.admin().reset_consumer_offset(request).await
+        };
+        self.0.shared.call(attempts, request, call).await
+    }
+
+    /// Returns where a member of a group would start in each partition, without joining or committing. It fails as that
+    /// member would. With `skips_trimmed`, it returns removed offsets unchanged.
+    pub async fn group_starts(
+        self,
+        group: &str,
+        collection: &str,
+        from: StartAt,
+        skips_trimmed: bool,
+    ) -> Result<BTreeMap<u32, StartAt>, ClientError> {
+        crate::consumer::preview(self.0, group, collection, from, skips_trimmed).await
     }
 
     /// As [`Client::fetch_offsets`].

@@ -34,6 +34,7 @@ pub struct ConsumerBuilder {
     /// Number of partitions of each collection when the member joined; empty without `until`.
     pub(super) partitions_at_join: BTreeMap<String, u32>,
     pub(super) commit_interval: Duration,
+    pub(super) batch_records: Option<usize>,
     pub(super) is_manual: bool,
     pub(super) skips_trimmed: bool,
     pub(super) on_assigned: Option<OnPartitions>,
@@ -77,6 +78,7 @@ impl Consumer {
             until: BTreeMap::new(),
             partitions_at_join: BTreeMap::new(),
             commit_interval: COMMIT_INTERVAL,
+            batch_records: None,
             is_manual: false,
             skips_trimmed: false,
             on_assigned: None,
@@ -122,6 +124,13 @@ impl ConsumerBuilder {
     /// Default: a record counts as processed when you ask for the next one.
     pub fn manual_commit(mut self) -> Self {
         self.is_manual = true;
+        self
+    }
+
+    /// Limits the records of a batch that [`GroupConsumer::next_batch`] returns, like Kafka's `max.poll.records`. The next calls
+    /// return the rest. 0 counts as 1. Default: whole batches, as their producer wrote them.
+    pub fn batch_records(mut self, records: usize) -> Self {
+        self.batch_records = Some(records.max(1));
         self
     }
 

@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, task::Context, time::Duration};
 
-use super::{CollectionPartition, Consumer, ConsumerOptions, GroupConsumer, StartAt};
+use super::{
+    CollectionPartition, Consumer, ConsumerOptions, GroupConsumer, StartAt, lookup::GroupOffsets,
+    position::Position,
+};
 use crate::{client::Client, error::ClientError, work::Work};
 
 /// Interval at which the commits of another member are checked.
@@ -32,7 +35,7 @@ impl GroupConsumer {
     /// Begins to read the children whose turn it is, and returns whether there are any.
     pub(super) fn release_children(&mut self, context: &mut Context<'_>) -> bool {
         let mut held = std::mem::take(&mut self.held);
-        held.retain(|child, _| self.progress.get(child).is_some());
+        held.retain(|child, _| self.started.contains(child));
         let is_free = |child: &CollectionPartition, splits: &mut Vec<Split>| {
             splits.retain_mut(|split| !self.has_passed(&child.collection, split, context));
             splits.is_empty()
@@ -40,9 +43,7 @@ impl GroupConsumer {
         let free: Vec<_> = held.extract_if(.., is_free).collect();
         self.held = held;
         for (child, _) in &free {
-            if !self.assigned.revoked.contains(child) {
-                self.read(child);
-            }
+            self.read(child);
         }
         !free.is_empty()
     }
@@ -55,12 +56,13 @@ impl GroupConsumer {
     ) -> bool {
         let of =
             CollectionPartition { collection: Arc::clone(collection), partition: split.ancestor };
-        if let Some(own) = self.progress.get(&of) {
+        let own = self.progress.lock().get(&of).map(Position::next);
+        if let Some(next) = own {
             // The cursor also passes offsets without records.
             let cursor =
                 self.readers.get(collection).and_then(|it| it.consumer.position(of.partition));
-            let end = self.end_of(&of, own.next).map_or(split.offset, |end| end.min(split.offset));
-            return cursor.unwrap_or(own.next) >= end;
+            let end = self.end_of(&of, next).map_or(split.offset, |end| end.min(split.offset));
+            return cursor.unwrap_or(next) >= end;
         }
         let waiting = split.waiting.get_or_insert_with(|| {
             let (client, group, start) =
@@ -100,14 +102,11 @@ impl Ancestor {
         /// Compaction may remove that record, so it is looked for again after this many checks.
         const CHECKS_MAX: u8 = 20;
         let CollectionPartition { collection, partition } = &self.of;
-        let known = self.client.latest().fetch_offsets(&self.group, collection).await?;
-        let commit = known.offsets.iter().find(|commit| commit.partition == *partition);
-        let at = match commit {
-            Some(commit) if commit.offset >= self.split => return Ok(true),
-            Some(commit) => StartAt::Offset(commit.offset),
-            None if super::lookup::is_added(&known, *partition) => StartAt::Earliest,
-            None => self.start,
-        };
+        let known = GroupOffsets::fetch(&self.client, &self.group, collection).await?;
+        if known.committed.get(partition) >= Some(&self.split) {
+            return Ok(true);
+        }
+        let at = known.start(*partition, None).unwrap_or(self.start);
         if let Some((_, checks)) =
             behind_at.as_mut().filter(|(was, checks)| *was == at && *checks < CHECKS_MAX)
         {

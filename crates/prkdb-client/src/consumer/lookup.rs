@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_proto::v1::{self, list_offsets_request};
+use prkdb_proto::v1::{self, list_offsets_reply::Item as Bound, list_offsets_request};
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -43,9 +43,81 @@ pub(super) struct Found {
     pub(super) holds: Holds,
 }
 
-/// Returns whether a partition was added after the group began to read the collection.
-pub(super) fn is_added(known: &v1::FetchOffsetsReply, partition: u32) -> bool {
-    (1..=partition).contains(&known.partitions_at_start)
+/// The result of checking a seek.
+#[derive(Debug)]
+pub(super) struct Sought {
+    pub(super) of: CollectionPartition,
+    /// The offset at which to continue, or the refusal.
+    pub(super) offset: Result<u64, ClientError>,
+    /// Number of offsets that are skipped because their records were removed.
+    pub(super) skipped: u64,
+    /// The group's offset.
+    pub(super) stored: u64,
+}
+
+/// The offsets of a group in a collection.
+pub(super) struct GroupOffsets {
+    collection_id: u32,
+    pub(super) committed: BTreeMap<u32, u64>,
+    /// The first offsets of added partitions, as far as the node has reported them.
+    starts: BTreeMap<u32, u64>,
+    partitions_at_start: u32,
+}
+
+impl GroupOffsets {
+    pub(super) async fn fetch(
+        client: &Client,
+        group: &str,
+        collection: &str,
+    ) -> Result<Self, ClientError> {
+        let reply = client.latest().fetch_offsets(group, collection).await?;
+        let by_partition = |list: &[v1::CommittedOffset]| {
+            list.iter().map(|it| (it.partition, it.offset)).collect()
+        };
+        Ok(Self {
+            collection_id: reply.collection_id,
+            committed: by_partition(&reply.offsets),
+            starts: by_partition(&reply.starts),
+            partitions_at_start: reply.partitions_at_start,
+        })
+    }
+
+    /// Returns the committed offset, or else the first offset that an added partition ever had. Otherwise, the member's own
+    /// settings decide. `first` is that first offset if the client knows it, because older nodes do not report it.
+    pub(super) fn start(&self, partition: u32, first: Option<u64>) -> Option<StartAt> {
+        let known = self.committed.get(&partition).or_else(|| self.starts.get(&partition));
+        let is_added = (1..=partition).contains(&self.partitions_at_start);
+        let added = is_added.then(|| first.map_or(StartAt::Earliest, StartAt::Offset));
+        known.copied().map(StartAt::Offset).or(added)
+    }
+}
+
+/// Returns where a member would start in each partition of a collection, before it skips removed records.
+pub(crate) async fn preview(
+    client: &Client,
+    group: &str,
+    collection: &str,
+    from: StartAt,
+    skips_trimmed: bool,
+) -> Result<BTreeMap<u32, StartAt>, ClientError> {
+    let asker = Asker {
+        client: client.clone(),
+        group: group.to_owned(),
+        member: String::new(),
+        sequence: 0,
+        skips_trimmed,
+    };
+    let partitions = (0..client.partitions(collection).await?.count()).collect();
+    let (known, _, bounds) = asker.look_up(collection, &partitions, from).await?;
+    let start = |bound: &Bound| {
+        asker.check_start(collection, bound, &known)?;
+        Ok((bound.partition, StartAt::Offset(bound.offset)))
+    };
+    bounds.iter().map(start).collect()
+}
+
+fn item(partition: u32, start: StartAt) -> list_offsets_request::Item {
+    list_offsets_request::Item { partition, position: Some(start.position()) }
 }
 
 impl Asker {
@@ -73,49 +145,16 @@ impl Asker {
         partitions: &BTreeSet<u32>,
         from: StartAt,
     ) -> Result<Found, ClientError> {
-        let known = self.client.latest().fetch_offsets(&self.group, &collection).await?;
-        let committed: BTreeMap<u32, u64> = known
-            .offsets
-            .iter()
-            .filter(|commit| partitions.contains(&commit.partition))
-            .map(|commit| (commit.partition, commit.offset))
-            .collect();
-        let mut holds = if self.client.partitions(&collection).await?.has_ranges() {
-            Box::pin(holds(&self.client, &collection, partitions.iter().copied().collect())).await?
-        } else {
-            Holds::new()
-        };
-        for hold in holds.values_mut() {
-            hold.ancestors.retain(|(ancestor, split)| {
-                !known.offsets.iter().any(|it| it.partition == *ancestor && it.offset >= *split)
-            });
-        }
-        let ask = |partition: &u32| {
-            let place = match committed.get(partition) {
-                Some(offset) => StartAt::Offset(*offset),
-                // All its records were appended after the group began to read.
-                None if is_added(&known, *partition) => {
-                    let first = holds.get(partition).map_or(Some(0), |hold| hold.first_offset);
-                    first.map_or(StartAt::Earliest, StartAt::Offset)
-                }
-                None => from,
-            };
-            let position = Some(place.position());
-            list_offsets_request::Item { partition: *partition, position }
-        };
-        let items = partitions.iter().map(ask).collect();
-        let mut bounds = self.client.latest().list_offsets(&collection, items).await?;
+        let (known, holds, bounds) = self.look_up(&collection, partitions, from).await?;
         let mut skipped = 0;
-        for bound in &mut bounds {
-            if self.skips_trimmed && bound.offset < bound.log_start {
-                skipped += bound.log_start - bound.offset;
-                bound.offset = bound.log_start;
-            }
-            self.check(&collection, bound, committed.contains_key(&bound.partition))?;
+        let mut offsets = Vec::with_capacity(bounds.len());
+        for bound in &bounds {
+            let offset = self.check_start(&collection, bound, &known)?;
+            skipped += offset - bound.offset;
+            offsets.push((bound.partition, offset));
         }
-        let offsets: Vec<(u32, u64)> =
-            bounds.iter().map(|bound| (bound.partition, bound.offset)).collect();
-        let is_new = |(partition, offset): &&(u32, u64)| committed.get(partition) != Some(offset);
+        let is_new =
+            |(partition, offset): &&(u32, u64)| known.committed.get(partition) != Some(offset);
         let new: Vec<(u32, u64)> = offsets.iter().filter(is_new).copied().collect();
         if !new.is_empty() {
             self.commit_in(&collection, known.collection_id, &new).await?;
@@ -123,29 +162,96 @@ impl Asker {
         Ok(Found { collection, collection_id: known.collection_id, offsets, skipped, holds })
     }
 
-    /// Refuses an offset that does not exist, instead of skipping records.
+    /// Returns the group's offsets, the splits that it has not passed, and the unchecked start of each partition.
+    async fn look_up(
+        &self,
+        collection: &str,
+        partitions: &BTreeSet<u32>,
+        from: StartAt,
+    ) -> Result<(GroupOffsets, Holds, Vec<Bound>), ClientError> {
+        let known = GroupOffsets::fetch(&self.client, &self.group, collection).await?;
+        let mut holds = if self.client.partitions(collection).await?.has_ranges() {
+            Box::pin(holds(&self.client, collection, partitions.iter().copied().collect())).await?
+        } else {
+            Holds::new()
+        };
+        for hold in holds.values_mut() {
+            hold.ancestors.retain(|(ancestor, split)| known.committed.get(ancestor) < Some(split));
+        }
+        let ask = |partition: &u32| {
+            let first = holds.get(partition).map_or(Some(0), |hold| hold.first_offset);
+            item(*partition, known.start(*partition, first).unwrap_or(from))
+        };
+        let items = partitions.iter().map(ask).collect();
+        let bounds = self.client.latest().list_offsets(collection, items).await?;
+        Ok((known, holds, bounds))
+    }
+
+    /// Checks that sought offsets exist. It commits nothing.
+    pub(super) async fn check_seeks(self, seeks: Commits) -> Result<Vec<Sought>, ClientError> {
+        let mut checked = Vec::new();
+        for (collection, offsets) in seeks {
+            let known = GroupOffsets::fetch(&self.client, &self.group, &collection).await?;
+            let items = offsets
+                .iter()
+                .map(|(partition, at)| item(*partition, StartAt::Offset(*at)))
+                .collect();
+            for bound in self.client.latest().list_offsets(&collection, items).await? {
+                let partition = bound.partition;
+                let hint = || "seek to a valid offset".to_owned();
+                let offset = self.check(&collection, &bound, "cannot seek to", hint);
+                checked.push(Sought {
+                    of: CollectionPartition { collection: Arc::clone(&collection), partition },
+                    skipped: offset.as_ref().map_or(0, |offset| offset - bound.offset),
+                    offset,
+                    stored: known.committed.get(&partition).copied().unwrap_or(0),
+                });
+            }
+        }
+        Ok(checked)
+    }
+
+    fn check_start(
+        &self,
+        collection: &str,
+        bound: &Bound,
+        known: &GroupOffsets,
+    ) -> Result<u64, ClientError> {
+        let partition = bound.partition;
+        let verb =
+            if known.committed.contains_key(&partition) { "is at" } else { "would begin at" };
+        self.check(collection, bound, verb, || {
+            let options = if known.committed.is_empty() {
+                format!("--topic {collection} --to-earliest --allow-new")
+            } else {
+                format!("--topic {collection}:{partition} --to-earliest")
+            };
+            format!("prkdb reset-offset {}", prkdb_types::shell::name_with(&self.group, &options))
+        })
+    }
+
+    /// Returns the offset at which to continue. Refuses an offset that does not exist, unless removed records are skipped.
     fn check(
         &self,
         collection: &str,
-        bound: &v1::list_offsets_reply::Item,
-        is_committed: bool,
-    ) -> Result<(), ClientError> {
-        let v1::list_offsets_reply::Item { partition, log_start, log_end, offset, .. } = bound;
-        if (*log_start..=log_end.saturating_add(bound.held)).contains(offset) {
-            return Ok(());
+        bound: &Bound,
+        verb: &str,
+        hint: impl FnOnce() -> String,
+    ) -> Result<u64, ClientError> {
+        let Bound { partition, log_start, log_end, offset, held, .. } = *bound;
+        let offset = if self.skips_trimmed { offset.max(log_start) } else { offset };
+        if (log_start..=log_end.saturating_add(held)).contains(&offset) {
+            return Ok(offset);
         }
         let group = &self.group;
-        let is = if is_committed { "is at" } else { "would begin at" };
         let message = format!(
-            "group '{group}' {is} offset {offset} of {collection}/{partition}, but the valid offsets are {log_start} \
+            "group '{group}' {verb} offset {offset} of {collection}/{partition}, but the valid offsets are {log_start} \
              to {log_end}"
         );
-        let options = format!("--topic {collection}:{partition} --to-earliest");
-        let hint = format!("prkdb reset-offset {}", prkdb_types::shell::name_with(group, &options));
         Err(ClientError::Refused(Box::new(Refusal {
             code: ErrorCode::OffsetOutOfRange,
             message,
-            hint,
+            hint: hint(),
             leader_address: String::new(),
             outcome: None,
             current_version: None,
@@ -180,6 +286,7 @@ impl Asker {
         let offset = |(partition, offset): &(u32, u64)| v1::CommittedOffset {
             partition: *partition,
             offset: *offset,
+            continues: None,
         };
         let request = v1::CommitOffsetsRequest {
             // The clones are of short names.
@@ -190,6 +297,6 @@ impl Asker {
             member: self.member.clone(),
             sequence: self.sequence,
         };
-        self.client.commit_offsets(request).await
+        self.client.latest().commit_offsets(request).await
     }
 }

@@ -1,219 +1,163 @@
-//! Progress of a group member in its partitions: pure state.
-//!
-//! Each partition has three offsets: records before them were returned, processed and committed. A partition can be
-//! released once all three are equal, or after a time limit.
+//! The [`Position`]s of a group member, with indexes that make frequent questions cheap for many partitions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use tokio::time::Instant;
 
-use super::CollectionPartition;
+use super::{
+    CollectionPartition,
+    position::{Phase, Position},
+};
 
 /// Time for the caller to process the last records of a partition before it is released.
 const UNDONE: Duration = Duration::from_secs(10);
 
-/// Progress in all partitions. The sets make frequent questions cheap with many partitions.
-#[derive(Debug, Default)]
-pub(super) struct Progress {
-    partitions: BTreeMap<CollectionPartition, PartitionProgress>,
-    /// Partitions with records that were returned and not processed.
-    undone: BTreeSet<CollectionPartition>,
-    /// Partitions with records that were processed and not committed.
-    uncommitted: BTreeSet<CollectionPartition>,
-    /// Number of partitions that others are to get.
-    revoked: usize,
-    /// When the caller last processed a part of the returned records.
-    progressed: Option<Instant>,
+/// The progress of a member, which its batches and their transactions also update.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SharedProgress(Arc<Mutex<Progress>>);
+
+impl SharedProgress {
+    /// Do not drop a batch or call the program while you hold the guard.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-/// Progress in one partition.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PartitionProgress {
-    /// The next offset to return.
-    pub(super) next: u64,
-    /// Records before this offset were processed.
-    pub(super) done: u64,
-    committed: u64,
-    pub(super) is_paused: bool,
-    /// Since when another member waits for it.
-    revoked: Option<Instant>,
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    positions: BTreeMap<CollectionPartition, Position>,
+    /// Partitions whose position is not marked as processed.
+    unmarked: BTreeSet<CollectionPartition>,
+    /// Partitions with an offset to commit.
+    uncommitted: BTreeSet<CollectionPartition>,
+    /// Partitions with a pending seek, rewind or release.
+    unsettled: BTreeSet<CollectionPartition>,
+    /// Partitions that were lost before their processed records were committed, and were not assigned again.
+    lost: BTreeSet<CollectionPartition>,
+    /// A transaction was dropped before its commit, since the last read.
+    pub(super) has_abandoned: bool,
+    /// When the caller last processed a part of the returned records.
+    progressed: Option<Instant>,
 }
 
 /// Offsets to commit, by collection.
 pub(super) type Commits = BTreeMap<Arc<str>, Vec<(u32, u64)>>;
 
 impl Progress {
-    /// Adds a partition, at its committed offset.
-    pub(super) fn begin(&mut self, partition: CollectionPartition, offset: u64) {
-        self.remove(&partition);
-        let progress = PartitionProgress {
-            next: offset,
-            done: offset,
-            committed: offset,
-            is_paused: false,
-            revoked: None,
-        };
-        self.partitions.insert(partition, progress);
+    /// Starts a new or rewound partition at the group's offset.
+    pub(super) fn begin(&mut self, of: &CollectionPartition, offset: u64) {
+        self.lost.remove(of);
+        self.positions.entry(of.clone()).or_default();
+        self.update(of, |position| position.begin(offset));
     }
 
-    pub(super) fn get(&self, partition: &CollectionPartition) -> Option<&PartitionProgress> {
-        self.partitions.get(partition)
+    pub(super) fn get(&self, of: &CollectionPartition) -> Option<&Position> {
+        self.positions.get(of)
     }
 
-    pub(super) fn has_unprocessed(&self, partition: &CollectionPartition) -> bool {
-        self.get(partition).is_some_and(|it| it.done < it.next)
-    }
-
-    /// Pauses or continues a partition; returns whether that changes anything.
-    pub(super) fn pause(&mut self, partition: &CollectionPartition, is_paused: bool) -> bool {
-        let progress = self.partitions.get_mut(partition);
-        progress.is_some_and(|it| std::mem::replace(&mut it.is_paused, is_paused) != is_paused)
-    }
-
-    pub(super) fn partitions(&self) -> impl Iterator<Item = &CollectionPartition> {
-        self.partitions.keys()
-    }
-
-    /// Records that everything before `next` was returned.
-    pub(super) fn hand_out(&mut self, partition: &CollectionPartition, next: u64) {
-        if let Some(progress) = self.partitions.get_mut(partition) {
-            progress.next = next;
-            if progress.done != next {
-                // The clone counts a reference.
-                self.undone.insert(partition.clone());
-            }
-        }
-    }
-
-    /// Records that all returned records were processed.
-    pub(super) fn finish(&mut self) {
-        for partition in std::mem::take(&mut self.undone) {
-            if let Some(progress) = self.partitions.get_mut(&partition) {
-                progress.done = progress.next;
-                self.uncommitted.insert(partition);
-            }
-        }
-    }
-
-    /// Records that the returned records of a partition before `offset` were processed. A caller that makes progress gets
-    /// more time before any partition is released, because its records may wait behind those of others.
-    pub(super) fn finish_before(
+    /// Applies an event to a partition; `None` if the member does not have it.
+    pub(super) fn update<T>(
         &mut self,
-        partition: &CollectionPartition,
-        offset: u64,
-        now: Instant,
-    ) {
-        let progress = self.partitions.get_mut(partition);
-        if let Some(progress) = progress.filter(|it| it.done < offset && offset <= it.next) {
-            progress.done = offset;
+        of: &CollectionPartition,
+        event: impl FnOnce(&mut Position) -> T,
+    ) -> Option<T> {
+        let position = self.positions.get_mut(of)?;
+        let result = event(position);
+        let is_unsettled = position.phase() != Phase::Reading
+            || position.must_rewind()
+            || position.revoked.is_some();
+        for (index, is_listed) in [
+            (&mut self.unmarked, position.has_unmarked()),
+            (&mut self.uncommitted, position.to_commit().is_some()),
+            (&mut self.unsettled, is_unsettled),
+        ] {
+            if is_listed {
+                // The clone counts a reference.
+                index.insert(of.clone());
+            } else {
+                index.remove(of);
+            }
+        }
+        Some(result)
+    }
+
+    pub(super) fn remove(&mut self, of: &CollectionPartition) {
+        self.positions.remove(of);
+        self.unmarked.remove(of);
+        self.unsettled.remove(of);
+        self.lost.extend(self.uncommitted.take(of));
+    }
+
+    /// Returns the partitions with a pending seek, rewind or release.
+    pub(super) fn unsettled(&self) -> impl Iterator<Item = (&CollectionPartition, &Position)> {
+        self.unsettled.iter().filter_map(|of| self.positions.get_key_value(of))
+    }
+
+    /// Returns whether a partition is in a phase other than reading, and `is_wanted` accepts that phase.
+    pub(super) fn has_phase(&self, is_wanted: impl Fn(Phase) -> bool) -> bool {
+        self.unsettled().any(|(_, it)| it.phase() != Phase::Reading && is_wanted(it.phase()))
+    }
+
+    /// Marks all positions as processed.
+    pub(super) fn mark_done(&mut self) {
+        while let Some(of) = self.unmarked.pop_first() {
+            self.update(&of, Position::mark_done);
+        }
+    }
+
+    /// Marks the returned records of a partition before `offset` as processed. A caller that makes progress gets more time
+    /// before any partition is released, because its records may wait behind those of others.
+    pub(super) fn mark_done_before(&mut self, of: &CollectionPartition, offset: u64, now: Instant) {
+        if self.update(of, |position| position.mark_done_before(offset)) == Some(true) {
             self.progressed = Some(now);
-            // The clone counts a reference.
-            self.uncommitted.insert(partition.clone());
         }
     }
 
-    /// Continues at another offset, which is committed next.
-    pub(super) fn seek(&mut self, partition: &CollectionPartition, offset: u64) {
-        if let Some(progress) = self.partitions.get_mut(partition) {
-            (progress.next, progress.done) = (offset, offset);
-            // A transaction may have changed the committed offset without the member's knowledge.
-            progress.committed = u64::MAX;
-            self.undone.remove(partition);
-            // The clone counts a reference.
-            self.uncommitted.insert(partition.clone());
-        }
-    }
-
-    /// Returns offsets that are processed and not committed.
+    /// Returns the offsets that are processed and not committed.
     pub(super) fn commits(&self) -> Commits {
         let mut commits = Commits::new();
         for of in &self.uncommitted {
-            let progress = self.partitions.get(of).filter(|it| it.done != it.committed);
-            if let Some(progress) = progress {
+            if let Some(offset) = self.get(of).and_then(Position::to_commit) {
                 // The clone counts a reference.
-                let offsets = commits.entry(Arc::clone(&of.collection)).or_default();
-                offsets.push((of.partition, progress.done));
+                commits.entry(Arc::clone(&of.collection)).or_default().push((of.partition, offset));
             }
         }
         commits
     }
 
-    /// Records the committed offsets.
-    pub(super) fn commit(&mut self, collection: &Arc<str>, offsets: &[(u32, u64)]) {
-        for (partition, offset) in offsets {
-            // The clone counts a reference.
-            let of =
-                CollectionPartition { collection: Arc::clone(collection), partition: *partition };
-            if let Some(progress) = self.partitions.get_mut(&of) {
-                progress.committed = *offset;
-                if progress.done == *offset {
-                    self.uncommitted.remove(&of);
-                }
+    pub(super) fn has_uncommitted(&self) -> bool {
+        !self.uncommitted.is_empty() || self.has_lost_commit()
+    }
+
+    pub(super) fn has_lost_commit(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
+    /// Returns the partitions that must start again at the group's offset.
+    pub(super) fn take_failed(&mut self) -> Vec<CollectionPartition> {
+        if std::mem::take(&mut self.has_abandoned) {
+            for of in self.unmarked.clone() {
+                self.update(&of, Position::abandon);
             }
         }
+        self.unsettled().filter(|(_, it)| it.must_rewind()).map(|(of, _)| of.clone()).collect()
     }
 
-    /// Records that a transaction has processed and committed everything before `offset`.
-    pub(super) fn commit_processed(&mut self, partition: &CollectionPartition, offset: u64) {
-        let progress = self.partitions.get_mut(partition);
-        if let Some(progress) = progress.filter(|it| (it.done..=it.next).contains(&offset)) {
-            (progress.done, progress.committed) = (offset, offset);
-        }
-    }
-
-    /// Records since when another member waits for a partition, or `None`; returns whether that changes anything.
-    pub(super) fn revoke(
-        &mut self,
-        partition: &CollectionPartition,
-        since: Option<Instant>,
-    ) -> bool {
-        match self.partitions.get_mut(partition) {
-            Some(progress) if progress.revoked.is_some() != since.is_some() => {
-                progress.revoked = since;
-                self.revoked = match since {
-                    Some(_) => self.revoked + 1,
-                    None => self.revoked - 1,
-                };
-                true
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns whether some partition has to be released.
-    pub(super) fn has_revoked(&self) -> bool {
-        self.revoked > 0
-    }
-
-    /// Removes and returns the partitions that can be released.
-    pub(super) fn take_finished(&mut self, now: Instant) -> Vec<CollectionPartition> {
-        let is_finished = |progress: &PartitionProgress| {
-            progress.revoked.is_some_and(|since| {
+    /// Returns the revoked partitions that can be released.
+    pub(super) fn finished(&self, now: Instant) -> Vec<CollectionPartition> {
+        let is_finished = |position: &Position| {
+            position.revoked.is_some_and(|since| {
                 let since = self.progressed.map_or(since, |progressed| progressed.max(since));
-                let is_given_up = now.duration_since(since) >= UNDONE;
-                progress.done == progress.committed
-                    && (progress.next == progress.done || is_given_up)
+                let is_busy =
+                    position.has_unprocessed() || matches!(position.phase(), Phase::Seeking { .. });
+                position.to_commit().is_none() && (!is_busy || now.duration_since(since) >= UNDONE)
             })
         };
-        let finished = self.partitions.iter().filter(|(_, progress)| is_finished(progress));
-        let finished: Vec<CollectionPartition> = finished.map(|(of, _)| of.clone()).collect();
-        for partition in &finished {
-            self.remove(partition);
-        }
-        finished
-    }
-
-    /// Removes a partition.
-    pub(super) fn remove(&mut self, partition: &CollectionPartition) {
-        if let Some(removed) = self.partitions.remove(partition) {
-            self.revoked -= usize::from(removed.revoked.is_some());
-            self.undone.remove(partition);
-            self.uncommitted.remove(partition);
-        }
+        self.unsettled().filter(|(_, it)| is_finished(it)).map(|(of, _)| of.clone()).collect()
     }
 }
 
@@ -225,54 +169,40 @@ mod tests {
         CollectionPartition { collection: Arc::from("events"), partition: number }
     }
 
-    #[test]
-    fn what_is_done_is_committed_and_only_then_let_go() {
-        let (mut progress, now) = (Progress::default(), Instant::now());
-        progress.begin(partition(0), 5);
-        progress.begin(partition(1), 7);
-        progress.hand_out(&partition(0), 9);
-        assert!(progress.commits().is_empty(), "it is not done");
-        assert!(
-            progress.revoke(&partition(0), Some(now)) && progress.revoke(&partition(1), Some(now))
-        );
-        assert!(!progress.revoke(&partition(1), Some(now)));
-        assert_eq!(progress.take_finished(now), [partition(1)], "nothing of it was handed out");
-        progress.finish();
-        let collection = Arc::from("events");
-        assert_eq!(progress.commits(), Commits::from([(Arc::clone(&collection), vec![(0, 9)])]));
-        assert!(progress.take_finished(now).is_empty(), "it is not committed");
-        progress.commit(&collection, &[(0, 9)]);
-        assert_eq!(progress.take_finished(now), [partition(0)]);
-    }
-
-    #[test]
-    fn others_do_not_wait_for_ever_for_what_is_never_done() {
-        let (mut progress, now) = (Progress::default(), Instant::now());
-        progress.begin(partition(0), 5);
-        progress.hand_out(&partition(0), 9);
-        progress.revoke(&partition(0), Some(now));
-        assert!(progress.take_finished(now).is_empty());
-        assert_eq!(progress.take_finished(now + UNDONE), [partition(0)]);
-    }
-
-    #[test]
-    fn progress_delays_the_release_of_unprocessed_records() {
-        let (mut progress, now) = (Progress::default(), Instant::now());
-        progress.begin(partition(0), 5);
-        progress.hand_out(&partition(0), 9);
-        progress.revoke(&partition(0), Some(now));
-        progress.begin(partition(1), 5);
-        progress.hand_out(&partition(1), 9);
-        progress.finish_before(&partition(1), 6, now + UNDONE);
-        assert!(progress.take_finished(now + UNDONE).is_empty());
-        assert_eq!(progress.take_finished(now + 2 * UNDONE), [partition(0)]);
-    }
-
-    #[test]
-    fn an_offset_that_was_sought_is_committed_though_it_lies_before() {
+    /// Returns two partitions that were read from 5 to 9. Partition 0 is revoked.
+    fn revoked(now: Instant) -> Progress {
         let mut progress = Progress::default();
-        progress.begin(partition(0), 5);
-        progress.seek(&partition(0), 2);
-        assert_eq!(progress.commits().into_values().next(), Some(vec![(0, 2)]));
+        for of in [partition(0), partition(1)] {
+            progress.begin(&of, 5);
+            progress.update(&of, |it| it.advance(9));
+        }
+        progress.update(&partition(0), |it| it.revoked = Some(now));
+        progress
+    }
+
+    #[test]
+    fn revoked_partition_is_released_after_its_commit() {
+        let now = Instant::now();
+        let mut progress = revoked(now);
+        assert!(progress.commits().is_empty() && progress.finished(now).is_empty());
+        progress.mark_done();
+        assert_eq!(progress.commits()["events"], [(0, 9), (1, 9)]);
+        assert!(progress.finished(now + UNDONE).is_empty());
+        progress.update(&partition(0), |it| it.committed(9));
+        assert_eq!(progress.finished(now), [partition(0)]);
+        progress.remove(&partition(0));
+        assert!(!progress.has_lost_commit());
+        progress.remove(&partition(1));
+        assert!(progress.has_lost_commit());
+    }
+
+    #[test]
+    fn unprocessed_records_delay_a_release_only_while_the_caller_makes_progress() {
+        let now = Instant::now();
+        let mut progress = revoked(now);
+        assert_eq!(progress.finished(now + UNDONE), [partition(0)]);
+        progress.mark_done_before(&partition(1), 6, now + UNDONE);
+        assert!(progress.finished(now + UNDONE).is_empty());
+        assert_eq!(progress.finished(now + 2 * UNDONE), [partition(0)]);
     }
 }

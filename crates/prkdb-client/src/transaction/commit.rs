@@ -223,7 +223,8 @@ impl Shared {
         course: &mut Course<'_>,
         attempts: &Attempts,
     ) -> Result<(), Fault> {
-        let first_consumed = course.attached.receipts.first().map(|receipt| receipt.of.partition);
+        let first_consumed =
+            course.attached.receipts.first().map(|receipt| receipt.origin.of.partition);
         let by_time = u32::try_from(course.request.timestamp_ms.rem_euclid(1 << 31)).unwrap_or(0);
         let (mut routes, mut placed) = (BTreeMap::new(), BTreeMap::new());
         for appended in &course.attached.events {

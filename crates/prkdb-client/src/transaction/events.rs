@@ -11,7 +11,9 @@ use prkdb_types::{ErrorCode, TransactionError, limits::MAX_TRANSACTION_WRITES};
 
 use super::{Transaction, refused};
 use crate::{
-    CollectionPartition, FetchedBatch, Record, consumer::receipt::Receipt, error::ClientError,
+    CollectionPartition, FetchedBatch, Record,
+    consumer::receipt::{Origin, Receipt},
+    error::ClientError,
 };
 
 /// An event that waits for the commit.
@@ -62,7 +64,8 @@ impl Attached {
     pub(super) fn offsets(&self) -> v1::CommitEventsRequest {
         let mut request = v1::CommitEventsRequest::default();
         let mut joined: BTreeMap<&CollectionPartition, Consumed> = BTreeMap::new();
-        for Receipt { origin, of, from, next, .. } in &self.receipts {
+        for Receipt { origin, .. } in &self.receipts {
+            let Origin { of, from, next, .. } = &**origin;
             request.group.clone_from(&origin.group);
             request.member.clone_from(&origin.member);
             request.member_sequence = request.member_sequence.max(origin.sequence);
@@ -72,6 +75,7 @@ impl Attached {
                 partition: of.partition,
                 from: *from,
                 next: *next,
+                continues: None,
             });
             (consumed.from, consumed.next) = (consumed.from.min(*from), consumed.next.max(*next));
         }
@@ -85,6 +89,24 @@ fn invalid(message: &str) -> ClientError {
 }
 
 impl Transaction {
+    pub(super) fn refused(&self, error: TransactionError) -> ClientError {
+        self.advise(refused(error))
+    }
+
+    /// Adds the way out to the error of a limit, because a worker would otherwise receive the same batch forever.
+    pub(super) fn advise(&self, mut error: ClientError) -> ClientError {
+        const ADVICE: &str =
+            "; to process fewer records in a transaction, set ConsumerBuilder::batch_records";
+        if error.code() == ErrorCode::MessageTooLarge && !self.attached.receipts.is_empty() {
+            match &mut error {
+                ClientError::Request { message, .. } => message.push_str(ADVICE),
+                ClientError::Refused(refusal) => refusal.message.push_str(ADVICE),
+                _ => {}
+            }
+        }
+        error
+    }
+
     /// Appends an event to a collection whose partitions cannot move. It is kept here until the commit, and the
     /// transaction's reads do not see it. Events are written after the transaction's puts and deletes.
     ///
@@ -96,12 +118,14 @@ impl Transaction {
     pub fn append(&mut self, collection: &str, record: Record<'_>) -> Result<(), ClientError> {
         if self.attached.events.len() + self.buffer.len() >= MAX_TRANSACTION_WRITES {
             let what = "keys and events written";
-            return Err(refused(TransactionError::TooMany { what, limit: MAX_TRANSACTION_WRITES }));
+            return Err(
+                self.refused(TransactionError::TooMany { what, limit: MAX_TRANSACTION_WRITES })
+            );
         }
         let (bytes, limit) =
             (self.buffer.bytes() + self.attached.bytes + record.bytes_max(), self.bytes_max);
         if bytes > limit {
-            return Err(refused(TransactionError::TooLarge { bytes, limit }));
+            return Err(self.refused(TransactionError::TooLarge { bytes, limit }));
         }
         let header = |(name, value): &(&str, &[u8])| Header {
             name: (*name).to_owned(),
@@ -130,7 +154,7 @@ impl Transaction {
     /// [`manual_commit`](crate::ConsumerBuilder::manual_commit), and of the same group as the other batches.
     /// `NotOwner` if the member has joined anew between two batches.
     pub fn consumed(&mut self, batch: &FetchedBatch) -> Result<(), ClientError> {
-        let Some(origin) = batch.origin.as_deref() else {
+        let Some(origin) = batch.origin.as_ref() else {
             return Err(invalid(
                 "a transaction can commit a batch only if its group member uses manual_commit()",
             ));
@@ -139,12 +163,7 @@ impl Transaction {
         if first.group != origin.group {
             return Err(invalid("a transaction can commit the offsets of only one group"));
         }
-        let of = CollectionPartition {
-            collection: batch.collection().clone(),
-            partition: batch.partition,
-        };
-        let (from, next) = (batch.base_offset(), batch.next_offset());
-        let receipt = Receipt::new(origin.clone(), of, from.min(next), next);
+        let receipt = Receipt::new(origin);
         if origin.member.is_empty() || first.member != origin.member {
             let message = "the member has lost its partitions since it read a batch".to_owned();
             return Err(ClientError::Request { code: ErrorCode::NotOwner, message });

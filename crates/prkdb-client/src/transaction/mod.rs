@@ -143,7 +143,7 @@ impl Transaction {
             return Ok(written.cloned());
         }
         let kept = self.kept(collection, &key).await?;
-        self.buffer.note_read(name, key.clone()).map_err(refused)?;
+        self.buffer.note_read(name, key.clone()).map_err(|error| self.refused(error))?;
         let message = v1::ReadTxnRequest {
             snapshot: kept.id,
             collection: collection.to_owned(),
@@ -216,7 +216,9 @@ impl Transaction {
             (Some(last), Order::Reverse) => (Bound::Included(last), owned(to)),
             (None, _) => (owned(from), owned(to)),
         };
-        self.buffer.note_range(RangeRead { collection: name, from, to }).map_err(refused)?;
+        self.buffer
+            .note_range(RangeRead { collection: name, from, to })
+            .map_err(|error| self.refused(error))?;
         Ok(rows)
     }
 
@@ -231,7 +233,7 @@ impl Transaction {
         value: impl Into<Bytes>,
     ) -> Result<(), ClientError> {
         let name = self.name(collection);
-        self.buffer.put(name, key.into(), value.into()).map_err(refused)
+        self.buffer.put(name, key.into(), value.into()).map_err(|error| self.refused(error))
     }
 
     /// Deletes a key. The deletion is kept here until the commit.
@@ -240,7 +242,7 @@ impl Transaction {
     /// As [`Transaction::put`].
     pub fn delete(&mut self, collection: &str, key: impl Into<Bytes>) -> Result<(), ClientError> {
         let name = self.name(collection);
-        self.buffer.delete(name, key.into()).map_err(refused)
+        self.buffer.delete(name, key.into()).map_err(|error| self.refused(error))
     }
 
     /// Sets a savepoint that the transaction can roll back to.
@@ -248,7 +250,7 @@ impl Transaction {
     /// # Errors
     /// `MessageTooLarge` if there are too many.
     pub fn savepoint(&mut self, name: &str) -> Result<(), ClientError> {
-        self.buffer.savepoint(name).map_err(refused)?;
+        self.buffer.savepoint(name).map_err(|error| self.refused(error))?;
         self.attached.savepoint(name);
         Ok(())
     }
@@ -258,7 +260,7 @@ impl Transaction {
     /// # Errors
     /// `InvalidArgument` if there is none of that name.
     pub fn rollback_to_savepoint(&mut self, name: &str) -> Result<(), ClientError> {
-        self.buffer.rollback_to(name).map_err(refused)?;
+        self.buffer.rollback_to(name).map_err(|error| self.refused(error))?;
         self.attached.rollback_to(name);
         Ok(())
     }
@@ -268,7 +270,7 @@ impl Transaction {
     /// # Errors
     /// As [`Transaction::rollback_to_savepoint`].
     pub fn release_savepoint(&mut self, name: &str) -> Result<(), ClientError> {
-        self.buffer.release(name).map_err(refused)?;
+        self.buffer.release(name).map_err(|error| self.refused(error))?;
         self.attached.release(name);
         Ok(())
     }
@@ -307,7 +309,8 @@ impl Transaction {
             .client
             .shared
             .commit((&self.buffer, &self.attached), self.kept.as_ref(), attempts)
-            .await?;
+            .await
+            .map_err(|error| self.advise(error))?;
         // The server has released the snapshot.
         self.kept = None;
         for receipt in &mut self.attached.receipts {

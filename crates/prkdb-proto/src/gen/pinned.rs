@@ -2396,6 +2396,28 @@ pub mod collections_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Group {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub members: u32,
+    #[prost(string, repeated, tag = "4")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "5")]
+    pub lag: u64,
+    #[prost(uint64, tag = "6")]
+    pub coordinator: u64,
+    #[prost(int64, optional, tag = "7")]
+    pub last_commit_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListGroupsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<Group>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupPartition {
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
@@ -2415,7 +2437,7 @@ pub struct GroupPartition {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupDescription {
     #[prost(message, optional, tag = "1")]
-    pub group: ::core::option::Option<crate::v1::Group>,
+    pub group: ::core::option::Option<Group>,
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<GroupPartition>,
     #[prost(message, repeated, tag = "3")]
@@ -2426,12 +2448,34 @@ pub struct DescribeGroupsReply {
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupDescription>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommittedOffset {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchOffsetsReply {
     #[prost(uint32, tag = "1")]
     pub collection_id: u32,
     #[prost(message, repeated, tag = "2")]
-    pub offsets: ::prost::alloc::vec::Vec<crate::v1::CommittedOffset>,
+    pub offsets: ::prost::alloc::vec::Vec<CommittedOffset>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub collection: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub collection_id: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub offsets: ::prost::alloc::vec::Vec<CommittedOffset>,
+    #[prost(string, tag = "5")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub sequence: u64,
 }
 /// Generated client implementations.
 pub mod groups_client {
@@ -2528,7 +2572,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::ListGroupsRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ListGroupsReply>,
+            tonic::Response<super::ListGroupsReply>,
             tonic::Status,
         > {
             self.inner
@@ -2598,7 +2642,7 @@ pub mod groups_client {
         }
         pub async fn commit_offsets(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::CommitOffsetsRequest>,
+            request: impl tonic::IntoRequest<super::CommitOffsetsRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::CommitOffsetsReply>,
             tonic::Status,
@@ -2731,10 +2775,7 @@ pub mod groups_server {
         async fn list_groups(
             &self,
             request: tonic::Request<crate::v1::ListGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::ListGroupsReply>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::ListGroupsReply>, tonic::Status>;
         async fn describe_groups(
             &self,
             request: tonic::Request<crate::v1::DescribeGroupsRequest>,
@@ -2751,7 +2792,7 @@ pub mod groups_server {
         >;
         async fn commit_offsets(
             &self,
-            request: tonic::Request<crate::v1::CommitOffsetsRequest>,
+            request: tonic::Request<super::CommitOffsetsRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::CommitOffsetsReply>,
             tonic::Status,
@@ -2871,7 +2912,7 @@ pub mod groups_server {
                         T: Groups,
                     > tonic::server::UnaryService<crate::v1::ListGroupsRequest>
                     for ListGroupsSvc<T> {
-                        type Response = crate::v1::ListGroupsReply;
+                        type Response = super::ListGroupsReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -3004,7 +3045,7 @@ pub mod groups_server {
                     struct CommitOffsetsSvc<T: Groups>(pub Arc<T>);
                     impl<
                         T: Groups,
-                    > tonic::server::UnaryService<crate::v1::CommitOffsetsRequest>
+                    > tonic::server::UnaryService<super::CommitOffsetsRequest>
                     for CommitOffsetsSvc<T> {
                         type Response = crate::v1::CommitOffsetsReply;
                         type Future = BoxFuture<
@@ -3013,7 +3054,7 @@ pub mod groups_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::CommitOffsetsRequest>,
+                            request: tonic::Request<super::CommitOffsetsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -3338,6 +3379,13 @@ pub struct SyncArchiveReply {
     #[prost(uint64, tag = "3")]
     pub bases_from_page: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResetConsumerOffsetReply {
+    #[prost(uint32, tag = "1")]
+    pub changed: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<crate::v1::PlannedOffset>,
+}
 /// Generated client implementations.
 pub mod admin_client {
     #![allow(
@@ -3604,7 +3652,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::ResetConsumerOffsetRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ResetConsumerOffsetReply>,
+            tonic::Response<super::ResetConsumerOffsetReply>,
             tonic::Status,
         > {
             self.inner
@@ -3744,7 +3792,7 @@ pub mod admin_server {
             &self,
             request: tonic::Request<crate::v1::ResetConsumerOffsetRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ResetConsumerOffsetReply>,
+            tonic::Response<super::ResetConsumerOffsetReply>,
             tonic::Status,
         >;
         async fn start_replication(
@@ -4200,7 +4248,7 @@ pub mod admin_server {
                         T: Admin,
                     > tonic::server::UnaryService<crate::v1::ResetConsumerOffsetRequest>
                     for ResetConsumerOffsetSvc<T> {
-                        type Response = crate::v1::ResetConsumerOffsetReply;
+                        type Response = super::ResetConsumerOffsetReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,

@@ -54,7 +54,7 @@ impl groups_server::Groups for Fake {
         Ok(Response::new(v1::FetchOffsetsReply {
             collection_id: COLLECTION_ID,
             offsets: self.state().commits.values().copied().collect(),
-            partitions_at_start: 0,
+            ..Default::default()
         }))
     }
 

@@ -88,10 +88,17 @@ pub struct Edit {
 }
 
 impl Group {
-    /// Returns whether a partition was added after the group began to read the collection. The group reads such
-    /// partitions from their first record.
-    pub fn is_added(&self, key: CommitKey) -> bool {
+    /// Returns the committed offset of a partition.
+    pub(in crate::groups) fn committed(&self, key: CommitKey) -> Option<u64> {
+        self.commits.get(&key).map(|commit| commit.offset)
+    }
+
+    /// Returns whether a partition was added after the group began to read the collection. That needs an offset in the
+    /// collection, because a consumer that never commits would read the added partitions again at every start.
+    pub(in crate::groups) fn is_added(&self, key: CommitKey) -> bool {
+        let all = CommitKey { partition: 0, ..key }..=CommitKey { partition: u32::MAX, ..key };
         self.partitions_at_start.get(&key.collection).is_some_and(|count| key.partition >= *count)
+            && self.commits.range(all).next().is_some()
     }
 
     /// Returns whether a commit must store the partition count of a collection. Usually a join has done that.

@@ -142,11 +142,7 @@ pub(in crate::groups) fn changes(
         }
         RowEdit::Roster(roster) => Some(roster),
         RowEdit::Dismiss => {
-            let members = group
-                .roster
-                .members
-                .values()
-                .filter(|member| group.roster.classic.is_some() || member.polled.is_some());
+            let members = group.roster.kafka_members();
             let session_ms =
                 members.filter_map(|member| i64::try_from(member.session.as_millis()).ok()).max();
             dismissed_until_ms =
