@@ -50,7 +50,7 @@ struct Member<'a> {
 }
 
 /// Encodes a subscription or an assignment, after its version.
-fn embedded(message: &impl Encodable) -> Bytes {
+pub(crate) fn embedded(message: &impl Encodable) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
     message.encode(&mut bytes, 0).unwrap();

@@ -37,6 +37,7 @@ mod os;
 mod outage;
 mod planted;
 mod readers;
+mod resets;
 mod retention;
 mod run;
 mod scenarios;
@@ -76,12 +77,24 @@ const ARCHIVE_RECOVERY: &str = "archive-recovery-";
 const ARCHIVE_MISTAKES: &str = "archive-mistakes-";
 /// More kinds of clients, and an outage during which progress is checked.
 const WIDE: &str = "wide-";
+/// Consumer groups whose offsets are reset.
+const RESETS: &str = "resets-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 9] =
-        [WIDE, FAULTS, WIDE, RECOVERY, WIDE, ARCHIVE, WIDE, ARCHIVE_RECOVERY, ARCHIVE_MISTAKES];
-    KINDS[usize::try_from(seed % 9).unwrap()]
+    const KINDS: [&str; 10] = [
+        WIDE,
+        FAULTS,
+        WIDE,
+        RECOVERY,
+        WIDE,
+        ARCHIVE,
+        WIDE,
+        ARCHIVE_RECOVERY,
+        ARCHIVE_MISTAKES,
+        RESETS,
+    ];
+    KINDS[usize::try_from(seed % 10).unwrap()]
 }
 
 fn print(text: &str) {
@@ -115,6 +128,7 @@ fn one_seed() {
         FAULTS => Story::Faults,
         RECOVERY => Story::Disaster,
         WIDE => Story::Wide,
+        RESETS => Story::Resets,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -129,6 +143,11 @@ fn seeds_keep_every_promise() {
 #[test]
 fn all_kinds_of_clients_get_through_an_outage() {
     assert_seeds_pass(WIDE, 1);
+}
+
+#[test]
+fn resets_hold_among_running_readers() {
+    assert_seeds_pass(RESETS, 6).assert_counted(&resets::SITUATIONS);
 }
 
 #[test]
@@ -151,13 +170,14 @@ fn a_restore_to_a_time_has_the_state_of_that_time_or_warns_after_an_operators_mi
     assert_seeds_pass(ARCHIVE_MISTAKES, 4);
 }
 
-fn assert_seeds_pass(kind: &str, count: u64) {
+fn assert_seeds_pass(kind: &str, count: u64) -> Totals {
     let totals = Totals::default();
     for_seeds(&chosen(count), |seed| {
         totals.run(kind, seed);
         true
     });
     totals.assert_passed();
+    totals
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, FAULTS, RECOVERY, WIDE, print, run,
+    ARCHIVE, FAULTS, RECOVERY, RESETS, WIDE, print, run,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -73,6 +73,16 @@ fn planted_loss_of_acknowledged_writes_is_caught() {
 #[test]
 fn planted_recovery_without_a_fence_is_caught() {
     assert_caught(RECOVERY, "NoFence", "", &["is not shut out", "has followed a lost node"]);
+}
+
+#[test]
+fn planted_commit_that_undoes_a_reset_is_caught() {
+    assert_caught(RESETS, "ContinuesIgnored", "", &["has undone a reset"]);
+}
+
+#[test]
+fn planted_member_that_does_not_recognise_its_join_is_caught() {
+    assert_caught(RESETS, "OwnJoinNotRecognised", "", &["the same instance id"]);
 }
 
 /// Each line has the kind of seeds, the defect, the clients of a `wide` seed, and the words of the checks that must see it.

@@ -21,6 +21,7 @@ use crate::{
     keys::Keys,
     log, membership, mistakes, network,
     operator::{self, Operator},
+    resets,
     scenarios::Scenario,
     scheduler,
     streams::Streams,
@@ -43,6 +44,8 @@ pub(crate) enum Story {
     Disaster,
     /// More kinds of clients, and an outage.
     Wide,
+    /// Consumer groups whose offsets are reset.
+    Resets,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -117,7 +120,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Disaster if disaster::has_different_logs(seed) => &[4, 4, 5],
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
-            Story::Mistakes => &[1, 1, 3],
+            Story::Mistakes | Story::Resets => &[1, 1, 3],
             Story::Scenario(scenario) => &[scenario.nodes],
         };
         let hosts = Hosts::draw(counts, archive);
@@ -127,6 +130,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Faults => live(&run).boxed_local(),
             Story::Disaster => disaster::live(&run, seed).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
+            Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),
         };

@@ -128,6 +128,13 @@ impl Totals {
         assert!(failed.is_empty(), "seeds have failed: {failed:?}");
     }
 
+    /// Fails if none of the seeds has reached one of these situations.
+    pub(crate) fn assert_counted(&self, situations: &[&str]) {
+        let counts = self.counts.lock().unwrap();
+        let missed: Vec<_> = situations.iter().filter(|it| counts.get(**it) <= Some(&0)).collect();
+        assert!(missed.is_empty(), "no seed has reached {missed:?}");
+    }
+
     /// Fails if faults could not be aimed at a step, perhaps because nodes log it in other words by now.
     pub(crate) fn assert_reached_every_step(&self) {
         let reached = self.reached.lock().unwrap();

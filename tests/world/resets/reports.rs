@@ -1,0 +1,117 @@
+//! What a node reports about groups: the Kafka members that a reset removes, and partitions that are out of range.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use kafka_protocol::messages::{
+    ConsumerProtocolSubscription, JoinGroupRequest, OffsetCommitRequest,
+    join_group_request::JoinGroupRequestProtocol,
+    offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+};
+use prkdb_client::{
+    Client, CollectionChanges, Consumer, ConsumerOptions, ErrorCode, StartAt,
+    wire::{TruncateCollectionRequest, truncate_collection_request::Before},
+};
+
+use super::{CALL_TIMEOUT, COLLECTION, append, create, plan};
+use crate::{
+    chance,
+    hosts::Hosts,
+    kafka::{Kafka, text},
+    kafka_groups::embedded,
+    run::{Run, assert_soon},
+};
+
+/// The name of a collection, and of the group that reads it.
+const TRIMMED: &str = "trimmed";
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(7);
+
+/// A forced reset cannot fence a Kafka member, so it must report that member.
+pub(super) async fn check_kafka_member(run: &Run) {
+    let topics = ConsumerProtocolSubscription::default().with_topics(vec![text(COLLECTION)]);
+    let protocol = JoinGroupRequestProtocol::default()
+        .with_name(text("range"))
+        .with_metadata(embedded(&topics));
+    let request = JoinGroupRequest::default()
+        .with_group_id(text("kafka"))
+        .with_session_timeout_ms(60_000)
+        .with_rebalance_timeout_ms(60_000)
+        .with_protocol_type(text("consumer"))
+        .with_protocols(vec![protocol]);
+    let client = run.hosts.client(CALL_TIMEOUT).await;
+    Kafka::new(run, RESPONSE_TIME_MAX).ask((None, 3), &request, |it| it.error_code).await.unwrap();
+    let mut request = plan(&client, "kafka", 0).await.unwrap();
+    let refusal = client.reset_consumer_offset(request.clone()).await.unwrap_err();
+    assert_eq!(refusal.code(), ErrorCode::GroupActive);
+    request.force = true;
+    let reply = client.latest().reset_consumer_offset(request).await;
+    assert_eq!(
+        reply.unwrap().removed_kafka_members,
+        Some(1),
+        "a reset does not report a Kafka member"
+    );
+    run.count("reported_kafka_members");
+}
+
+/// A partition must be reported as out of range exactly if the group's next fetch is refused.
+pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
+    let mut kafka = Kafka::new(run, RESPONSE_TIME_MAX);
+    create(client, TRIMMED, 2).await;
+    commit(&mut kafka, 0).await;
+    let changes = CollectionChanges { partitions: Some(3), ..CollectionChanges::default() };
+    client.alter_collection(TRIMMED, changes).await.unwrap();
+    append(client, TRIMMED, 0..3, 10).await;
+    let mut count = 0;
+    for before in 1..=4 {
+        let committed = chance::one_of(&[before - 1, before, 9, 11]);
+        commit(&mut kafka, committed).await;
+        let request = TruncateCollectionRequest {
+            name: TRIMMED.to_owned(),
+            partition: chance::one_of(&[None, Some(0), Some(1)]),
+            before: Some(Before::Offset(before)),
+        };
+        client.truncate_collection(request).await.unwrap();
+        let described = client.latest().describe_groups(vec![TRIMMED.to_owned()]).await.unwrap();
+        // The group has no offset in partition 1, and partition 2 was added after its first commit.
+        let starts = [StartAt::Offset(committed), StartAt::Earliest, StartAt::Offset(0)];
+        count = 0;
+        for (partition, start) in (0..).zip(starts) {
+            let is_refused = is_refused(client, partition, start).await;
+            let reported = &described[0].partitions[partition as usize];
+            assert_eq!(reported.out_of_range, is_refused, "{reported:?}");
+            count += u32::from(is_refused);
+            run.count(match (is_refused, partition) {
+                (false, _) => "in_range",
+                (true, 0) => "out_of_range",
+                (true, _) => "added_out_of_range",
+            });
+        }
+        let lookup = client.latest().group_starts(TRIMMED, TRIMMED, StartAt::Earliest, false).await;
+        assert_eq!(lookup.is_err(), count > 0, "a member's lookup disagrees: {lookup:?}");
+    }
+    let sample = format!("prkdb_group_out_of_range{{group=\"{TRIMMED}\"}} {count}\n");
+    assert_soon("the metric of partitions that are out of range is wrong", async || {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let groups = client.describe_groups(vec![TRIMMED.to_owned()]).await.unwrap();
+        let host = groups[0].group.as_ref().unwrap().coordinator.try_into().unwrap();
+        Hosts::try_client_of(host).await.unwrap().metrics().await.unwrap().contains(&sample)
+    })
+    .await;
+}
+
+/// Commits an offset in partition 0. A Kafka client can commit an offset beyond the end.
+async fn commit(kafka: &mut Kafka<'_>, offset: u64) {
+    let offset =
+        OffsetCommitRequestPartition::default().with_committed_offset(offset.cast_signed());
+    let topic =
+        OffsetCommitRequestTopic::default().with_name(text(TRIMMED)).with_partitions(vec![offset]);
+    let request =
+        OffsetCommitRequest::default().with_group_id(text(TRIMMED)).with_topics(vec![topic]);
+    kafka.ask((None, 6), &request, |it| it.topics[0].partitions[0].error_code).await.unwrap();
+}
+
+async fn is_refused(client: &Client, partition: u32, start: StartAt) -> bool {
+    let options =
+        ConsumerOptions { partitions: BTreeMap::from([(partition, start)]), ..Default::default() };
+    let fetch = async { Consumer::open(client, TRIMMED, options).await?.next_batch().await };
+    fetch.await.inspect_err(|error| assert_eq!(error.code(), ErrorCode::OffsetOutOfRange)).is_err()
+}
