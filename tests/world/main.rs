@@ -37,6 +37,7 @@ mod os;
 mod outage;
 mod planted;
 mod readers;
+mod resets;
 mod retention;
 mod roles;
 mod run;
@@ -79,6 +80,8 @@ const ARCHIVE_MISTAKES: &str = "archive-mistakes-";
 const WIDE: &str = "wide-";
 /// Member commands that are interrupted.
 const MEMBERS: &str = "members-";
+/// Consumer groups whose offsets are reset.
+const RESETS: &str = "resets-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
@@ -93,7 +96,7 @@ fn kind_of(seed: u64) -> &'static str {
         ARCHIVE_RECOVERY,
         ARCHIVE_MISTAKES,
         MEMBERS,
-        WIDE,
+        RESETS,
     ];
     KINDS[usize::try_from(seed % 11).unwrap()]
 }
@@ -130,6 +133,7 @@ fn one_seed() {
         RECOVERY => Story::Disaster,
         WIDE => Story::Wide,
         MEMBERS => Story::Members { is_level_8: roles::choose_level(seed.parse().unwrap()) },
+        RESETS => Story::Resets,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -149,6 +153,11 @@ fn all_kinds_of_clients_get_through_an_outage() {
 #[test]
 fn all_shards_agree_on_the_roles_after_interrupted_member_commands() {
     assert_seeds_pass(MEMBERS, 6).assert_counted(&roles::SITUATIONS);
+}
+
+#[test]
+fn resets_hold_among_running_readers() {
+    assert_seeds_pass(RESETS, 6).assert_counted(&resets::SITUATIONS);
 }
 
 #[test]

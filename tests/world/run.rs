@@ -21,7 +21,7 @@ use crate::{
     keys::Keys,
     log, membership, mistakes, network,
     operator::{self, Operator},
-    roles,
+    resets, roles,
     scenarios::Scenario,
     scheduler,
     streams::Streams,
@@ -46,6 +46,8 @@ pub(crate) enum Story {
     Members { is_level_8: bool },
     /// More kinds of clients, and an outage.
     Wide,
+    /// Consumer groups whose offsets are reset.
+    Resets,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -121,7 +123,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Members { .. } => roles::sizes(seed),
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
-            Story::Mistakes => &[1, 1, 3],
+            Story::Mistakes | Story::Resets => &[1, 1, 3],
             Story::Scenario(scenario) => &[scenario.nodes],
         };
         let hosts = Hosts::draw(counts, archive);
@@ -132,6 +134,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Disaster => disaster::live(&run, seed).boxed_local(),
             Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
+            Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),
         };
