@@ -21,6 +21,7 @@ PROJECT = Path(__file__).resolve().parents[2]
 # These guides need several machines, systemd or another server.
 OTHER_GUIDES = {
     "three-nodes",
+    "standby",
     "grow",
     "repair",
     "recover",
