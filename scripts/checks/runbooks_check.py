@@ -12,7 +12,9 @@ import shlex
 import shutil
 import subprocess
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -194,6 +196,66 @@ def site() -> None:
         print(f"two new nodes have all {cluster.run('scan -c flights --count').strip()} flights, and the group's offsets")
 
 
+def lifetime() -> None:
+    """Under load: a standby is added and takes over, the cluster grows to three and five nodes, gets a new disk, and shrinks."""
+    acknowledged: list[str] = []
+    may_write, is_over = threading.Lock(), threading.Event()
+
+    def write() -> None:
+        number = 0
+        while not is_over.wait(0.02):
+            number += 1
+            with may_write:
+                if attempt(cluster, f"put w{number} {number} -c load").returncode == 0:
+                    acknowledged.append(f"w{number},{number}")
+
+    def settle(voters: list[Node]) -> None:
+        cluster.env["PRKDB_SERVER"] = ",".join(one.server for one in voters)
+        for one in voters:
+            cluster.run(f"health --ready --node {one.server} --wait 2m")
+        ends(cluster)
+        before = len(acknowledged)
+        wait_until("more writes are acknowledged", lambda: len(acknowledged) > before + 10)
+        for shard in range(3):
+            roles = cluster.run(f"shard describe {shard} -o csv --no-headers --columns role").split()
+            assert roles.count("leader") + roles.count("follower") == len(voters), (shard, roles)
+        expected = set(acknowledged)
+        for one in voters:
+            stored = cluster.run(f"-s {one.server} scan -c load --consistency follower -o csv --columns key,value")
+            assert expected <= set(stored.split()), f"{one.server} has lost writes"
+
+    with Cluster(BINARY, 1, *SMALL, "--shards", "2") as cluster, ThreadPoolExecutor() as pool:
+        cluster.run("collection create load --partitions 4")
+        writer = pool.submit(write)
+        try:
+            standby = add_node(cluster, 101, "--standby")
+            cluster.run(f"-s {cluster.addresses[0]} replication add {standby.server} --wait")
+            settle(cluster.nodes)
+            # Writes do not wait for a standby, so only a planned switch keeps all of them.
+            with may_write:
+                cluster.run("replication wait")
+                cluster.nodes[0].kill()
+                cluster.env["PRKDB_SERVER"] = standby.server
+            recover(cluster, "1")
+            voters = [standby]
+            for numbers in (), (2, 3), (4, 5):
+                voters += [add_node(cluster, number, "--join", standby.server) for number in numbers]
+                settle(voters)
+            voters[2].kill()
+            shutil.rmtree(voters[2].dir)
+            voters[2].start()
+            settle(voters)
+            for number in 101, 5:
+                cluster.run(f"member remove {number} --yes --wait")
+            settle(voters[1:4])
+        finally:
+            is_over.set()
+        writer.result()
+        settled = set(cluster.run("scan -c load -o csv --columns key,value").split())
+        assert set(acknowledged) <= settled
+        print(f"all {len(acknowledged)} acknowledged writes are stored")
+
+
 def move() -> None:
     """A replica is to move to a node that dies, and a partition falls behind its writers."""
     with Cluster(BINARY, 4, *SMALL, "--move-rate", "1KiB") as cluster:
@@ -232,7 +294,7 @@ def lag() -> None:
             assert behind() == 0
 
 
-SITUATIONS = {situation.__name__: situation for situation in (node, disk, replaced, full, rack, majority, site, move, lag)}
+SITUATIONS = {one.__name__: one for one in (node, disk, replaced, full, rack, majority, site, lifetime, move, lag)}
 for name in sys.argv[2:] or SITUATIONS:
     SITUATIONS[name]()
     print(f"{name}: ended", flush=True)

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from lib.nodes import Cluster, Node, expect, wait_until
+from lib.nodes import Cluster, Node, expect, free_addresses, wait_until
 
 KEYS_OF_WRITER = 20
 EVENTS_OF_CALL = 50
@@ -170,6 +170,31 @@ def upgrade(cluster: Cluster, node: Node, binary: str) -> None:
     wait_until_healthy(cluster)
 
 
+def add_standby(cluster: Cluster) -> None:
+    """Adds a standby, which is upgraded last."""
+    options = "--node-id", "101", "--standby"
+    node = Node(cluster.binary, cluster.home, *options, name="standby", listen=free_addresses(1)[0], env=cluster.env)
+    cluster.nodes.append(cluster.enter_context(node))
+    cluster.run(f"replication add {node.server} --wait")
+
+
+def lose(cluster: Cluster, node: Node, number: int) -> None:
+    """Kills a node, and removes it while node 1, which has the new binary, leads."""
+    cluster.run("leader transfer --to 1")
+    node.kill()
+    cluster.nodes.remove(node)
+    cluster.env["PRKDB_SERVER"] = ",".join(other.server for other in cluster.nodes)
+    cluster.run(f"member remove {number} --yes --wait")
+    wait_until_healthy(cluster)
+
+
+def check_standby(cluster: Cluster) -> None:
+    """Checks that the standby has its role in every shard."""
+    for shard in rows(cluster, "shard list"):
+        roles = {row["node"]: row["role"] for row in rows(cluster, f"shard describe {shard['shard']}")}
+        expect(roles.get(101) == "standby", f"shard {shard['shard']} has the roles {roles}")
+
+
 def judge(cluster: Cluster, writers: list[Writer]) -> list[str]:
     """Compares everything that is stored with what was acknowledged."""
     scan = "scan -c keys -o csv --no-headers --columns key,value"
@@ -217,7 +242,11 @@ def arguments() -> argparse.Namespace:
     add("--replicas", type=int, help="replicas of each data shard [default: one data shard, on every node]")
     add("--shards", type=int, help="number of data shards, with --replicas [default: one for each node]")
     add("--writers", type=int, default=4, help="number of clients; every second one has the new binary [default: 4]")
+    add("--standby", action="store_true", help="add a standby before the upgrade")
+    add("--lose-node", action="store_true", help="kill and remove node 3 instead of upgrading it")
     args = parser.parse_args()
+    if args.lose_node and (args.nodes < 4 or args.replicas):
+        parser.error("--lose-node needs at least 4 nodes, and does not work with --replicas")
     if args.nodes < 3 or args.writers < 1:
         parser.error("--nodes must be at least 3, and --writers at least 1")
     if args.replicas is not None and not 3 <= args.replicas <= args.nodes:
@@ -235,16 +264,21 @@ def main() -> None:
     with Cluster(args.old, args.nodes) as cluster:
         prepare(cluster, args.replicas, args.shards)
         placement = args.replicas and check_placement(cluster, args.replicas, args.shards)
+        if args.standby:
+            add_standby(cluster)
         old_level, servers = level(cluster), ",".join(cluster.addresses)
         writers = [Writer(f"w{number}", (args.old, args.new)[number % 2], servers) for number in range(args.writers)]
         for writer in writers:
             writer.start()
         try:
             cluster.run("backup create before-upgrade.backup")
-            for node in cluster.nodes:
+            for number, node in enumerate(cluster.nodes.copy(), 1):
                 time.sleep(BETWEEN_SECONDS)
                 expect(level(cluster) == old_level, "the level rose while a node had the old binary")
-                upgrade(cluster, node, args.new)
+                if args.lose_node and number == 3:
+                    lose(cluster, node, number)
+                else:
+                    upgrade(cluster, node, args.new)
             wait_until(f"the cluster has level {new_level}", lambda: level(cluster) == new_level)
             time.sleep(BETWEEN_SECONDS)
         finally:
@@ -254,12 +288,14 @@ def main() -> None:
                 writer.join()
         report(writers, judge(cluster, writers))
         wait_until_healthy(cluster)
+        if args.standby:
+            check_standby(cluster)
         if placement:
             expect(check_placement(cluster, args.replicas, args.shards) == placement, "the upgrade has moved replicas")
             print(f"nodes of each data shard, before and after: {placement}")
         for node in cluster.nodes:
             node.stop()
-    print(f"{args.nodes} nodes are healthy; the level was {old_level}, and is {new_level}")
+    print(f"{len(cluster.nodes)} nodes are healthy; the level was {old_level}, and is {new_level}")
 
 
 if __name__ == "__main__":
