@@ -124,7 +124,7 @@ impl Members for MembersService {
             let voters = context.node.cluster().promote_member(node, dry_run).await?;
             Ok(v1::PromoteMemberReply { voters: Some(to_message(voters)) })
         };
-        context.answer(Method::PromoteMember, promoted).await
+        context.answer(Method::PromoteMember, Box::pin(promoted)).await
     }
 
     async fn remove_member(
@@ -156,7 +156,7 @@ impl Members for MembersService {
             let voters = context.node.cluster().remove_member(node, removal, dry_run).await?;
             Ok(v1::ReplaceMemberReply { voters: Some(to_message(voters)) })
         };
-        context.answer(Method::ReplaceMember, replaced).await
+        context.answer(Method::ReplaceMember, Box::pin(replaced)).await
     }
 
     async fn list_shards(
@@ -227,6 +227,6 @@ impl Members for MembersService {
             let leader = context.node.cluster().transfer_leader((to != 0).then_some(to)).await?;
             Ok(v1::TransferLeaderReply { leader })
         };
-        context.answer(Method::TransferLeader, transferred).await
+        context.answer(Method::TransferLeader, Box::pin(transferred)).await
     }
 }

@@ -343,6 +343,6 @@ impl Admin for AdminService {
             context.changes(&request.get_ref().target);
             replication::stop(&context.node, &request.into_inner().target).await
         };
-        context.answer(Method::StopReplication, stopped).await
+        context.answer(Method::StopReplication, Box::pin(stopped)).await
     }
 }

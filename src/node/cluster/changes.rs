@@ -237,7 +237,7 @@ impl<'a> Cluster<'a> {
         {
             let returns_as_standby = member.is_standby && removal == Removal::ToComeBack;
             Former::change(self.node, catalog_turn, |it| {
-                it.add(node_id, member.address, returns_as_standby)
+                it.add(node_id, member.address, returns_as_standby);
             })
             .await?;
         }

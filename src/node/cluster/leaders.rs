@@ -145,7 +145,7 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
         match wanted {
             None => {}
             Some(Wanted::AtOnce(next) | Wanted::OfMetadata(next)) => {
-                hand_over(node, &handle, next).await
+                hand_over(node, &handle, next).await;
             }
             Some(Wanted::Preferred(next)) => returns.give_back(node, &handle, next).await,
         }

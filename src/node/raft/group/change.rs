@@ -189,7 +189,7 @@ impl Changing<'_> {
                 info!(shard, ?nodes, "replicas are added");
             }
             Change::Rename(members) => {
-                info!(shard, replicas = ?members, "replicas have another address or role")
+                info!(shard, replicas = ?members, "replicas have another address or role");
             }
             Change::Demote(id) => info!(shard, node = node(id), "a replica loses its vote"),
             Change::Remove(id) => info!(shard, node = node(id), "a replica is removed"),
