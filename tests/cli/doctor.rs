@@ -151,3 +151,12 @@ fn what_is_wrong_with_the_cluster_is_found_too() {
     let is_named = |line: &str| line.contains(&free) && line.contains("does not respond");
     assert!(found.lines().any(is_named), "{found}");
 }
+
+#[test]
+fn a_damaged_fence_fails_a_check() {
+    let home = used();
+    fs::write(home.dir.path().join("d/FENCE"), "not a fence").unwrap();
+    let found = doctor(&home);
+    assert_eq!(found.code, 10, "{}", found.text());
+    assert!(found.text().contains("FENCE"), "{}", found.text());
+}

@@ -78,3 +78,14 @@ fn value_expires_during_an_outage_although_the_standby_stays_down() {
     wait_until("the time to live has passed", || written.elapsed().as_secs() > 5);
     assert_eq!(ok(&Node::start_with(home, &[]), "scan --count").trim(), "0");
 }
+
+#[test]
+fn a_lowered_key_limit_refuses_only_puts() {
+    let (node, key) = (Node::start(), "k".repeat(200));
+    assert_eq!(node.run(&format!("put {key} v")).code, 0);
+    let node = Node::start_with(node.killed(), &["--max-key", "100B"]);
+    assert_ne!(node.run(&format!("put {key} w")).code, 0);
+    assert_eq!(node.run(&format!("get {key}")).text().trim(), "v");
+    assert_eq!(node.run(&format!("delete {key}")).code, 0);
+    assert_eq!(count(&node), "0");
+}

@@ -59,6 +59,7 @@ mod shell;
 mod snapshots;
 mod spare;
 mod splits;
+mod standbys;
 mod start;
 mod transactions;
 mod watch;

@@ -1,0 +1,60 @@
+//! Commands for standbys, and data directories that cannot become one.
+
+use prkdb_testkit::wait_until;
+
+use crate::nodes::Cluster;
+
+/// Returns the exit code of a command and everything that it printed.
+fn run(cluster: &Cluster, node: usize, line: &str) -> (i32, String) {
+    let output = cluster.prkdb(node, &line.split(' ').collect::<Vec<_>>());
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.code().unwrap(), String::from_utf8(printed).unwrap())
+}
+
+fn done(cluster: &Cluster, node: usize, line: &str) -> String {
+    let (code, printed) = run(cluster, node, line);
+    assert_eq!(code, 0, "{line}: {printed}");
+    printed
+}
+
+fn node_with_standby() -> Cluster {
+    let mut cluster = Cluster::new(2);
+    cluster.start_alone(0, &[]);
+    cluster.start_alone(1, &["--standby"]);
+    done(&cluster, 0, &format!("replication add {} --wait", cluster.addresses[1]));
+    cluster
+}
+
+#[test]
+fn a_node_that_ran_alone_cannot_join_or_become_a_standby() {
+    let mut cluster = Cluster::new(2);
+    cluster.start_alone(0, &[]);
+    cluster.start_alone(1, &[]);
+    done(&cluster, 1, "put k kept");
+    cluster.kill(&[1]);
+    let other = cluster.addresses[0].clone();
+    for options in [&["--standby"][..], &["--join", &other]] {
+        cluster.spawn_alone(1, options);
+        assert_eq!(cluster.ended(1), Some(7), "{options:?}");
+    }
+    cluster.start_alone(1, &[]);
+    assert_eq!(done(&cluster, 1, "get k").trim(), "kept");
+}
+
+#[test]
+fn the_hint_for_a_stopped_standby_keeps_its_role() {
+    let mut cluster = node_with_standby();
+    cluster.kill(&[1]);
+    wait_until("the status suggests replication add", || {
+        let (_, status) = run(&cluster, 0, "status -o json");
+        assert!(!status.contains("member replace"), "{status}");
+        status.contains("replication add")
+    });
+}
+
+#[test]
+fn removing_an_unknown_address_lists_the_standbys() {
+    let cluster = node_with_standby();
+    let printed = done(&cluster, 0, "replication remove 127.0.0.1:1 --if-exists");
+    assert!(printed.contains(&cluster.addresses[1]), "{printed}");
+}
