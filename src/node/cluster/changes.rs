@@ -15,10 +15,12 @@ use tracing::info;
 
 use super::{
     Cluster,
-    admission::{VOTERS_MAX, node_of},
-    duplicates,
-    former::Former,
-    leaders::leave,
+    join::{
+        admission::{VOTERS_MAX, node_of},
+        duplicates,
+        former::Former,
+    },
+    lead::leaders::leave,
     next_change::of_node,
     spare::Absence,
 };

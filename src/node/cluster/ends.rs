@@ -4,7 +4,10 @@
 
 use prkdb_proto::v1;
 
-use super::{Cluster, admission::mismatch, bootstrap::refuse, joining::Answer};
+use super::{
+    Cluster,
+    join::{admission::mismatch, bootstrap::refuse, joining::Answer},
+};
 use crate::{
     Node, NodeError,
     outcome::Failure,

@@ -11,7 +11,9 @@ use prkdb_types::ErrorCode;
 use tracing::info;
 
 use super::{
-    Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_joining_nodes,
+    Cluster,
+    changes::refused,
+    join::{admission::mismatch, bootstrap::refuse, intake::has_joining_nodes},
 };
 use crate::{
     NodeError, VERSION,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, admission::node_of};
+use super::{Cluster, join::admission::node_of};
 use crate::{outcome::Failure, proposer::no_leader};
 
 /// The state of the metadata shard.

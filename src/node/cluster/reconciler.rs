@@ -11,8 +11,8 @@ use std::{
 use prkdb_storage::bug::bug;
 
 use super::{
-    admission::node_of,
-    leaders::{hand_over, next_leader},
+    join::admission::node_of,
+    lead::leaders::{hand_over, next_leader},
     next_change::{Action, Kind, Recorded, Seen, Situation},
     reports::serving,
 };

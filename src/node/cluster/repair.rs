@@ -20,7 +20,11 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::state::{Repair, Repairs};
 use super::{
-    Cluster, bootstrap::refuse, founding, moving, reconciler::reconcile, replacing::STEP_TIME_MAX,
+    Cluster,
+    join::bootstrap::refuse,
+    place::{founding, moving},
+    reconciler::reconcile,
+    replacing::STEP_TIME_MAX,
     reports::Fitness,
 };
 use crate::{

@@ -7,7 +7,8 @@ use tokio::time::timeout;
 use tracing::{debug, info};
 
 use super::{
-    Cluster, addresses::find_replica, admission::node_of, introduction::member_of, moving::Holding,
+    Cluster, addresses::find_replica, introduction::member_of, join::admission::node_of,
+    place::moving::Holding,
 };
 use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,

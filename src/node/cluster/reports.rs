@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 
 use super::{
     Cluster,
-    eligibility::{self, Ineligible},
     introduction::member_of,
+    lead::eligibility::{self, Ineligible},
 };
 use crate::{
     Node,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prkdb_proto::v1;
 use prkdb_storage::kv::lineage::is_annex;
 
-use super::{Cluster, admission::node_of, survey::has_log};
+use super::{Cluster, join::admission::node_of, survey::has_log};
 use crate::{layout::Row, outcome::Failure, shards::ShardHandle};
 
 /// The voters of a shard, by what their nodes have last reported.

@@ -16,7 +16,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 
 use super::{refused, waiting};
-use crate::{cluster::eligibility, outcome::Failure, raft::Member};
+use crate::{cluster::lead::eligibility, outcome::Failure, raft::Member};
 
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use super::{contents, offsets, preview, settle, waiting};
 use crate::{
     Node, VERSION,
-    cluster::{admission::node_of, bootstrap::settle_time},
+    cluster::join::{admission::node_of, bootstrap::settle_time},
     config::SHARDS_MAX,
     fence, groups,
     outcome::Failure,

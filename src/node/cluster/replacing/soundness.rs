@@ -5,7 +5,7 @@ use prkdb_proto::v1;
 
 use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
-    cluster::{Cluster, admission::node_of},
+    cluster::{Cluster, join::admission::node_of},
     raft::Replica,
     shards::ShardHandle,
 };

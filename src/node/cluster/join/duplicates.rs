@@ -2,10 +2,10 @@
 
 use prkdb_proto::v1;
 
-use super::Cluster;
+use crate::cluster::Cluster;
 
 /// Returns the member that has an address, unless that is the node `id` itself.
-pub(super) fn holder<'a>(
+pub(in crate::cluster) fn holder<'a>(
     members: &'a [v1::Member],
     address: &str,
     id: u64,
@@ -22,7 +22,7 @@ pub(crate) fn removal_command(member: &v1::Member) -> String {
 
 /// Returns how to give the ID of a member to a node with a new disk. Below feature level 9, `member replace` could
 /// turn a standby into a voter.
-pub(super) fn replacement_hint(members: &[v1::Member], id: u64) -> String {
+pub(in crate::cluster) fn replacement_hint(members: &[v1::Member], id: u64) -> String {
     if members.iter().any(|member| member.node_id == id && member.is_standby) {
         format!(
             "to replace this standby, run: prkdb replication remove {id}; then start the new node with --standby, \
@@ -34,7 +34,7 @@ pub(super) fn replacement_hint(members: &[v1::Member], id: u64) -> String {
 }
 
 /// Returns why a node cannot join at the address of a member, and the hint.
-pub(super) fn taken_address(member: &v1::Member) -> (String, String) {
+pub(in crate::cluster) fn taken_address(member: &v1::Member) -> (String, String) {
     let (id, address) = (member.node_id, &member.address);
     let hint = format!(
         "to replace the disk of node {id}, start this node with --node-id {id} and an empty data directory; otherwise \

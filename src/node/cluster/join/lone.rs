@@ -5,18 +5,17 @@
 use prkdb_proto::membership::is_of_other;
 use prkdb_types::ErrorCode;
 
-use super::bootstrap::refuse;
-use crate::{Node, NodeError};
+use crate::{Node, NodeError, cluster::join::bootstrap::refuse};
 
 /// How a cluster of one node began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(in crate::cluster) enum Origin {
     Bootstrap,
     Restore,
 }
 
 /// Returns the origin of the cluster, if this node created it, and its membership has not changed since.
-pub(super) fn origin(node: &Node) -> Option<Origin> {
+pub(in crate::cluster) fn origin(node: &Node) -> Option<Origin> {
     let metadata = node.shards().get(0)?;
     // A change that is applied after this check is seen below.
     if node.identity()?.joins || !metadata.group.is_membership_applied() {

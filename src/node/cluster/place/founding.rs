@@ -10,10 +10,10 @@ use prkdb_storage::bug::bug;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{Cluster, Survey, moving, reports::serving};
 use crate::{
     Node, NodeError,
     catalog::levels::LEVEL_OF_NEW_BEGINNINGS,
+    cluster::{Cluster, Survey, place::moving, reports::serving},
     layout::{Founder, Layout},
     outcome::Failure,
 };
@@ -23,7 +23,7 @@ const EXAMINE_EVERY: Duration = Duration::from_secs(5);
 
 /// When each new shard was first seen, or last examined.
 #[derive(Debug, Default)]
-pub(super) struct Examined(BTreeMap<u32, Instant>);
+pub(in crate::cluster) struct Examined(BTreeMap<u32, Instant>);
 
 impl Examined {
     /// Returns the new shards whose turn it is. One whose beginning is given up does not wait.
@@ -52,7 +52,7 @@ fn is_intact(survey: &Survey<'_>, shard: u32) -> bool {
 }
 
 /// Deletes this node's replicas of a new shard whose beginning is given up; returns whether it is.
-pub(super) async fn abandon(node: &Arc<Node>, shard: u32) -> Result<bool, NodeError> {
+pub(in crate::cluster) async fn abandon(node: &Arc<Node>, shard: u32) -> Result<bool, NodeError> {
     let is_given_up = || {
         let founder = node.shards().layout().and_then(|layout| layout.rows.get(&shard)?.founder);
         founder == Some(Founder::NOBODY) && !node.is_recovering()
@@ -71,7 +71,7 @@ pub(super) async fn abandon(node: &Arc<Node>, shard: u32) -> Result<bool, NodeEr
 
 impl Cluster<'_> {
     /// Takes the next step with each new shard that cannot get its voters. This node must lead the metadata shard.
-    pub(super) async fn begin_again(
+    pub(in crate::cluster) async fn begin_again(
         self,
         layout: &Layout,
         examined: &mut Examined,

@@ -6,14 +6,14 @@ use prkdb_proto::v1;
 use prkdb_storage::kv::{catalog::CollectionEntry, layout::Activity};
 use prkdb_types::{ErrorCode, command::PreferredLeader};
 
-use super::{
-    Cluster, Removal, VOTERS_MAX, Voters,
-    changes::refused,
-    plan::{Host, Movable, Part, PartitionMove, Picture, Placed, ReplicaMove},
-    spare::Absence,
-};
 use crate::{
     catalog::{Turn, levels::LEVEL_OF_ROWS},
+    cluster::{
+        Cluster, Removal, VOTERS_MAX, Voters,
+        changes::refused,
+        place::plan::{Host, Movable, Part, PartitionMove, Picture, Placed, ReplicaMove},
+        spare::Absence,
+    },
     config::SHARDS_MAX,
     forward::figures,
     layout::{Founder, Layout, Row},
@@ -80,7 +80,7 @@ fn steps(before: &Picture, after: &Picture, partitions: Vec<PartitionMove>) -> V
 impl<'a> Cluster<'a> {
     /// Takes the catalogue's lock, and waits until no write of an earlier holder is pending: a layout is read, changed and
     /// written as a whole.
-    pub(super) async fn layout_turn(self) -> Result<Turn<'a>, Failure> {
+    pub(in crate::cluster) async fn layout_turn(self) -> Result<Turn<'a>, Failure> {
         let turn = Turn::take(self.node).await?;
         if self.has_level(LEVEL_OF_ROWS) {
             let node = self.node.catalog().leaders.get(&0).copied().unwrap_or(0);
@@ -90,7 +90,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the nodes that can store replicas, the shards as a layout has them, and their sizes.
-    pub(super) fn picture(self, layout: &Layout) -> Picture {
+    pub(in crate::cluster) fn picture(self, layout: &Layout) -> Picture {
         let members = self.members().into_iter().filter(|member| !member.is_standby);
         let nodes =
             members.map(|it| if it.node_id == 0 { self.node.node_id() } else { it.node_id });
@@ -114,7 +114,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Stores a layout with the nodes and leaders of a picture, as one entry.
-    pub(super) async fn store_layout(
+    pub(in crate::cluster) async fn store_layout(
         self,
         turn: &Turn<'_>,
         mut layout: Layout,
@@ -137,7 +137,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the node that begins a new shard: its leader, or else any of its nodes that has reported.
-    pub(super) fn founder(self, placed: &Placed) -> Option<Founder> {
+    pub(in crate::cluster) fn founder(self, placed: &Placed) -> Option<Founder> {
         let nodes = std::iter::once(placed.leader).chain(placed.nodes.iter().copied());
         nodes.filter(|node| self.is_up(*node)).find_map(|node| {
             Some(Founder { node, incarnation: self.introduction_of(node)?.incarnation })
@@ -145,7 +145,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the layout that a cluster has in effect while it has stored none.
-    pub(super) fn first_layout(self) -> Layout {
+    pub(in crate::cluster) fn first_layout(self) -> Layout {
         let first_shards = self.node.shards().data_shards();
         let row = |shard| (shard, Row { nodes: self.node.voters_of_shard(shard), founder: None });
         let rows = (1..=first_shards).map(row).collect();
@@ -153,7 +153,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Plans replicas, shards and partitions, and stores the result unless this is a dry run. Returns the leaders.
-    pub(super) async fn place_shards(
+    pub(in crate::cluster) async fn place_shards(
         self,
         turn: &Turn<'_>,
         asks: v1::RebalanceRequest,
@@ -195,7 +195,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the movable collections. A partition that is moving counts for its new shard.
-    pub(super) async fn movables(self) -> Vec<Movable> {
+    pub(in crate::cluster) async fn movables(self) -> Vec<Movable> {
         let catalog = self.node.catalog();
         let rows: Vec<&CollectionEntry> = catalog.live().filter(|row| row.is_movable()).collect();
         // A size that is not known only changes which partition moves.
@@ -214,7 +214,7 @@ impl<'a> Cluster<'a> {
         rows.into_iter().map(movable).collect()
     }
 
-    pub(super) fn has_moving_partitions(self) -> bool {
+    pub(in crate::cluster) fn has_moving_partitions(self) -> bool {
         self.node.catalog().live().any(|row| {
             let mut activities = row.partitions.iter().map(|place| row.activity(place.number));
             activities.any(|activity| matches!(activity, Activity::Moving { .. }))
@@ -340,7 +340,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Lets a node that is leaving stay, with the replicas that have not moved yet.
-    pub(super) async fn cancel_removal(self, node_id: u64) -> Result<(), Failure> {
+    pub(in crate::cluster) async fn cancel_removal(self, node_id: u64) -> Result<(), Failure> {
         let turn = self.layout_turn().await?;
         // The removal itself holds this lock.
         let _alone = self.take_turn().await?;
@@ -364,7 +364,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns a picture in which other nodes have the votes of some nodes, and of all standbys. All other replicas
     /// stay, also on nodes that are down.
-    pub(super) fn without(self, mut picture: Picture, gone: &BTreeSet<u64>) -> Picture {
+    pub(in crate::cluster) fn without(self, mut picture: Picture, gone: &BTreeSet<u64>) -> Picture {
         let staying = picture
             .shards
             .values()

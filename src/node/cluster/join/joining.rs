@@ -11,15 +11,17 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{
-    Cluster,
-    bootstrap::{Own, Role, refuse, refuse_twin},
-    duplicates,
-    ends::{Short, short_logs},
-    introduction::data_shards_everywhere,
-};
 use crate::{
     Node, NodeError,
+    cluster::{
+        Cluster,
+        ends::{Short, short_logs},
+        introduction::data_shards_everywhere,
+        join::{
+            bootstrap::{Own, Role, refuse, refuse_twin},
+            duplicates,
+        },
+    },
     fatal::Fatal,
     outcome::Failure,
     tasks::{Next, Step, Task, Tasks},
@@ -76,7 +78,7 @@ impl Adoption {
 
 /// The cluster's answer.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(in crate::cluster) enum Answer {
     /// The node is a member, or will become one, with this id.
     Member(u64),
     Refused(NodeError),
@@ -103,7 +105,7 @@ impl Cluster<'_> {
 
     /// Continues a join whose invitation a restart has lost. The node at `address` already lists this one as a member, so
     /// the role is recorded.
-    pub(super) fn resume_join(self, address: &str) {
+    pub(in crate::cluster) fn resume_join(self, address: &str) {
         let request = v1::AdoptRequest {
             address: address.to_owned(),
             node_id: self.node.node_id(),
@@ -124,7 +126,7 @@ impl Cluster<'_> {
     }
 
     /// Returns the other nodes' addresses: from the command line, the logs, the fence and the invitation.
-    pub(super) fn others(self) -> Vec<String> {
+    pub(in crate::cluster) fn others(self) -> Vec<String> {
         self.others_with(Vec::new())
     }
 
@@ -148,7 +150,7 @@ impl Cluster<'_> {
     }
 
     /// Asks nodes, and the leaders that they name, whether this node is a member.
-    pub(super) async fn ask_for_admission(
+    pub(in crate::cluster) async fn ask_for_admission(
         self,
         nodes: Vec<String>,
         request: v1::AdmitRequest,
@@ -217,7 +219,7 @@ impl Cluster<'_> {
         asked.await.map_err(|reason| format!("{address}: {reason}"))
     }
 
-    pub(super) fn asks(self) -> v1::AdmitRequest {
+    pub(in crate::cluster) fn asks(self) -> v1::AdmitRequest {
         let (replica, repairs) = (self.own_replica(), self.node.config().repairs);
         let was_member = self.node.shards().local().any(|handle| handle.group.was_member());
         // A restart loses the invitation, and must not turn a standby into a voter.
@@ -236,7 +238,7 @@ pub(crate) fn stay_member(tasks: &mut Tasks, fatal: Fatal) {
 }
 
 async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
-    if let Err(error) = super::check_lone(node).await {
+    if let Err(error) = crate::cluster::check_lone(node).await {
         fatal.raise(error);
         return Ok(Next::Never);
     }
@@ -261,7 +263,7 @@ async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
 /// As [`find_cluster`].
 ///
 /// Cancel safety: the cluster asks again.
-pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
+pub(in crate::cluster) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
     loop {
         let own = node.advertised();
         node.waits(format!("waiting for a cluster: prkdb replication add {own} for a standby, or prkdb member add {own} for a voter"));
@@ -281,7 +283,7 @@ pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
 ///
 /// # Errors
 /// [`NodeError::Cluster`] if no node answers in time, or the cluster refuses.
-pub(super) async fn find_cluster(
+pub(in crate::cluster) async fn find_cluster(
     node: &Node,
     address: &str,
     node_id: u64,
@@ -341,7 +343,7 @@ fn found(
         let hint = "--join must be the address of another node".to_owned();
         return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
     }
-    super::bootstrap::check_protocol(from)?;
+    crate::cluster::join::bootstrap::check_protocol(from)?;
     let cluster_id = from.cluster_id.first_chunk().copied().map(ClusterId);
     let is_member = from.replica != 0 && from.data_shards > 0;
     Ok(cluster_id

@@ -12,7 +12,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::{
+pub(in crate::cluster) use self::{
     partitions::{Movable, Part, PartitionMove},
     racks::Racks,
 };
@@ -22,40 +22,40 @@ const DISK_PERCENT_MAX: u64 = 85;
 
 /// A node that can store replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Host {
+pub(in crate::cluster) struct Host {
     /// Empty: it shares a rack with no other node.
-    pub(super) rack: String,
-    pub(super) can_lead: bool,
+    pub(in crate::cluster) rack: String,
+    pub(in crate::cluster) can_lead: bool,
     /// Bytes of its disk.
-    pub(super) free: u64,
-    pub(super) total: u64,
+    pub(in crate::cluster) free: u64,
+    pub(in crate::cluster) total: u64,
 }
 
 /// A data shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Placed {
+pub(in crate::cluster) struct Placed {
     /// Empty for a shard that is to be created.
-    pub(super) nodes: BTreeSet<u64>,
+    pub(in crate::cluster) nodes: BTreeSet<u64>,
     /// 0: none.
-    pub(super) leader: u64,
-    pub(super) bytes: u64,
+    pub(in crate::cluster) leader: u64,
+    pub(in crate::cluster) bytes: u64,
 }
 
 /// What a plan rests on, and what it results in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Picture {
+pub(in crate::cluster) struct Picture {
     /// By node id. Replicas on other nodes have to move.
-    pub(super) hosts: BTreeMap<u64, Host>,
-    pub(super) shards: BTreeMap<u32, Placed>,
-    pub(super) replicas: usize,
+    pub(in crate::cluster) hosts: BTreeMap<u64, Host>,
+    pub(in crate::cluster) shards: BTreeMap<u32, Placed>,
+    pub(in crate::cluster) replicas: usize,
 }
 
 /// A replica that moves, is added, or is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ReplicaMove {
-    pub(super) shard: u32,
-    pub(super) from: Option<u64>,
-    pub(super) to: Option<u64>,
+pub(in crate::cluster) struct ReplicaMove {
+    pub(in crate::cluster) shard: u32,
+    pub(in crate::cluster) from: Option<u64>,
+    pub(in crate::cluster) to: Option<u64>,
 }
 
 /// What a replica on a node adds to the faults of a picture, the gravest kind first.
@@ -83,7 +83,7 @@ impl Placed {
 
 impl Picture {
     /// Returns the picture with every replica and leader in its best place.
-    pub(super) fn balanced(&self) -> Self {
+    pub(in crate::cluster) fn balanced(&self) -> Self {
         let mut planner = Planner::new(self.clone());
         planner.complete();
         while planner.improve() {}
@@ -93,7 +93,7 @@ impl Picture {
     }
 
     /// Returns the picture without replicas on nodes that are no hosts, as far as others can take them. Nothing else moves.
-    pub(super) fn evacuated(&self) -> Self {
+    pub(in crate::cluster) fn evacuated(&self) -> Self {
         let mut planner = Planner::new(self.clone());
         planner.complete();
         let mut picture = planner.picture;
@@ -109,7 +109,7 @@ impl Picture {
 
     /// Returns the steps from this picture to another one. After each, a shard has at least as many replicas and racks as
     /// it has at the beginning or at the end.
-    pub(super) fn moves_to(&self, after: &Self) -> Vec<ReplicaMove> {
+    pub(in crate::cluster) fn moves_to(&self, after: &Self) -> Vec<ReplicaMove> {
         let mut moves = Vec::new();
         for (shard, placed) in &after.shards {
             let mut nodes = self.shards.get(shard).map(|it| it.nodes.clone()).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The first start of a cluster: nodes meet before any of them has a directory.
 //!
 //! The node with the smallest id creates the cluster, once every peer has answered that it has none, unless a member
-//! of some cluster [calls](super::callers). The others wait for it and take its cluster's id. If a peer already belongs to a
+//! of some cluster [calls](crate::cluster::join::callers). The others wait for it and take its cluster's id. If a peer already belongs to a
 //! cluster, the node joins that one, whatever list of peers either was given.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -13,12 +13,17 @@ use prkdb_storage::{
 };
 use prkdb_types::ErrorCode;
 
-use super::{
-    duplicates::replacement_hint,
-    introduction::{PROTOCOL, data_shards_everywhere},
-    joining::{find_cluster, wait_for_adoption},
+use crate::{
+    Node, NodeError,
+    catalog::levels::LEVEL_OF_REPAIRS,
+    cluster::{
+        introduction::{PROTOCOL, data_shards_everywhere},
+        join::{
+            duplicates::replacement_hint,
+            joining::{find_cluster, wait_for_adoption},
+        },
+    },
 };
-use crate::{Node, NodeError, catalog::levels::LEVEL_OF_REPAIRS};
 
 /// How often peers are asked.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -55,7 +60,7 @@ enum Decision {
     Wait(String),
 }
 
-pub(super) fn refuse(code: ErrorCode, reason: String, hint: String) -> NodeError {
+pub(in crate::cluster) fn refuse(code: ErrorCode, reason: String, hint: String) -> NodeError {
     NodeError::Cluster { code, reason, hint }
 }
 
@@ -101,7 +106,7 @@ async fn ask(node: &Node, peers: Vec<(u64, String)>) -> Vec<Met> {
 }
 
 /// Asks the peers for their time, if none reported it at the start.
-pub(super) async fn ask_peers_for_time(node: &Node) {
+pub(in crate::cluster) async fn ask_peers_for_time(node: &Node) {
     if node.clock_ahead_ms().is_some() {
         return;
     }
@@ -112,7 +117,7 @@ pub(super) async fn ask_peers_for_time(node: &Node) {
 }
 
 /// Sets the time of the logs during a recovery: from the other survivors, or else from this node's own clock.
-pub(super) async fn settle_time(node: &Node, survivors: &[v1::fence::Survivor]) {
+pub(in crate::cluster) async fn settle_time(node: &Node, survivors: &[v1::fence::Survivor]) {
     if node.clock_ahead_ms().is_some() {
         return;
     }
@@ -193,7 +198,7 @@ pub(crate) async fn check_peers(node: &Node) -> Result<(), NodeError> {
 }
 
 /// Refuses to start as a member that runs elsewhere. `replies` say where its address is.
-pub(super) async fn refuse_twin(
+pub(in crate::cluster) async fn refuse_twin(
     node: &Node,
     replies: impl Iterator<Item = &v1::IntroduceReply>,
 ) -> Result<(), NodeError> {
@@ -246,7 +251,7 @@ fn shown(ids: &[u64]) -> String {
 }
 
 /// The identity of this node.
-pub(super) struct Own {
+pub(in crate::cluster) struct Own {
     said: v1::Introduction,
     /// The id that its data directory gives its first replicas; 0: there is no directory yet.
     replica: u64,
@@ -256,7 +261,7 @@ pub(super) struct Own {
 }
 
 impl Own {
-    pub(super) fn of(node: &Node) -> Self {
+    pub(in crate::cluster) fn of(node: &Node) -> Self {
         let replica = node.identity().map_or(0, Identity::replica);
         let dirs = ReplicaDir::list(node.disk(), &node.config().data_dir).unwrap_or_default();
         let was_repaired =
@@ -270,7 +275,7 @@ impl Own {
     }
 
     /// Sets the ID that the cluster gives to a node which was started without one.
-    pub(super) fn with_id(mut self, node_id: u64) -> Self {
+    pub(in crate::cluster) fn with_id(mut self, node_id: u64) -> Self {
         self.said.node_id = node_id;
         self
     }
@@ -281,7 +286,7 @@ impl Own {
     }
 
     /// Returns whether a peer says that the cluster has counted on replicas of this node, and can rebuild them.
-    pub(super) fn needs_entries(&self, reply: &v1::IntroduceReply) -> bool {
+    pub(in crate::cluster) fn needs_entries(&self, reply: &v1::IntroduceReply) -> bool {
         let mut own = reply.members.iter().filter(|member| member.node_id == self.said.node_id);
         self.said.node_id != 0
             && self.is_repaired_by(reply)
@@ -290,7 +295,7 @@ impl Own {
 }
 
 /// Refuses a node that speaks another version of the messages between nodes.
-pub(super) fn check_protocol(peer: &v1::Introduction) -> Result<(), NodeError> {
+pub(in crate::cluster) fn check_protocol(peer: &v1::Introduction) -> Result<(), NodeError> {
     if peer.protocol == PROTOCOL {
         return Ok(());
     }

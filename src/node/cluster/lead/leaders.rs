@@ -12,18 +12,17 @@ use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
-use super::{
-    Cluster,
-    bootstrap::ask_peers_for_time,
-    changes::refused,
-    eligibility::{self, Ineligible},
-    intake::has_joining_nodes,
-    next_change::of_node,
-    spare::Absence,
-};
 use crate::{
     Node,
     catalog::Turn,
+    cluster::{
+        Cluster,
+        changes::refused,
+        join::{bootstrap::ask_peers_for_time, intake::has_joining_nodes},
+        lead::eligibility::{self, Ineligible},
+        next_change::of_node,
+        spare::Absence,
+    },
     outcome::Failure,
     raft::Member,
     shards::ShardHandle,
@@ -244,7 +243,7 @@ async fn lead_as_last_resort(node: &Node, without_leader: &mut BTreeMap<u32, u32
 }
 
 /// Returns the other node that is best placed to lead a shard, among those that may lead it once they have caught up.
-pub(super) fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
+pub(in crate::cluster) fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
     let others = handle.replicas().into_iter().filter(|replica| node.is_other(&replica.member));
     let ranked = others.filter_map(|replica| {
         let (id, checked) = (replica.member.node_id, eligibility::check(node, handle, &replica));

@@ -12,7 +12,7 @@ const RESPONSE_AGE_MAX: PeerTimeout = PeerTimeout::from_millis(500);
 
 /// Why a node may not become the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Ineligible {
+pub(in crate::cluster) enum Ineligible {
     #[error("it is not a voter")]
     NoVote,
     #[error("it is a standby")]
@@ -31,18 +31,21 @@ pub(super) enum Ineligible {
 
 impl Ineligible {
     /// Returns the error for an operator who has asked this node to lead.
-    pub(super) fn refusal(self, node: u64) -> Failure {
+    pub(in crate::cluster) fn refusal(self, node: u64) -> Failure {
         let hint = match self {
             Self::Drained => format!("prkdb drain {node} --undo"),
             Self::Standby => format!("prkdb member promote {node}"),
             _ => "prkdb status".to_owned(),
         };
-        super::changes::refused(format!("node {node} cannot lead: {self}")).with_hint(hint)
+        crate::cluster::changes::refused(format!("node {node} cannot lead: {self}")).with_hint(hint)
     }
 }
 
 /// Checks what a node has reported about itself.
-pub(super) fn check_report(report: &v1::Introduction, shard: u32) -> Result<(), Ineligible> {
+pub(in crate::cluster) fn check_report(
+    report: &v1::Introduction,
+    shard: u32,
+) -> Result<(), Ineligible> {
     let serving = report.replicas.iter().find(|replica| replica.shard == shard);
     if report.is_drained {
         Err(Ineligible::Drained)
@@ -56,11 +59,11 @@ pub(super) fn check_report(report: &v1::Introduction, shard: u32) -> Result<(), 
 }
 
 /// Returns whether a node has reported a full disk. Its shards share the disk, so one full replica is enough.
-pub(super) fn is_full(report: &v1::Introduction) -> bool {
+pub(in crate::cluster) fn is_full(report: &v1::Introduction) -> bool {
     report.replicas.iter().any(|replica| replica.is_full)
 }
 
-impl super::Cluster<'_> {
+impl crate::cluster::Cluster<'_> {
     /// Returns whether a node had a full disk at its last report.
     pub fn has_full_disk(self, node_id: u64) -> bool {
         self.introduction_of(node_id).is_some_and(|report| is_full(&report))
@@ -68,12 +71,20 @@ impl super::Cluster<'_> {
 }
 
 /// Checks the last report of a node. A node without a report is not excluded.
-pub(super) fn check_last_report(node: &Node, target: u64, shard: u32) -> Result<(), Ineligible> {
+pub(in crate::cluster) fn check_last_report(
+    node: &Node,
+    target: u64,
+    shard: u32,
+) -> Result<(), Ineligible> {
     node.peers().report(target).map_or(Ok(()), |report| check_report(&report, shard))
 }
 
 /// Checks a replica of a shard that this node leads. [`Ineligible::Behind`] is returned only if nothing else is wrong.
-pub(super) fn check(node: &Node, handle: &ShardHandle, target: &Replica) -> Result<(), Ineligible> {
+pub(in crate::cluster) fn check(
+    node: &Node,
+    handle: &ShardHandle,
+    target: &Replica,
+) -> Result<(), Ineligible> {
     let id = target.member.node_id;
     let has_responded = target.silence.is_some_and(|it| it <= node.timeouts().of(RESPONSE_AGE_MAX));
     if !target.is_voter {

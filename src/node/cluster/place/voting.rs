@@ -8,14 +8,19 @@ use futures_util::future::join_all;
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 
-use super::{
-    Cluster, VOTERS_MAX,
-    admission::node_of,
-    changes::refused,
-    next_change::{for_passed_vote, of_node},
-    plan::{Picture, Racks},
+use crate::{
+    VERSION,
+    catalog::levels::LEVEL_OF_VOTES,
+    cluster::{
+        Cluster, VOTERS_MAX,
+        changes::refused,
+        join::admission::node_of,
+        next_change::{for_passed_vote, of_node},
+        place::plan::{Picture, Racks},
+    },
+    outcome::Failure,
+    raft::ChangeError,
 };
-use crate::{VERSION, catalog::levels::LEVEL_OF_VOTES, outcome::Failure, raft::ChangeError};
 
 impl Cluster<'_> {
     /// Returns whether shard 0 records a node as a standby. The flag in a data shard is only a copy.
@@ -34,7 +39,7 @@ impl Cluster<'_> {
     }
 
     /// Returns the learners of shard 0 that can take a free vote once they have caught up.
-    pub(super) fn possible_voters(self) -> BTreeSet<u64> {
+    pub(in crate::cluster) fn possible_voters(self) -> BTreeSet<u64> {
         let learners = self
             .node
             .other_replicas()
@@ -47,7 +52,7 @@ impl Cluster<'_> {
     }
 
     /// As [`Cluster::possible_voters`], but empty unless a vote is free.
-    pub(super) fn awaiting_votes(self) -> BTreeSet<u64> {
+    pub(in crate::cluster) fn awaiting_votes(self) -> BTreeSet<u64> {
         if self.node.voters_of_shard(0).len() < VOTERS_MAX {
             self.possible_voters()
         } else {
@@ -56,7 +61,7 @@ impl Cluster<'_> {
     }
 
     /// Returns the voters of shard 0 after its free votes have gone to some of `nodes`.
-    pub(super) fn with_free_votes(
+    pub(in crate::cluster) fn with_free_votes(
         self,
         mut voters: BTreeSet<u64>,
         nodes: &BTreeSet<u64>,
@@ -72,7 +77,7 @@ impl Cluster<'_> {
 
     /// Returns the nodes that await a vote, respond, and have caught up in all shards without a placement. An earlier vote
     /// would make the cluster depend on a node that is not ready, and that its operator may abandon.
-    pub(super) async fn qualified_for_votes(self) -> Result<BTreeSet<u64>, Failure> {
+    pub(in crate::cluster) async fn qualified_for_votes(self) -> Result<BTreeSet<u64>, Failure> {
         // Only the leader of a shard knows the progress of its replicas.
         let shards = &self.lead_all().await?;
         let checks = self.awaiting_votes().into_iter().map(|id| async move {
@@ -88,7 +93,7 @@ impl Cluster<'_> {
     }
 
     /// Returns the racks of the members that can vote.
-    pub(super) fn racks(self) -> Racks {
+    pub(in crate::cluster) fn racks(self) -> Racks {
         let members = self.node.member_replicas();
         let nodes =
             members.iter().filter(|it| !it.member.is_standby).map(|it| node_of(self.node, it));
@@ -105,7 +110,7 @@ impl Cluster<'_> {
 
     /// Returns the warnings about a plan, in which `voters` vote in the metadata shard. Without a picture they vote in
     /// every shard.
-    pub(super) fn rack_warnings(
+    pub(in crate::cluster) fn rack_warnings(
         self,
         voters: &BTreeSet<u64>,
         after: Option<&Picture>,
@@ -123,7 +128,7 @@ impl Cluster<'_> {
     }
 
     /// Plans the votes of the metadata shard for the hosts of a picture, and passes them on unless this is a dry run.
-    pub(super) async fn spread_votes(
+    pub(in crate::cluster) async fn spread_votes(
         self,
         after: &Picture,
         is_dry_run: bool,
@@ -161,7 +166,7 @@ impl Cluster<'_> {
     }
 
     /// Passes the vote of one dead node to a host of a picture, if one has none.
-    pub(super) async fn replace_dead_voter(
+    pub(in crate::cluster) async fn replace_dead_voter(
         self,
         dead: &BTreeSet<u64>,
         now: &Picture,

@@ -1,6 +1,6 @@
 //! Assigns leaders to shards, so that all nodes share the work.
 //!
-//! The metadata shard's log names a preferred leader for each shard. [`super::leaders`] moves the leaderships there.
+//! The metadata shard's log names a preferred leader for each shard. [`crate::cluster::lead::leaders`] moves the leaderships there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,9 +11,9 @@ use prkdb_proto::v1;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, changes::refused, introduction::Unanswered, leaders::hand_over};
 use crate::{
     catalog::{Turn, levels::LEVEL_OF_LEADERS},
+    cluster::{Cluster, changes::refused, introduction::Unanswered, lead::leaders::hand_over},
     core::Phase,
     forward::replica_address,
     outcome::Failure,
@@ -125,7 +125,10 @@ impl Cluster<'_> {
     }
 
     /// Returns those leaders of a plan that are not the preferred ones yet.
-    pub(super) fn other_leaders(self, plan: &BTreeMap<u32, u64>) -> Vec<PreferredLeader> {
+    pub(in crate::cluster) fn other_leaders(
+        self,
+        plan: &BTreeMap<u32, u64>,
+    ) -> Vec<PreferredLeader> {
         let catalog = self.node.catalog();
         let changed = plan.iter().filter(|(shard, node)| catalog.leaders.get(shard) != Some(node));
         changed.map(|(shard, node)| PreferredLeader { shard: *shard, node: *node }).collect()
@@ -176,7 +179,7 @@ impl Cluster<'_> {
     }
 
     /// Returns for how long this node has been able to lead; 0 if it cannot or must not.
-    pub(super) fn ready_ms(self) -> u64 {
+    pub(in crate::cluster) fn ready_ms(self) -> u64 {
         let is_fit = |handle: &ShardHandle| !handle.is_drained() && !handle.shard.disk_is_full();
         if self.node.phase() != Phase::Serving || !self.node.shards().are_all_here(is_fit) {
             return 0;
@@ -190,7 +193,7 @@ impl Cluster<'_> {
     /// # Errors
     /// [`prkdb_types::ErrorCode::NotLeader`] if another node leads the metadata shard;
     /// [`prkdb_types::ErrorCode::MemberRefused`] if one does not hand over.
-    pub(super) async fn lead_all(self) -> Result<Vec<Arc<ShardHandle>>, Failure> {
+    pub(in crate::cluster) async fn lead_all(self) -> Result<Vec<Arc<ShardHandle>>, Failure> {
         self.node.check_leads(0)?;
         if self.is_standby(self.node.node_id()) {
             return Ok(vec![self.node.shard(0)?]);
@@ -215,7 +218,7 @@ impl Cluster<'_> {
     }
 
     /// Asks the leader of a shard to hand it over to a node.
-    pub(super) async fn ask_to_hand_over(self, shard: u32, to: u64) {
+    pub(in crate::cluster) async fn ask_to_hand_over(self, shard: u32, to: u64) {
         let led = self.node.shards().get(shard).filter(|handle| handle.leads_group());
         if let Some(handle) = led.filter(|_| to != self.node.node_id()) {
             return hand_over(self.node, &handle, to).await;

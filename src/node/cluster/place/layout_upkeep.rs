@@ -12,9 +12,12 @@ use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{Cluster, Removal, founding::Examined, plan::Picture};
 use crate::{
     Node, catalog,
+    cluster::{
+        Cluster, Removal,
+        place::{founding::Examined, plan::Picture},
+    },
     layout::{Founder, Layout, Row},
     outcome::Failure,
     tasks::{Next, Step, Task, Tasks},

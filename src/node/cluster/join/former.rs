@@ -18,7 +18,7 @@ const ENTRIES_MAX: usize = 1000;
 
 /// The stored list of former members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Former {
+pub(in crate::cluster) struct Former {
     /// The cluster that stored the list. A restored backup is another cluster.
     cluster: [u8; 16],
     nodes: BTreeMap<u64, Entry>,
@@ -31,7 +31,7 @@ struct Entry {
 }
 
 impl Former {
-    pub(super) fn read(node: &Node) -> Self {
+    pub(in crate::cluster) fn read(node: &Node) -> Self {
         let cluster = node.cluster_id();
         let stored = cluster_property(&node.catalog(), PROPERTY)
             .and_then(|text| serde_json::from_str::<Self>(text).ok());
@@ -41,7 +41,7 @@ impl Former {
     }
 
     /// Takes the catalogue's lock; `None` if the list cannot be written at this feature level, or during a recovery.
-    pub(super) async fn lock(node: &Node) -> Result<Option<Turn<'_>>, Failure> {
+    pub(in crate::cluster) async fn lock(node: &Node) -> Result<Option<Turn<'_>>, Failure> {
         if node.is_recovering() || !node.cluster().has_level(LEVEL_OF_FORMER_MEMBERS) {
             return Ok(None);
         }
@@ -49,7 +49,7 @@ impl Former {
     }
 
     /// Changes the stored list.
-    pub(super) async fn change(
+    pub(in crate::cluster) async fn change(
         node: &Node,
         turn: Turn<'_>,
         change: impl FnOnce(&mut Self),
@@ -61,7 +61,10 @@ impl Former {
     }
 
     /// Lets a replaced standby return as a voter. The caller must not hold `member_changes`.
-    pub(super) async fn clear_standby_mark(node: &Node, id: u64) -> Result<(), Failure> {
+    pub(in crate::cluster) async fn clear_standby_mark(
+        node: &Node,
+        id: u64,
+    ) -> Result<(), Failure> {
         if Self::read(node).returns_as_standby(id)
             && let Some(turn) = Self::lock(node).await?
         {
@@ -73,19 +76,19 @@ impl Former {
         Ok(())
     }
 
-    pub(super) fn add(&mut self, id: u64, address: String, returns_as_standby: bool) {
+    pub(in crate::cluster) fn add(&mut self, id: u64, address: String, returns_as_standby: bool) {
         self.nodes.insert(id, Entry { address, returns_as_standby });
         if self.nodes.len() > ENTRIES_MAX {
             self.nodes.pop_first();
         }
     }
 
-    pub(super) fn returns_as_standby(&self, id: u64) -> bool {
+    pub(in crate::cluster) fn returns_as_standby(&self, id: u64) -> bool {
         self.nodes.get(&id).is_some_and(|entry| entry.returns_as_standby)
     }
 
     /// Returns the IDs that an address has had, the highest first.
-    pub(super) fn ids_at(&self, address: &str) -> impl Iterator<Item = u64> {
+    pub(in crate::cluster) fn ids_at(&self, address: &str) -> impl Iterator<Item = u64> {
         self.nodes
             .iter()
             .rev()
@@ -93,7 +96,7 @@ impl Former {
             .map(|(id, _)| *id)
     }
 
-    pub(super) fn highest_id(&self) -> u64 {
+    pub(in crate::cluster) fn highest_id(&self) -> u64 {
         self.nodes.keys().next_back().copied().unwrap_or(0)
     }
 }

@@ -8,23 +8,26 @@ use prkdb_proto::v1::replace_reply::State;
 use prkdb_storage::bug::bug;
 use tracing::info;
 
-use super::{Cluster, repair::Question};
 use crate::{
     Node, NodeError,
+    cluster::{Cluster, repair::Question},
     shards::{Cause, Finding, ShardHandle, files},
     threads::off_runtime,
 };
 
 /// Why a node is to have a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Holding {
+pub(in crate::cluster) enum Holding {
     Voter,
     Standby,
 }
 
 /// Finds out whether this node is to get or lose a replica of a shard, which it neither repairs nor fills at present.
 /// Returns whether it is.
-pub(super) async fn check_place(node: &Arc<Node>, shard: u32) -> Result<bool, NodeError> {
+pub(in crate::cluster) async fn check_place(
+    node: &Arc<Node>,
+    shard: u32,
+) -> Result<bool, NodeError> {
     let cluster = node.cluster();
     let is_wanted = cluster.role_in(shard, node.node_id()).is_some();
     let moved = || Finding::new(Cause::Moved, &"it is moving here");
@@ -51,7 +54,7 @@ pub(super) async fn check_place(node: &Arc<Node>, shard: u32) -> Result<bool, No
 }
 
 /// Begins the log of a new shard, with this node as its only voter. `empty` is its replica, if that runs already.
-pub(super) async fn found(
+pub(in crate::cluster) async fn found(
     node: &Arc<Node>,
     shard: u32,
     empty: Option<Arc<ShardHandle>>,
@@ -66,7 +69,10 @@ pub(super) async fn found(
 }
 
 /// Deletes the replicas of a shard if its leader says that this node has none in it.
-pub(super) async fn check_removed(node: &Arc<Node>, shard: u32) -> Result<(), NodeError> {
+pub(in crate::cluster) async fn check_removed(
+    node: &Arc<Node>,
+    shard: u32,
+) -> Result<(), NodeError> {
     let reply = node.cluster().ask_leader(shard, Question::IsRemoved).await;
     if reply.is_some_and(|reply| reply.state() == State::Removed) || bug!(DeletedUnasked) {
         delete(node, shard).await
@@ -76,7 +82,7 @@ pub(super) async fn check_removed(node: &Arc<Node>, shard: u32) -> Result<(), No
 }
 
 /// Stops and deletes the replicas of a shard. A majority must have confirmed that they are no members.
-pub(super) async fn delete(node: &Arc<Node>, shard: u32) -> Result<(), NodeError> {
+pub(in crate::cluster) async fn delete(node: &Arc<Node>, shard: u32) -> Result<(), NodeError> {
     assert!(shard != 0, "every node keeps the metadata shard");
     node.shards().mark_placed(node).await?;
     node.shards().stop_second(shard).await;
@@ -91,7 +97,7 @@ pub(super) async fn delete(node: &Arc<Node>, shard: u32) -> Result<(), NodeError
 
 impl Cluster<'_> {
     /// Returns why a node is to have a shard that has a row; `None` if it is not to.
-    pub(super) fn role_in(self, shard: u32, node: u64) -> Option<Holding> {
+    pub(in crate::cluster) fn role_in(self, shard: u32, node: u64) -> Option<Holding> {
         let is_placed_there = self.node.shards().layout()?.rows.get(&shard)?.nodes.contains(&node);
         if self.is_standby(node) {
             Some(Holding::Standby)
@@ -101,7 +107,7 @@ impl Cluster<'_> {
     }
 
     /// Returns whether this node is to begin the log of a new shard.
-    pub(super) fn founds(self, shard: u32) -> bool {
+    pub(in crate::cluster) fn founds(self, shard: u32) -> bool {
         let founder = self.node.shards().layout().and_then(|it| it.rows.get(&shard)?.founder);
         let own = self.node.identity().map(|identity| (identity.node_id, identity.incarnation));
         founder.is_some_and(|it| Some((it.node, it.incarnation)) == own)

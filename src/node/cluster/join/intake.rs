@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 
-use super::{addresses::find_replica, admission::Candidate, next_change::of_node};
 use crate::{
     Node,
+    cluster::{addresses::find_replica, join::admission::Candidate, next_change::of_node},
     raft::{Change, Member, Replica},
     tasks::{Next, Step, Task, Tasks},
 };
@@ -39,7 +39,7 @@ async fn admit(node: &Node) -> Step {
 }
 
 /// Returns whether this node leads shard 0 while nodes are joining.
-pub(super) fn has_joining_nodes(node: &Node) -> bool {
+pub(in crate::cluster) fn has_joining_nodes(node: &Node) -> bool {
     node.check_leads(0).is_ok()
         && !(unrecorded(node).is_empty() && node.cluster().awaiting_votes().is_empty())
 }

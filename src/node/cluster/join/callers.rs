@@ -19,8 +19,10 @@ use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
-use super::{Cluster, lone};
-use crate::outcome::Failure;
+use crate::{
+    cluster::{Cluster, join::lone},
+    outcome::Failure,
+};
 
 /// Interval at which a member calls those that are down.
 const CALL_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,7 +33,7 @@ const SILENCE_TIME: Duration = Duration::from_secs(10);
 
 /// What a node without data knows about the cluster that may be its own.
 #[derive(Debug, Default)]
-pub(super) struct Callers {
+pub(in crate::cluster) struct Callers {
     /// Since when the node knows that it has no data.
     empty_since: OnceLock<Instant>,
     /// The id and the address of the member that called last, and when.
@@ -45,12 +47,12 @@ pub(super) struct Callers {
 
 impl Cluster<'_> {
     /// Notes that the node has found no member's data in its directory.
-    pub(super) fn note_empty(self) -> Instant {
+    pub(in crate::cluster) fn note_empty(self) -> Instant {
         *self.callers.empty_since.get_or_init(Instant::now)
     }
 
     /// Returns whether the node does not know yet if it has the data of a member.
-    pub(super) fn is_opening(self) -> bool {
+    pub(in crate::cluster) fn is_opening(self) -> bool {
         self.callers.empty_since.get().is_none() && !self.node.shards().is_open()
     }
 
@@ -102,7 +104,7 @@ impl Cluster<'_> {
     }
 
     /// Waits until members that expect this node have had the time to call it.
-    pub(super) async fn listen_for_members(self) {
+    pub(in crate::cluster) async fn listen_for_members(self) {
         // No cluster knows a port that the system has just chosen.
         if self.node.config().listen.port() != 0 {
             sleep_until(self.note_empty() + LISTEN_TIME).await;
@@ -110,7 +112,7 @@ impl Cluster<'_> {
     }
 
     /// Returns why the node must not begin a cluster, if a member calls it.
-    pub(super) fn expected_by_member(self) -> Option<String> {
+    pub(in crate::cluster) fn expected_by_member(self) -> Option<String> {
         let last = lock(&self.callers.last).clone();
         let (id, address, _) = last.filter(|(.., at)| at.elapsed() < SILENCE_TIME)?;
         Some(format!(
@@ -119,7 +121,7 @@ impl Cluster<'_> {
     }
 
     /// Calls the members that are down again and again. Never returns.
-    pub(super) async fn call_absent(self) {
+    pub(in crate::cluster) async fn call_absent(self) {
         let members = self.node.member_replicas().into_iter().map(|it| it.member);
         let calls =
             members.filter(|it| self.node.peers().is_down(it.node_id)).map(async |member| {

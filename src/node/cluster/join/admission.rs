@@ -12,12 +12,15 @@ use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{
-    Cluster, duplicates, ends::short_logs, former::Former, intake::has_joining_nodes,
-    introduction::PROTOCOL, levels::check_member,
-};
 use crate::{
     Node,
+    cluster::{
+        Cluster,
+        ends::short_logs,
+        introduction::PROTOCOL,
+        join::{duplicates, former::Former, intake::has_joining_nodes},
+        levels::check_member,
+    },
     outcome::Failure,
     raft::{Member, Replica},
 };
@@ -33,13 +36,13 @@ const GIVEN_IDS_MAX: usize = 1024;
 
 /// A node that asks to be a member.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
+pub(in crate::cluster) struct Candidate {
     /// The ID of its replica of the metadata shard.
-    pub(super) replica: u64,
-    pub(super) member: Member,
-    pub(super) asked: Instant,
+    pub(in crate::cluster) replica: u64,
+    pub(in crate::cluster) member: Member,
+    pub(in crate::cluster) asked: Instant,
     /// The term of the metadata shard in which this node accepted the request.
-    pub(super) term: u64,
+    pub(in crate::cluster) term: u64,
 }
 
 /// The nodes that recently asked the leader for membership.
@@ -47,7 +50,7 @@ pub(super) struct Candidate {
 pub(crate) struct Candidates(Mutex<Known>);
 
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(in crate::cluster) struct Known {
     /// By node.
     asking: BTreeMap<u64, Candidate>,
     /// Ids that were given to nodes without a directory, by address.
@@ -55,14 +58,14 @@ pub(super) struct Known {
     /// Nodes that are being removed.
     leaving: BTreeSet<u64>,
     /// The last entry of each replica, by shard and replica, as a leader reported it.
-    pub(super) ends: BTreeMap<(u32, u64), u64>,
+    pub(in crate::cluster) ends: BTreeMap<(u32, u64), u64>,
     /// The last damage that a leader reported in its log.
     damage: String,
 }
 
 /// Keeps a node from rejoining until this is dropped.
 #[derive(Debug)]
-pub(super) struct Leaving<'a>(&'a Candidates, u64);
+pub(in crate::cluster) struct Leaving<'a>(&'a Candidates, u64);
 
 impl Drop for Leaving<'_> {
     fn drop(&mut self) {
@@ -71,17 +74,17 @@ impl Drop for Leaving<'_> {
 }
 
 impl Candidates {
-    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
+    pub(in crate::cluster) fn known(&self) -> MutexGuard<'_, Known> {
         lock(&self.0)
     }
 
-    pub(super) fn is_turned_away(&self, node_id: u64) -> bool {
+    pub(in crate::cluster) fn is_turned_away(&self, node_id: u64) -> bool {
         self.known().leaving.contains(&node_id)
     }
 
     /// While the returned guard lives, this node does not admit another node, and removes it from the data shards without a
     /// placement.
-    pub(super) fn turn_away(&self, node_id: u64) -> Leaving<'_> {
+    pub(in crate::cluster) fn turn_away(&self, node_id: u64) -> Leaving<'_> {
         let mut known = self.known();
         known.asking.remove(&node_id);
         known.leaving.insert(node_id);
@@ -89,7 +92,7 @@ impl Candidates {
     }
 
     /// Returns an ID that no member has, and that no other address has had. `own` is the ID of this node.
-    pub(super) fn free_id(
+    pub(in crate::cluster) fn free_id(
         &self,
         address: &str,
         own: u64,
@@ -114,7 +117,7 @@ impl Candidates {
     }
 
     /// Stores the log ends that a leader reported.
-    pub(super) fn remember(&self, ends: &[v1::ReplicaEnd]) {
+    pub(in crate::cluster) fn remember(&self, ends: &[v1::ReplicaEnd]) {
         if !ends.is_empty() {
             debug!(?ends, "a leader has said how far the replicas are");
         }
@@ -126,7 +129,7 @@ impl Candidates {
     }
 
     /// Stores a leader's report of damage. Returns whether it is new.
-    pub(super) fn is_new_damage(&self, damage: &str) -> bool {
+    pub(in crate::cluster) fn is_new_damage(&self, damage: &str) -> bool {
         let mut known = self.known();
         let is_new = known.damage != damage;
         if is_new {
@@ -136,14 +139,14 @@ impl Candidates {
     }
 
     /// Returns the recent candidates of a term. One of an earlier term may have been removed by another leader since.
-    pub(super) fn current(&self, term: u64) -> Vec<Candidate> {
+    pub(in crate::cluster) fn current(&self, term: u64) -> Vec<Candidate> {
         let mut known = self.known();
         known.asking.retain(|_, it| it.term == term && it.asked.elapsed() < CANDIDATE_TIME);
         known.asking.values().cloned().collect()
     }
 }
 
-pub(super) fn mismatch(message: String) -> Failure {
+pub(in crate::cluster) fn mismatch(message: String) -> Failure {
     Failure::new(ErrorCode::IdentityMismatch, message)
 }
 
@@ -317,7 +320,7 @@ fn has_successor(members: &[v1::Member], from: &v1::Introduction) -> bool {
 }
 
 /// Returns the node of a replica. A replica that was registered alone is on this node.
-pub(super) fn node_of(node: &Node, replica: &Replica) -> u64 {
+pub(in crate::cluster) fn node_of(node: &Node, replica: &Replica) -> u64 {
     id_of(node.node_id(), replica)
 }
 
