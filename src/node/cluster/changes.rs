@@ -298,7 +298,9 @@ impl<'a> Cluster<'a> {
         let joins = from.cluster_id == self.node.cluster_id().as_slice();
         if !from.awaits_adoption && !joins {
             let message = format!("the node at {address} is not waiting to be added to a cluster");
-            return Err(refused(message).with_hint("start it with: prkdb serve --standby"));
+            return Err(refused(message).with_hint(
+                "give it an empty data directory, and start it with: prkdb serve --standby",
+            ));
         }
         if node != 0 && from.node_id != 0 && node != from.node_id {
             return Err(refused(format!("the node at {address} is node {}", from.node_id)));

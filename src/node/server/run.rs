@@ -262,6 +262,7 @@ pub(crate) async fn boot(
     }
     readiness::serves(node).await;
     Box::pin(cluster::check_lone(node)).await?;
+    cluster::warn_of_restored_standby(node);
     readiness::catches_up(node).await;
     if is_restored
         && let Err(failure) =

@@ -54,6 +54,17 @@ pub(crate) async fn check_lone(node: &Node) -> Result<(), NodeError> {
     Err(refuse(ErrorCode::IdentityMismatch, reason, hint))
 }
 
+/// Warns that `--standby` has no effect on a restored directory. It is not an error, because the machine of a standby may
+/// restore its lost cluster with its usual options.
+pub(crate) fn warn_of_restored_standby(node: &Node) {
+    if node.config().is_standby && origin(node) == Some(Origin::Restore) {
+        tracing::warn!(
+            hint = "to add a standby, start it with an empty data directory",
+            "--standby has no effect: a restored data directory is a cluster of its own"
+        );
+    }
+}
+
 /// Returns whether an address belongs to another cluster, or to the node from which this data directory was copied.
 async fn has_separate_cluster(node: &Node, address: &str) -> bool {
     node.cluster().node_at(address).await.is_some_and(|there| {
