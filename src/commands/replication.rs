@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, Endpoint, ErrorCode, wire::ClusterMember};
+use prkdb_client::{Client, Endpoint, ErrorCode, latest::wire::ClusterMember};
 use prkdb_documents::{
     failure::{Failure, Result},
     values,
@@ -124,6 +124,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let (id, text) = match session.writing(client.stop_replication(&target)).await {
                 Ok(id) => (Some(id), format!("removed standby {id}")),
                 Err(error) if if_exists && error.code() == ErrorCode::NodeNotFound => {
+                    warn_of_other_names(session, &client, &target).await?;
                     (None, format!("{target} is not a standby"))
                 }
                 Err(error) => return Err(session::failure(&error).into()),
@@ -142,6 +143,21 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             session.output.done(&document, "the standbys have all entries")
         }
     }
+}
+
+/// Lists the standbys after an address has matched none, because a stopped standby cannot be found by another name.
+async fn warn_of_other_names(session: &Session, client: &Client, target: &str) -> Result {
+    let members = client.list_members().await.map_err(|error| session::failure(&error))?;
+    let standbys = members.iter().filter(|member| member.is_standby);
+    let standbys: Vec<String> =
+        standbys.map(|it| format!("{} ({})", it.node, it.address)).collect();
+    if !standbys.is_empty() && target.parse::<u64>().is_err() {
+        session.stderr.warning(&format!(
+            "no standby responds at {target}; these standbys remain: {}",
+            standbys.join(", ")
+        ));
+    }
+    Ok(())
 }
 
 /// Adds the default port to an address; leaves an id unchanged.
@@ -220,7 +236,7 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
 /// Returns the standbys with their lag: the largest one over all shards.
 async fn standbys(client: &Client) -> Result<Vec<(ClusterMember, Option<u64>)>> {
     let failed = |error| session::failure(&error);
-    let members = client.list_members().await.map_err(failed)?;
+    let members = client.latest().list_members().await.map_err(failed)?.members;
     let shards = client.list_shards().await.map_err(failed)?;
     let lags = lags(shards);
     let standbys = members.into_iter().filter(|member| member.is_standby);
@@ -242,6 +258,7 @@ async fn list(session: &mut Session) -> Result {
             _ if member.is_getting_snapshot => "snapshot",
             None => "connecting",
             Some(silent_ms) if silent_ms > SILENCE_MAX_MS => "unreachable",
+            Some(_) if member.disk_is_full => "disk_full",
             Some(_) => "streaming",
         };
         vec![

@@ -21,6 +21,10 @@ pub enum Bug {
     StaleCatalog,
     /// A joining node gets its vote in the metadata shard alone, as if the leader had died at that moment.
     VoteInOneShard,
+    /// The leader of a data shard gives a vote to a standby.
+    StandbyGetsVote,
+    /// The cluster does not raise its feature level above 8, as in the middle of an upgrade.
+    StaysAtLevel8,
     /// No new replica of a data shard gets a vote, so a new shard stays with the node that began it.
     LearnersGetNoVote,
     /// Nodes that are left after a recovery go on talking to the lost ones.
@@ -165,6 +169,10 @@ pub enum Bug {
     TermNotConfirmed,
     /// A partition of a consumer group is assigned to its next owner before the previous one has released it.
     PartitionGivenTwice,
+    /// A commit is accepted although it does not continue from the group's offset.
+    ContinuesIgnored,
+    /// A member that retries its join is not recognised as the member that the first attempt has added.
+    OwnJoinNotRecognised,
     /// A watch starts to follow the log only when its initial keys have ended.
     WatchFollowsAfterInitial,
     /// A move of a partition is committed without a seal.

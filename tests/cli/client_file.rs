@@ -89,6 +89,8 @@ fn options_are_not_silently_overridden_by_the_environment() {
         ("PRKDB_TIMEOUT=1M", "get --raw k", 0, "v", "means months"),
         ("PRKDB_TIMEOUT=9223372036854775807s", "get --raw k --connect-timeout 0", 0, "v", ""),
         ("PRKDB_COLLECTION=other", "get", 2, "", "usage: prkdb get <KEY>"),
+        ("PRKDB_COLLECTION=not valid", "health", 0, "ready\n", ""),
+        ("", "health --wait 9223372036854775807s", 0, "ready\n", ""),
         ("PRKDB_SERVER=,", "completions bash", 2, "", "PRKDB_SERVER has no address"),
         ("", "completions bash --server=", 2, "", "--server has no address"),
         ("", "put k other --tls-ca ca.pem", 2, "", "TLS requires"),
@@ -112,7 +114,13 @@ fn child_command_keeps_the_profile_of_its_parent_or_warns() {
     for parent in ["lock l -- /bin/sh -c", "consume c -n 1 --exec"] {
         node.done("profile use own");
         let kept = run(parent, &format!("{binary} profile use other && {binary} put k v"));
-        assert_eq!((kept.code, kept.stderr.as_str()), (0, ""), "{parent}");
+        assert_eq!((kept.code, kept.stderr.lines().count()), (0, 1), "{}", kept.stderr);
+        assert!(kept.stderr.contains("to use 'other' in this job"), "{}", kept.stderr);
+        // An inherited variable counted as the child's own selection, and suppressed the warning.
+        let mut exported = node.home.command(["-s", &node.address]);
+        exported.env("PRKDB_SERVER", NOBODY).args(parent.split(' '));
+        let warned = said(exported.arg(format!("{binary} put k v"))).stderr;
+        assert!(warned.contains(&format!("this command uses {NOBODY}")), "{warned}");
         let warned = run(&format!("--profile own {parent}"), &format!("{binary} put k v")).stderr;
         let warning = warned.lines().next().unwrap();
         assert!(warning.contains(NOBODY) && warning.contains(&node.address), "{warned}");
@@ -165,4 +173,10 @@ fn printed_commands_select_the_same_cluster() {
         let printed = said(node.home.command(line.split(' ')).arg(&server)).stderr;
         assert!(printed.contains(&format!("prkdb {server} reset-offset g ")), "{printed}");
     }
+    let hint = node.home.run(&format!("put k v -c missing {server}")).stderr;
+    assert!(hint.contains(&format!("prkdb {server} collection create missing")), "{hint}");
+    let create = format!("--config f profile create p {server}");
+    node.done(&create);
+    let hint = node.run(&create).stderr;
+    assert!(hint.contains("--config=f profile delete p"), "{hint}");
 }

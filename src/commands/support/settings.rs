@@ -4,13 +4,14 @@
 //! a default.
 
 mod environment;
+mod selection;
 #[cfg(test)]
 mod tests;
 
 use std::{
     ffi::{OsStr, OsString},
     fmt::Display,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -22,11 +23,11 @@ use prkdb_documents::{
     failure::{Failure, Result},
     values::{self, Parsed},
 };
-use prkdb_types::shell::quoted;
 use serde::{Deserialize, Serialize};
 
 use self::environment::choice;
 pub(crate) use self::environment::{Environment, Variable, boolean};
+pub(crate) use self::selection::Selection;
 use super::{
     config::{Config, Files},
     confirm::Confirmation,
@@ -38,7 +39,7 @@ use crate::access::credentials::Source;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_COLLECTION: &str = "default";
 /// A timeout of 30 years or more means no limit. Every clock can add this much.
-const UNLIMITED: Duration = Duration::from_hours(30 * 365 * 24);
+pub(crate) const UNLIMITED: Duration = Duration::from_hours(30 * 365 * 24);
 
 /// Where the value of a setting comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +91,45 @@ struct Parent {
     config: Option<String>,
     /// The `current` profile of that file when the parent started.
     current: Option<String>,
+    /// The parent's `PRKDB_SERVER` and `PRKDB_PROFILE`. A child that only inherits them has not selected a cluster itself.
+    #[serde(default)]
+    variables: [Option<String>; 2],
+}
+
+impl Parent {
+    /// Returns the parent of this command, unless the job has selected a cluster with its own variables.
+    fn of(environment: &Environment) -> Result<Option<Self>> {
+        let variables = selecting_variables(environment);
+        let parent =
+            environment.parse(Variable::Parent, |text| serde_json::from_str::<Self>(text))?;
+        Ok(parent.filter(|it| variables == [None, None] || variables == it.variables))
+    }
+
+    /// Returns whether its `current` replaces that of a file, so that `profile use` does not redirect a running job.
+    fn keeps_profile(&self, environment: &Environment, file: Option<&str>) -> bool {
+        self.config.as_deref() == file && selecting_variables(environment) == [None, None]
+    }
+}
+
+fn selecting_variables(environment: &Environment) -> [Option<String>; 2] {
+    [Variable::Server, Variable::Profile]
+        .map(|name| Some(environment.get(name)?.to_string_lossy().into_owned()))
+}
+
+/// Returns a warning if this command is part of a job whose commands do not use the profile that `file` selects.
+pub(crate) fn kept_profile_warning(
+    environment: &Environment,
+    file: &Path,
+    selected: &str,
+) -> Option<String> {
+    let parent = Parent::of(environment).ok()??;
+    let is_kept = parent.keeps_profile(environment, Some(&file.to_string_lossy()));
+    (is_kept && parent.current.as_deref() != Some(selected)).then(|| {
+        format!(
+            "commands under lock or --exec keep the profile that was selected when the job started; to use '{selected}' \
+             in this job, set PRKDB_PROFILE"
+        )
+    })
 }
 
 /// The settings of a command.
@@ -106,11 +146,12 @@ pub(crate) struct Settings {
     pub(crate) retries: Setting<u32>,
     /// The collection of commands that have no `-c`.
     pub(crate) collection: Setting<String>,
+    /// The collection that `health` reads. `PRKDB_COLLECTION` does not apply, because `health` has no `-c`.
+    pub(crate) health_collection: String,
     pub(crate) confirmation: Confirmation,
     pub(crate) warnings: Vec<String>,
     has_tls_ca_option: bool,
-    /// The options of the command line that select the cluster, quoted for a shell.
-    selection: Vec<String>,
+    pub(crate) selection: Selection,
     as_parent: Parent,
 }
 
@@ -153,19 +194,14 @@ pub(crate) fn resolve(
     files: &Files,
 ) -> Result<Settings> {
     let profile = named_profile(options, environment)?;
-    let selects_cluster = profile.is_some()
-        || options.config.is_some()
-        || !options.servers.is_empty()
-        || environment.get(Variable::Server).is_some();
-    let parent = if selects_cluster {
-        None
-    } else {
-        environment.parse(Variable::Parent, |text| serde_json::from_str::<Parent>(text))?
-    };
+    let selects_cluster =
+        options.profile.is_some() || options.config.is_some() || !options.servers.is_empty();
+    let parent = if selects_cluster { None } else { Parent::of(environment)? };
     let path = files.path.as_ref().map(|path| path.to_string_lossy().into_owned());
-    // `profile use` must not redirect the commands of a job that is already running.
     let current = match &parent {
-        Some(parent) if parent.config == path => parent.current.clone(),
+        Some(parent) if parent.keeps_profile(environment, path.as_deref()) => {
+            parent.current.clone()
+        }
         _ => files.current(),
     };
     let config = files.select(profile.as_deref().or(current.as_deref()))?;
@@ -179,7 +215,8 @@ pub(crate) fn resolve(
             parent.servers.join(",")
         ));
     }
-    settings.as_parent = Parent { servers, config: path, current };
+    settings.as_parent =
+        Parent { servers, config: path, current, variables: selecting_variables(environment) };
     Ok(settings)
 }
 
@@ -247,10 +284,13 @@ impl Settings {
                 config.get(|layer| layer.collection.clone()),
                 DEFAULT_COLLECTION.to_owned(),
             ),
+            health_collection: config
+                .get(|layer| layer.collection.clone())
+                .unwrap_or_else(|| DEFAULT_COLLECTION.to_owned()),
             confirmation: confirmation(options, environment, config, other_servers),
             warnings,
             has_tls_ca_option: options.tls_ca.is_some(),
-            selection: selection(options),
+            selection: Selection::of(options, environment),
             as_parent: Parent::default(),
         })
     }
@@ -280,10 +320,7 @@ impl Settings {
 
     /// Returns a command for the user to paste, which reaches the same cluster as this command.
     pub(crate) fn command(&self, arguments: impl Display) -> String {
-        match self.selection.as_slice() {
-            [] => format!("prkdb {arguments}"),
-            options => format!("prkdb {} {arguments}", options.join(" ")),
-        }
+        self.selection.command(arguments)
     }
 
     /// Returns the variable that tells a child command which cluster this command uses.
@@ -390,16 +427,4 @@ fn confirmation(
             .or_else(|| config.profile.clone())
             .filter(|_| config.is_protected()),
     }
-}
-
-fn selection(options: &Global) -> Vec<String> {
-    let given: [(&str, Option<OsString>); 3] = [
-        ("server", (!options.servers.is_empty()).then(|| options.servers.join(",").into())),
-        ("profile", options.profile.as_ref().map(OsString::from)),
-        ("config", options.config.as_ref().map(OsString::from)),
-    ];
-    given
-        .into_iter()
-        .filter_map(|(name, value)| Some(format!("--{name}={}", quoted(&value?))))
-        .collect()
 }

@@ -24,6 +24,8 @@ pub(crate) const LEVEL_OF_LOG_ENDS: u32 = 3;
 pub(crate) const LEVEL_OF_KAFKA_JOBS: u32 = 4;
 /// The level that lets a voter of the metadata shard pass its vote on, and stay a member.
 pub(crate) const LEVEL_OF_VOTES: u32 = 5;
+/// The level that stores the IDs of former members.
+pub(crate) const LEVEL_OF_FORMER_MEMBERS: u32 = 9;
 /// The level that lets a new shard give up its replicas, and begin again.
 pub(crate) const LEVEL_OF_NEW_BEGINNINGS: u32 = 5;
 /// The level whose nodes keep to the fence of a recovery.
@@ -32,6 +34,8 @@ pub(crate) const LEVEL_OF_FENCES: u32 = 6;
 pub(crate) const LEVEL_OF_FORGETTING: u32 = 6;
 /// Clients send runs of puts, which any later leader must accept as retries.
 pub(crate) const LEVEL_OF_PUT_RUNS: u32 = 8;
+/// The level whose coordinators check the offset from which a commit continues.
+pub(crate) const LEVEL_OF_CONTINUED_COMMITS: u32 = 9;
 /// The level whose nodes write an archive, and keep the log for it.
 pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
 /// The level whose leader of shard 0 takes a restore point for another node that stops.

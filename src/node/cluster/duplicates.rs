@@ -20,7 +20,8 @@ pub(crate) fn removal_command(member: &v1::Member) -> String {
     format!("prkdb {subject} remove {}", member.node_id)
 }
 
-/// Returns how to give the ID of a member to a node with a new disk. `member replace` could turn a standby into a voter.
+/// Returns how to give the ID of a member to a node with a new disk. Below feature level 9, `member replace` could
+/// turn a standby into a voter.
 pub(super) fn replacement_hint(members: &[v1::Member], id: u64) -> String {
     if members.iter().any(|member| member.node_id == id && member.is_standby) {
         format!(
@@ -44,6 +45,20 @@ pub(super) fn taken_address(member: &v1::Member) -> (String, String) {
 }
 
 impl Cluster<'_> {
+    /// Returns the ID of the node of this cluster that responds at an address, which may be another name of its host.
+    pub async fn member_at(self, address: &str) -> Option<u64> {
+        let there = self.node_at(address).await?;
+        if *there.cluster_id == self.node.cluster_id() {
+            return Some(there.node_id);
+        }
+        // A node with a new disk has only its address.
+        Some(
+            holder(&self.members(), &there.address, 0)
+                .filter(|_| there.cluster_id.is_empty())?
+                .node_id,
+        )
+    }
+
     /// Returns each member that is down while another member has the same address, with the ID of that other member.
     pub fn displaced(self) -> Vec<(v1::Member, u64)> {
         let members = self.members();

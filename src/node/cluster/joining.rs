@@ -13,7 +13,6 @@ use tracing::warn;
 
 use super::{
     Cluster,
-    admission::VOTERS_MAX,
     bootstrap::{Own, Role, refuse, refuse_twin},
     duplicates,
     ends::{Short, short_logs},
@@ -102,13 +101,25 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Continues a join whose invitation a restart has lost. The node at `address` already lists this one as a member, so
+    /// the role is recorded.
+    pub(super) fn resume_join(self, address: &str) {
+        let request = v1::AdoptRequest {
+            address: address.to_owned(),
+            node_id: self.node.node_id(),
+            is_standby: true,
+        };
+        let _not_waiting = self.adopt_into(request);
+    }
+
     /// Returns whether this replica has its final role in every shard.
     fn is_settled(self) -> bool {
+        let expects_vote = self.expects_vote();
         self.node.shards().are_all(|handle| {
-            let replicas = handle.replicas();
-            let voters = replicas.iter().filter(|replica| replica.is_voter).count();
-            let own = replicas.iter().find(|replica| replica.id == handle.group.replica());
-            own.is_some_and(|own| own.is_voter || own.member.is_standby || voters >= VOTERS_MAX)
+            handle
+                .replicas()
+                .iter()
+                .any(|it| it.id == handle.group.replica() && (it.is_voter || !expects_vote))
         })
     }
 
@@ -209,8 +220,9 @@ impl Cluster<'_> {
     pub(super) fn asks(self) -> v1::AdmitRequest {
         let (replica, repairs) = (self.own_replica(), self.node.config().repairs);
         let was_member = self.node.shards().local().any(|handle| handle.group.was_member());
-        let is_standby =
-            self.adoption.adopted.borrow().as_ref().is_some_and(|adopted| adopted.is_standby);
+        // A restart loses the invitation, and must not turn a standby into a voter.
+        let invited_as = self.adoption.adopted.borrow().as_ref().map(|adopted| adopted.is_standby);
+        let is_standby = invited_as.unwrap_or(self.node.config().is_standby);
         let from = Some(self.introduction());
         v1::AdmitRequest { from, replica, was_member, is_standby, repairs, ..Default::default() }
     }
@@ -224,6 +236,10 @@ pub(crate) fn stay_member(tasks: &mut Tasks, fatal: Fatal) {
 }
 
 async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
+    if let Err(error) = super::check_lone(node).await {
+        fatal.raise(error);
+        return Ok(Next::Never);
+    }
     let others = node.cluster().others();
     // Only a shard's leader knows the log ends of its replicas, and every node needs them.
     let leads = !node.shards().is_placed()
@@ -247,7 +263,8 @@ async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
 /// Cancel safety: the cluster asks again.
 pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
     loop {
-        node.waits(format!("waiting for a cluster: prkdb replication add {}", node.advertised()));
+        let own = node.advertised();
+        node.waits(format!("waiting for a cluster: prkdb replication add {own} for a standby, or prkdb member add {own} for a voter"));
         let Adopted { address, node_id, .. } = node.cluster().adoption.wait().await;
         match find_cluster(node, &address, node_id).await {
             Err(error) if error.code() == ErrorCode::Unreachable => {

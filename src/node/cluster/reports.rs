@@ -108,7 +108,7 @@ impl Cluster<'_> {
                     is_damaged: handle.group.is_damaged(),
                     is_full: handle.shard.disk_is_full(),
                     is_blocked: handle.is_blocked(),
-                    log_bytes: if handle.is_leading() { handle.shard.stats().log_bytes } else { 0 },
+                    log_bytes: if handle.is_leading() { handle.shard.written_bytes() } else { 0 },
                     is_filling: self.repairs.is_filling(&handle)
                         && self.repairs.of(handle.number).is_some(),
                 }
@@ -204,11 +204,6 @@ impl Cluster<'_> {
             is_ready: peer.ready_ms > 0,
         };
         self.node.peers().report(node_id).map(report).unwrap_or_default()
-    }
-
-    /// Returns the id of another node's replica of a shard, if it has reported one.
-    pub(super) fn reported_replica(self, node_id: u64, shard: u32) -> Option<u64> {
-        serving(&self.report_of(node_id).replicas, shard)
     }
 
     /// Returns whether a node has reported that it repairs its replica of a shard.

@@ -202,7 +202,7 @@ async fn live(
         },
         // The node must acknowledge nothing more, so end the drain.
         error = fatal.raised() => Err(error),
-        again = signals.next() => {
+        again = signals.second() => {
             warn!(signal = again, "second signal: stopping at once");
             exit_at_once(again)
         }
@@ -244,6 +244,9 @@ pub(crate) async fn boot(
         cluster::check_peers(node).await?;
     }
     let (opened, begins) = open::open_replicas(node, &directory, role).await?;
+    if begins {
+        node.cluster().note_bootstrap();
+    }
     let membership = opened.first().and_then(|metadata| metadata.log.shard.applied().1);
     let is_restored = membership
         .is_some_and(|(_, bytes)| prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()));
@@ -258,6 +261,7 @@ pub(crate) async fn boot(
         truncated::finish_recovery(node).await?;
     }
     readiness::serves(node).await;
+    Box::pin(cluster::check_lone(node)).await?;
     readiness::catches_up(node).await;
     if is_restored
         && let Err(failure) =

@@ -33,10 +33,10 @@ impl Cluster<'_> {
     /// Begins the repair of a replica that has no room for the snapshot that it needs.
     pub(super) fn watch_room(self, handle: &ShardHandle) {
         match self.unfit_snapshot(handle) {
-            Some(Offered { bytes, .. }) => {
-                let detail = format!(
-                    "it needs the leader's {bytes} bytes, which do not fit beside its own files"
-                );
+            Some(_) => {
+                // The sizes change, so only the obstacle of the repair reports them.
+                let detail =
+                    "it needs a copy from the leader, which does not fit beside its own files";
                 self.begin_repair(handle.number, &Finding::new(Cause::NoRoom, &detail));
             }
             None => self.repairs.forget_unbegun(handle.number, Cause::NoRoom),
@@ -127,8 +127,12 @@ pub(super) async fn make(
         return Ok(None);
     };
     let blocked = |why: &str, pause| {
-        let reason =
+        let mut reason =
             format!("a copy needs {needed} bytes, but only {free} are free: free disk space{why}");
+        if cluster.is_standby(node.node_id()) {
+            reason += ". To discard the outdated copy instead, restart this standby with an empty data directory, and run: prkdb replication add ";
+            reason += node.advertised();
+        }
         cluster.repairs.block(shard, Some(reason));
         Ok(Some(pause))
     };

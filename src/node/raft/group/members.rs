@@ -9,6 +9,7 @@ use super::Group;
 use crate::{
     raft::{
         membership::{Member, membership_from_bytes},
+        space::SpaceFor,
         transfer::Transfer,
     },
     timeouts::PeerTimeout,
@@ -73,6 +74,24 @@ impl Group {
             .collect()
     }
 
+    /// Returns the replicas of the applied membership, without their progress; `None` if it is a joint configuration.
+    pub(crate) fn applied_replicas(&self) -> Option<Vec<Replica>> {
+        let set = self.options.own.membership(&self.shard.applied().1?.1).ok()?;
+        let [voters] = set.get_joint_config().as_slice() else { return None };
+        let replicas = set.nodes().map(|(id, member)| Replica {
+            id: *id,
+            member: member.clone(),
+            is_voter: voters.contains(id),
+            ..Replica::default()
+        });
+        Some(replicas.collect())
+    }
+
+    /// Returns whether a change of the members has begun, and is not completely applied yet.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.is_half_changed() || !self.is_membership_applied()
+    }
+
     /// Returns whether a replica has nearly caught up: as a voter or leader, a lagging replica would delay every write
     /// until it has. Only the leader knows.
     pub(crate) fn is_near(&self, replica: &Replica) -> bool {
@@ -101,6 +120,23 @@ impl Group {
             "the new replica has caught up",
         );
         reached.await.is_ok()
+    }
+
+    /// Returns a node with a full disk, if the followers with disk space and this leader are not a quorum.
+    pub(crate) fn full_voter(&self, need: SpaceFor) -> Option<u64> {
+        if !self.links.full_followers.has_any() {
+            return None;
+        }
+        let stored = self.metrics.borrow_watched().membership_config.clone();
+        let id = self.links.full_followers.blocker(stored.membership().get_joint_config(), need)?;
+        Some(stored.membership().get_node(&id)?.node_id)
+    }
+
+    /// Forgets the disk space of the followers, because this replica no longer receives their responses.
+    pub(crate) fn forget_full_followers(&self) {
+        if self.links.full_followers.has_any() {
+            self.links.full_followers.clear();
+        }
     }
 
     /// Returns whether the last change of the members is committed and applied.
