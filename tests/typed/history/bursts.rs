@@ -112,7 +112,7 @@ impl Call {
             keys.remove(id);
             keys.extend(value.map(|value| (*id, value)));
         }
-        let change = |(id, value): (u8, _)| (self.is_typed(), id.record_key().to_vec(), value);
+        let change = |(id, value): (u8, _)| (self.is_typed(), id.record_key(), value);
         changes.into_iter().map(change).collect()
     }
 }
