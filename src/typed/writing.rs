@@ -96,19 +96,29 @@ fn write<T: Collection>(
     if is_trusted && irregular == 0 {
         return Ok(None);
     }
-    read_back(record, out.get(begin..).unwrap_or_default(), &notes).map(Some)
+    let end = out.len();
+    let read = read_back(record, &notes, out, begin);
+    out.truncate(end);
+    read.map(Some)
 }
 
-/// Reads a record back and encodes it again. The error describes what would be lost.
-fn read_back<T: Collection>(record: &T, written: &[u8], notes: &Notes) -> Result<T, String> {
-    let read: T = decode::read(written).map_err(|error| {
+/// Reads back the record at `begin`, and appends its second encoding, which saves an allocation. The error describes what
+/// would be lost.
+fn read_back<T: Collection>(
+    record: &T,
+    notes: &Notes,
+    out: &mut Vec<u8>,
+    begin: usize,
+) -> Result<T, String> {
+    let len = out.len() - begin;
+    let read: T = decode::read(out.get(begin..).unwrap_or_default()).map_err(|error| {
         format!("it could not be read back: {error}. Hint: {}", unreadable_hint(notes))
     })?;
     let again = Notes::new::<T>(notes.writes_bytes);
-    let mut rewritten = Vec::with_capacity(written.len());
-    again.write(&read, &mut rewritten).map_err(|error| error.to_string())?;
+    again.write(&read, out).map_err(|error| error.to_string())?;
+    let (written, rewritten) = out.get(begin..).unwrap_or_default().split_at(len);
     if written != rewritten
-        && let Some(name) = unread_field::<T>(written, &rewritten, notes)
+        && let Some(name) = unread_field::<T>(written, rewritten, notes)
     {
         return Err(format!(
             "serde writes the field `{name}`, but does not read that name: rename the field in both directions, or add #[serde(alias = \"{name}\")]"
