@@ -107,7 +107,7 @@ fn removed_records_are_reported_and_are_not_part_of_the_lag() {
     node.done("collection truncate t --before 15 --yes");
     for command in ["lag g", "describe g", "list"] {
         let said = node.run(&format!("consumer {command} --no-headers --columns lag"));
-        assert_eq!((said.code, said.stdout.as_str()), (0, "5\n"));
+        assert_eq!((said.code, said.text().as_str()), (0, "5\n"));
         assert!(said.stderr.contains("warning: group 'g' is out of range"), "{}", said.stderr);
     }
     assert_eq!(node.done(METRIC), "5\n");

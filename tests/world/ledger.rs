@@ -116,11 +116,12 @@ impl Ledger {
         if let Place::Event { partition, offset } = place
             && chance::one_in(2)
         {
-            let offsets = vec![wire::CommittedOffset { partition, offset: offset + 1 }];
+            let offsets =
+                vec![wire::CommittedOffset { partition, offset: offset + 1, continues: None }];
             let (group, collection) = (GROUP.to_owned(), streams::COLLECTION.to_owned());
             let request =
                 wire::CommitOffsetsRequest { group, collection, offsets, ..Default::default() };
-            client.commit_offsets(request).await?;
+            client.latest().commit_offsets(request).await?;
         }
         Ok(())
     }
