@@ -72,8 +72,12 @@ impl Position {
         self.phase
     }
 
+    /// Returns the offset before which nothing will be read.
     pub(super) fn next(&self) -> u64 {
-        self.next
+        match self.phase {
+            Phase::Seeking { offset, .. } => self.next.min(offset),
+            _ => self.next,
+        }
     }
 
     /// Returns the offset from which to read, if the partition is to be read now.
@@ -198,17 +202,10 @@ impl Position {
         // The seek replaces the rewind: it skips the failed batches before the offset, and repeats the others.
         for (id, batch) in self.failed.extract_if(.., |_, batch| batch.pass == pass) {
             self.held.remove(&id);
+            self.open.remove(&id);
             self.skipped.insert(batch.from, batch.next);
         }
-        self.held.retain(|_, batch| batch.from < offset);
-        self.open.retain(|id, _| self.held.contains_key(id));
-        self.skipped.retain(|start, end| {
-            *end = offset.min(*end);
-            start < end
-        });
         self.is_abandoned = false;
-        self.next = self.next.min(offset);
-        self.returned = self.returned.min(offset);
         self.phase = Phase::Seeking { offset, is_marked: false };
         true
     }
@@ -217,6 +214,15 @@ impl Position {
     /// group's offset, which a transaction with an unknown outcome may have moved.
     pub(super) fn accept(&mut self, offset: u64, stored: u64) {
         let Phase::Seeking { is_marked, .. } = self.phase else { return };
+        // Only now, because the batches stay valid if the seek is refused or replaced.
+        for batches in [&mut self.held, &mut self.open, &mut self.failed] {
+            batches.retain(|_, batch| batch.from < offset);
+        }
+        self.skipped.retain(|start, end| {
+            *end = offset.min(*end);
+            start < end
+        });
+        self.returned = self.returned.min(offset);
         self.skip_to(offset);
         self.phase = Phase::Reading;
         if offset < self.done.max(stored) {
@@ -237,9 +243,14 @@ impl Position {
     /// # Errors
     /// The reason.
     pub(super) fn check_order(&self, ids: &BTreeSet<BatchId>) -> Result<(), String> {
+        let is_kept = |batch: &&Batch| !matches!(self.phase, Phase::Seeking { offset, .. } if offset <= batch.from);
         let mut last: Option<(BatchId, Batch)> = None;
         for id in ids {
-            let batch = self.held.get(id).ok_or("a batch was read before a seek or a rebalance")?;
+            let batch = self
+                .held
+                .get(id)
+                .filter(is_kept)
+                .ok_or("a batch was read before a seek or a rebalance")?;
             if last.is_some_and(|(_, last)| last.pass != batch.pass || last.next > batch.from) {
                 return Err("the partition was rewound between two batches".to_owned());
             }

@@ -114,6 +114,9 @@ impl Model {
                 if (LOG.start..=LOG.end).contains(&offset) =>
             {
                 self.position.accept(offset, stored);
+                let repeated = self.batches.iter().filter(|(_, it)| it.start >= offset);
+                self.obsolete.extend(repeated.map(|(id, _)| id));
+                self.failed.retain(|id| !self.obsolete.contains(id));
                 self.count(if offset < stored {
                     "seek that is stored"
                 } else {
@@ -164,8 +167,6 @@ impl Model {
         self.covered.extend(0..offset);
         self.sought_past = (0..offset).collect();
         self.obsolete.append(&mut self.failed);
-        self.obsolete
-            .extend(self.batches.iter().filter(|(_, it)| it.start >= offset).map(|(id, _)| id));
         self.expected = offset;
     }
 
@@ -183,6 +184,12 @@ impl Model {
         let is_applied =
             is_sent && delivery != Some(Delivery::RequestLost) && self.stored <= offsets[0];
         if is_applied {
+            if let Phase::Seeking { offset, .. } = self.position.phase() {
+                assert!(
+                    ids.iter().all(|id| self.batches[id].start < offset),
+                    "a transaction overtakes a seek"
+                );
+            }
             assert!(ids.is_disjoint(&self.obsolete), "a transaction undoes a seek");
             assert!(offsets.is_sorted_by(|a, b| a < b), "a transaction has a record twice");
             let mut passed =
