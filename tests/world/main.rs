@@ -157,7 +157,7 @@ fn all_shards_agree_on_the_roles_after_interrupted_member_commands() {
 
 #[test]
 fn resets_hold_among_running_readers() {
-    assert_seeds_pass(RESETS, 6).assert_counted(&resets::SITUATIONS);
+    assert_seeds_pass(RESETS, 10).assert_counted(&resets::SITUATIONS);
 }
 
 #[test]

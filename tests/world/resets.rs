@@ -52,7 +52,7 @@ const COLLECTION: &str = "input";
 const PARTITIONS: u32 = 2;
 /// The records of each partition. The readers are too slow to reach the end between two resets.
 const RECORDS: u64 = 200;
-const WORK_TIME: Duration = Duration::from_secs(12);
+const WORK_TIME: Duration = Duration::from_secs(6);
 const CALL_TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
 
 /// Something that a program has done in a partition.
@@ -105,7 +105,7 @@ async fn work(run: &Run) {
     ]);
     let faults = async {
         let fault = async {
-            sleep(chance::millis(0..6000)).await;
+            sleep(chance::millis(0..3000)).await;
             faults::cause_some(run, chance::below(2)).await;
         };
         tokio::join!(fault, sleep(WORK_TIME));

@@ -47,7 +47,7 @@ pub(super) async fn member(run: &Run, group: &Group, commits: Commits) {
                     match process(run, &client, group, &mut member, commits).await {
                         Ok(()) => {}
                         Err(error) if error.code() == ErrorCode::NotOwner => {
-                            run.count("fenced_members")
+                            run.count("fenced_members");
                         }
                         Err(error) => assert!(error.is_retryable(), "a member has failed: {error}"),
                     }
@@ -80,7 +80,7 @@ async fn process(
         batches.push(batch);
         sleep(chance::millis(50..300)).await;
     }
-    if chance::one_in(25) {
+    if chance::one_in(15) {
         run.count("suspensions");
         sleep(SESSION * 3).await;
     }
@@ -162,7 +162,7 @@ async fn commit(
         ..Default::default()
     };
     let loss =
-        async { if chance::one_in(8) { lose_responses(run, group.name).await } else { None } };
+        async { if chance::one_in(4) { lose_responses(run, group.name).await } else { None } };
     let (during_loss, result) = tokio::join!(loss, client.latest().commit_offsets(request));
     match result.inspect_err(refuse_internal).map_err(|error| error.code()) {
         Ok(()) => {
