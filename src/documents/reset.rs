@@ -98,9 +98,12 @@ impl Item {
 }
 
 impl Document {
-    /// Returns the total lag before and after.
-    pub fn lags(&self) -> (u64, u64) {
-        let sum = |of: fn(&Item) -> Option<u64>| self.items.iter().filter_map(of).sum();
+    /// Returns the total lag before and after, which is unknown without an offset.
+    pub fn lags(&self) -> (String, String) {
+        let sum = |of: fn(&Item) -> Option<u64>| {
+            let total = self.items.iter().filter_map(of).reduce(u64::saturating_add);
+            total.map_or_else(|| "unknown".to_owned(), |total| total.to_string())
+        };
         (sum(|item| item.lag_before), sum(|item| item.lag_after))
     }
 

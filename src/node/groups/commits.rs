@@ -91,7 +91,7 @@ pub(super) fn check_inactive(name: &str, group: &Group) -> Result<(), Failure> {
     let message = format!("group '{name}' has {members}; nothing was changed");
     Err(Failure::new(ErrorCode::GroupActive, message).with_hint(format!(
         "stop the consumers, and wait: prkdb consumer wait {}",
-        shell::name_with(name, "--state empty")
+        shell::name_with(name, "--state empty --timeout 1m")
     )))
 }
 

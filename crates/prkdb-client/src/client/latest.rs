@@ -309,7 +309,12 @@ impl Latest<'_> {
         let message = wire::DescribeGroupsRequest { groups };
         let call =
             |link: Arc<Link>, request| async move { link.groups().describe_groups(request).await };
-        Ok(self.0.shared.call(attempts, message, call).await?.groups)
+        let mut groups = self.0.shared.call(attempts, message, call).await?.groups;
+        // Nodes before version 0.1.7 do not set the field.
+        for one in groups.iter_mut().flat_map(|group| &mut group.partitions) {
+            one.out_of_range |= one.committed.is_some_and(|offset| offset < one.log_start);
+        }
+        Ok(groups)
     }
 
     /// As [`Client::list_groups`].
