@@ -126,10 +126,11 @@ pub(super) async fn make(
     else {
         return Ok(None);
     };
+    let fits_without_old = needed <= free.saturating_add(old_bytes);
     let blocked = |why: &str, pause| {
         let mut reason =
             format!("a copy needs {needed} bytes, but only {free} are free: free disk space{why}");
-        if cluster.is_standby(node.node_id()) {
+        if fits_without_old && cluster.is_standby(node.node_id()) {
             reason += ". To discard the outdated copy instead, restart this standby with an empty data directory, and run: prkdb replication add ";
             reason += node.advertised();
         }
@@ -138,10 +139,7 @@ pub(super) async fn make(
     };
     // Every request needs the catalogue, so its replica runs until another one serves.
     let is_running = old.is_some();
-    if needed > free.saturating_add(old_bytes)
-        || (shard == 0 && is_running)
-        || !node.config().repairs
-    {
+    if !fits_without_old || (shard == 0 && is_running) || !node.config().repairs {
         return blocked("", BLOCKED_PAUSE);
     }
     // Only the start of the new replica follows: the leader hears of it in the next step.
