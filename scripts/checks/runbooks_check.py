@@ -3,7 +3,7 @@
 
 usage: runbooks_check.py PRKDB-BINARY [SITUATION...]
 
-The situation `full` needs root, since it mounts a small disk. full-disk.sh checks a single node with a full disk.
+The situations `full` and `pair` need root, since they mount a small disk. full-disk.sh checks a single node with a full disk.
 """
 
 import json
@@ -131,6 +131,25 @@ def full() -> None:
         ends(cluster)
         cluster.nodes[1].kill()
         cluster.run("put without second")
+
+
+def pair() -> None:
+    """One of two voters is full, and the operator truncates less than would normally cause a checkpoint."""
+    cluster = Cluster(BINARY, 2, *SMALL, "--election-timeout", "2s..3s")
+    small = cluster.nodes[1]
+    small.dir.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=130m", "small", small.dir], check=True)
+    cluster.callback(lambda: subprocess.run(["umount", "--lazy", small.dir]))
+    with cluster:
+        (cluster.home / "lines").write_text("".join(random.Random(line).randbytes(5000).hex() + "\n" for line in range(200)))
+        cluster.run("put k kept")
+        records = 0
+        while attempt(cluster, "produce clicks lines --create=1 --compression none --timeout 10s").returncode == 0:
+            records += 200
+        begins(cluster, "disk_full")
+        assert cluster.run("get k").strip() == "kept"
+        cluster.run(f"collection truncate clicks --before {records - 200} --yes")
+        ends(cluster)
 
 
 def rack() -> None:
@@ -294,7 +313,7 @@ def lag() -> None:
             assert behind() == 0
 
 
-SITUATIONS = {one.__name__: one for one in (node, disk, replaced, full, rack, majority, site, lifetime, move, lag)}
+SITUATIONS = {one.__name__: one for one in (node, disk, replaced, full, pair, rack, majority, site, lifetime, move, lag)}
 for name in sys.argv[2:] or SITUATIONS:
     SITUATIONS[name]()
     print(f"{name}: ended", flush=True)

@@ -156,7 +156,9 @@ impl Shard {
         let is_due = grown_bytes.saturating_sub(known.grown_bytes) >= due;
         let uncovered = self.uncovered_garbage(&known);
         let garbage_bytes = known.retired_bytes() + uncovered;
-        let gives_back = known.must_commit() || uncovered >= known.bytes.max(known.every_bytes / 4);
+        // The log does not grow on a full disk, so waiting for more garbage would never end.
+        let least_bytes = if self.disk_is_full() { 1 } else { known.every_bytes / 4 };
+        let gives_back = known.must_commit() || uncovered >= known.bytes.max(least_bytes);
         let is_worth_it = (gives_back || self.segments.met.is_in_checkpoint())
             && known.may_try_again(grown_bytes, garbage_bytes);
         if !is_due && !is_worth_it {
