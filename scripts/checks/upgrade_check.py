@@ -189,10 +189,10 @@ def lose(cluster: Cluster, node: Node, number: int) -> None:
 
 
 def check_standby(cluster: Cluster) -> None:
-    """Checks that the standby has its role in every shard."""
+    """Checks that the standby is a learner of every shard."""
     for shard in rows(cluster, "shard list"):
         roles = {row["node"]: row["role"] for row in rows(cluster, f"shard describe {shard['shard']}")}
-        expect(roles.get(101) == "standby", f"shard {shard['shard']} has the roles {roles}")
+        expect(roles.get(101) == "learner", f"shard {shard['shard']} has the roles {roles}")
 
 
 def judge(cluster: Cluster, writers: list[Writer]) -> list[str]:
