@@ -4,7 +4,9 @@
 
 mod expected;
 
-use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+use std::{
+    cell::RefCell, collections::BTreeMap, env, os::unix::process::CommandExt as _, time::Duration,
+};
 
 use prkdb_client::{Client, ClientError, Get, Put, latest::wire};
 use tokio::time::{sleep, timeout};
@@ -53,14 +55,16 @@ enum Command {
 }
 
 /// Keeps every fourth seed at feature level 8, unless the run has an injected bug. Returns whether this seed stays there.
-#[expect(unsafe_code, reason = "the nodes of a run read injected bugs from the environment")]
 pub(crate) fn choose_level(seed: u64) -> bool {
-    let is_level_8 = seed.is_multiple_of(4) && std::env::var_os("PRKDB_PLANTED_BUG").is_none();
-    if is_level_8 {
-        // SAFETY: The process runs only this test, which has not started a thread yet.
-        unsafe { std::env::set_var("PRKDB_PLANTED_BUG", "StaysAtLevel8") };
+    let (variable, level_8) = ("PRKDB_PLANTED_BUG", "StaysAtLevel8");
+    let planted = env::var_os(variable);
+    if seed.is_multiple_of(4) && planted.is_none() {
+        // The nodes read the environment, which a process with threads cannot change safely.
+        let mut again = std::process::Command::new(env::current_exe().unwrap());
+        let error = again.args(env::args_os().skip(1)).env(variable, level_8).exec();
+        panic!("cannot restart the seed: {error}");
     }
-    is_level_8
+    planted.is_some_and(|it| it == level_8)
 }
 
 /// Returns commands that are always interrupted, so that six consecutive seeds reach all [`SITUATIONS`].
