@@ -41,20 +41,25 @@ mod warnings;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 pub use guard::Settings;
 use hyper::{
     Method, Request, StatusCode,
     body::{Body as _, Incoming},
     header::{ALLOW, AUTHORIZATION, USER_AGENT},
+    http::request::Parts,
 };
 use prkdb_documents::failure::{Failure, Outcome};
 use prkdb_node::{
     HttpApi, HttpResponse, Node, Port,
     quotas::Client,
-    security::{Credential, Origin, Users},
+    security::{Caller, Credential, Origin, Users},
 };
 use prkdb_types::ErrorCode;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -62,7 +67,7 @@ use self::{
     clients::Clients,
     identity::CollectionId,
     limits::{CALL_TIME_MAX, Limits},
-    pool::{Owner, Ticket},
+    pool::{Owner, Place, Ticket},
     query::Query,
     rates::Metered,
     reply::{Error, Result},
@@ -80,6 +85,15 @@ struct Api {
     clients: Clients,
     limits: Limits,
     stop: CancellationToken,
+}
+
+/// A request that may begin.
+struct Admitted {
+    caller: Caller,
+    ticket: Arc<Ticket>,
+    metered: Option<Metered>,
+    body: Bytes,
+    _permits: (Place, OwnedSemaphorePermit),
 }
 
 /// Starts the API that a node serves at its HTTP port.
@@ -159,6 +173,31 @@ impl Api {
         }
     }
 
+    /// Authenticates a request, gives it a place, waits for its user's rate, and reads its body.
+    async fn admit(
+        &self,
+        origin: &Origin,
+        route: &Route,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Result<Admitted> {
+        let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
+        let name = format!("{} {}", route.method, route.path);
+        let caller = Users::identify(&self.node, origin, credential, &name).await?;
+        let limits = &self.limits;
+        let ticket =
+            Ticket::new(Owner::of(&caller), head.extensions.get().cloned().unwrap_or_default());
+        let place = limits.take(&limits.calls, &ticket)?;
+        let client = Client::of_http(&self.node, &caller);
+        client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
+        let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
+        if let Some(metered) = &metered {
+            metered.take_turn(limits, &ticket).await?;
+        }
+        let (body, memory) = limits.wait(&ticket, limits.read(&head.headers, body)).await??;
+        Ok(Admitted { caller, ticket, metered, body, _permits: (place, memory) })
+    }
+
     async fn call(
         self: &Arc<Self>,
         origin: &Origin,
@@ -166,30 +205,15 @@ impl Api {
         parts: &[String],
         request: Request<Incoming>,
     ) -> Result {
-        let (head, body) = request.into_parts();
-        let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
-        let name = format!("{} {}", route.method, route.path);
-        let caller = match Users::identify(&self.node, origin, credential, &name).await {
-            Ok(caller) => caller,
+        let (head, mut body) = request.into_parts();
+        let admitted = match self.admit(origin, route, &head, &mut body).await {
+            Ok(admitted) => admitted,
             Err(refusal) => {
-                limits::discard(&head.headers, body).await;
-                return Err(refusal.into());
+                limits::discard(&head, body).await;
+                return Err(refusal);
             }
         };
-        let limits = &self.limits;
-        let ticket =
-            Ticket::new(Owner::of(&caller), head.extensions.get().cloned().unwrap_or_default());
-        let _place = limits.take(&limits.calls, &ticket)?;
-        let client = Client::of_http(&self.node, &caller);
-        client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
-        let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
-        if let Some(metered) = &metered
-            && let Err(refusal) = metered.take_turn(limits, &ticket).await
-        {
-            let _ended = ticket.wait(limits::discard(&head.headers, body)).await;
-            return Err(refusal);
-        }
-        let (body, _room) = limits.wait(&ticket, limits.read(&head.headers, body)).await??;
+        let Admitted { caller, ticket, metered, body, _permits } = admitted;
         if let Some(metered) = &metered {
             metered.charge_body(body.len());
         }

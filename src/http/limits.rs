@@ -8,10 +8,11 @@ use hyper::{
     HeaderMap,
     body::{Body as _, Incoming},
     header::EXPECT,
+    http::request::Parts,
 };
 use prkdb_documents::failure::Failure;
 use prkdb_node::{
-    Node,
+    HttpAdmission, Node,
     limits::{HTTP_CONNECTIONS_MAX, names},
 };
 use prkdb_types::ErrorCode;
@@ -147,7 +148,7 @@ impl Limits {
     pub(super) async fn read(
         &self,
         headers: &HeaderMap,
-        mut body: Incoming,
+        body: &mut Incoming,
     ) -> Result<(Bytes, OwnedSemaphorePermit)> {
         let limit = self.node.config().max_message;
         let (mut bytes, mut room) = (Vec::new(), self.room(0)?);
@@ -176,8 +177,11 @@ impl Limits {
 }
 
 /// Discards the body of a refused request. A client that is still sending would otherwise see a reset instead of the refusal.
-pub(super) async fn discard(headers: &HeaderMap, mut body: Incoming) {
-    if !headers.contains_key(EXPECT) {
+pub(super) async fn discard(head: &Parts, mut body: Incoming) {
+    if let Some(admission) = head.extensions.get::<HttpAdmission>() {
+        admission.set(false);
+    }
+    if !head.headers.contains_key(EXPECT) {
         let reading = async { while let Some(Ok(_)) = body.frame().await {} };
         let _is_complete = timeout(DISCARD_TIME_MAX, reading).await;
     }

@@ -101,6 +101,11 @@ fn second_user_gets_the_place_of_the_newest_waiting_request() {
     let mut uploads: Vec<_> =
         (0..224).map(|key| Request::upload(&cluster, &many, key).expect_status("100")).collect();
     Request::upload(&cluster, &many, 0).expect_status("429");
+    // This client reads the response only after it has sent its whole body.
+    let line = "PUT /v1/collections/default/keys/large";
+    let mut large = Request::begin(&cluster, &many, line, "Content-Length: 900000\r\n");
+    large.0.get_mut().write_all(&vec![0; 900_000]).unwrap();
+    large.expect_status("429");
     Request::upload(&cluster, &one, 0).expect_status("100").finish_upload();
     uploads.pop().unwrap().expect_status("429");
     uploads.pop().unwrap().finish_upload();
