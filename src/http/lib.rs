@@ -192,7 +192,7 @@ impl Api {
         client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
         let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
         if let Some(metered) = &metered {
-            metered.take_turn(limits, &ticket).await?;
+            metered.take_turn(limits, &ticket, &self.stop).await?;
         }
         let (body, memory) = limits.wait(&ticket, limits.read(&head.headers, body)).await??;
         Ok(Admitted { caller, ticket, metered, body, _permits: (place, memory) })

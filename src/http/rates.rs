@@ -7,14 +7,18 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::Body as _;
+use prkdb_documents::failure::Failure;
 use prkdb_node::{
     HttpResponse, Node,
     quotas::{Client, Direction, REQUEST_BYTES_MIN},
 };
-use tokio::time::Instant;
+use prkdb_types::ErrorCode;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{Result, events::with_comments, limits::Limits, pool::Ticket, routes::Route};
+use super::{
+    Result, events::with_comments, limits::Limits, pool::Ticket, reply::TRY_AGAIN, routes::Route,
+};
 
 /// How long a request waits for its user's rate: half of the time of a call.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -54,7 +58,12 @@ impl Metered {
     }
 
     /// Waits until the caller has no debt, and charges what the request announces.
-    pub(super) async fn take_turn(&self, limits: &Limits, ticket: &Arc<Ticket>) -> Result<()> {
+    pub(super) async fn take_turn(
+        &self,
+        limits: &Limits,
+        ticket: &Arc<Ticket>,
+        stop: &CancellationToken,
+    ) -> Result<()> {
         let (sizes, deadline) = ((self.announced, WAITING_BYTES), Some(Instant::now() + WAIT_MAX));
         let mut turn =
             pin!(self.client.wait_and_charge(&self.node, self.direction, sizes, deadline));
@@ -62,7 +71,22 @@ impl Metered {
             return Ok(result?);
         }
         let _place = limits.take(&limits.waiting_calls, ticket)?;
-        Ok(limits.wait(ticket, turn).await??)
+        tokio::select! {
+            waited = limits.wait(ticket, turn) => Ok(waited??),
+            () = self.out_of_time(stop) => {
+                let message = "the node is stopping, and the request was still waiting for its user's rate";
+                Err(Failure::of(ErrorCode::Stopping, message).hint(TRY_AGAIN).into())
+            }
+        }
+    }
+
+    /// Completes when a stopping node must refuse the request, so that its client gets a response.
+    async fn out_of_time(&self, stop: &CancellationToken) {
+        stop.cancelled().await;
+        if self.direction == Direction::Write {
+            // The other half remains for the body and the write.
+            sleep(self.node.config().shutdown_timeout / 2).await;
+        }
     }
 
     /// Charges the part of a body that was not announced.
