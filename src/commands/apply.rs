@@ -98,15 +98,16 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         if steps.is_empty() {
             return Ok(());
         }
+        let code = code::of(session, &client, &steps).await?;
+        if let Some(code) = code.as_ref().filter(|_| args.dry_run || args.check) {
+            // Scripts need the code, so --quiet does not suppress it.
+            session.stderr.text(&format!("to apply this plan, pass --confirm {code}\n"));
+        }
         if args.check {
             let message = format!("{}: the cluster differs in {}", file.name(), counted(&steps));
             return Err(Failure::differs(message).hint("apply the file without --check").into());
         }
-        let code = code::of(session, &client, &steps).await?;
         if args.dry_run {
-            if let Some(code) = code {
-                session.stderr.notice(&format!("to apply this plan, pass --confirm {code}"));
-            }
             return Ok(());
         }
         let question = format!("change {}", counted(&steps));
