@@ -173,6 +173,12 @@ async fn carry_out(session: &Session, client: &Client, steps: &[Step]) -> Result
         let create = session.settings.command(format!("token create --user={name}"));
         session.stderr.notice(&format!("user {name} has no token yet: {create}"));
     }
+    let spaces: Vec<_> =
+        done.iter().filter(|step| step.sets_space()).map(|step| step.name.as_str()).collect();
+    if !spaces.is_empty() {
+        let client = client.with_deadline(session.deadline());
+        crate::access::quota::warn_of_expiring_values(session, &client, &spaces).await;
+    }
     match ended {
         Ok(()) => {
             session.stderr.notice(&format!("changed {}", counted(steps)));

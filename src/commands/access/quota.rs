@@ -109,13 +109,14 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 }
 
 /// Warns of each collection whose values expire, but whose records are never removed.
-async fn warn_of_expiring_values(session: &Session, client: &Client, pattern: &str) {
+pub(crate) async fn warn_of_expiring_values(session: &Session, client: &Client, patterns: &[&str]) {
     // The quota is already set, so a failure here must not fail the command.
     for collection in crate::apply::settings::collections(client).await.unwrap_or_default() {
         let settings = collection.settings.unwrap_or_default();
         let has_retention = settings.retention_ms > 0 || settings.retention_bytes > 0;
         let name = collection.name;
-        let is_covered = CollectionName::parse(&name).is_ok_and(|name| is_in_space(pattern, &name));
+        let is_covered = CollectionName::parse(&name)
+            .is_ok_and(|name| patterns.iter().any(|pattern| is_in_space(pattern, &name)));
         if is_covered && settings.ttl_ms > 0 && !has_retention {
             session.stderr.warning(&format!(
                 "collection '{name}' has a time to live but no retention, so its expired values keep counting towards \
@@ -150,7 +151,7 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
         }
         let bytes = Some(space_bytes).filter(|bytes| *bytes > 0);
         if bytes.is_some() {
-            warn_of_expiring_values(session, &client, &collections).await;
+            warn_of_expiring_values(session, &client, &[&collections]).await;
         }
         document.add("collections", collections.as_str()).add("space_bytes", bytes);
         format!("collections {collections}: space {}", text(bytes, ""))

@@ -56,6 +56,10 @@ impl Step {
         }
     }
 
+    pub(super) fn sets_space(&self) -> bool {
+        matches!(&self.request, Request::SetQuota(request) if request.space_bytes > Some(0))
+    }
+
     pub(super) fn is_new(&self) -> bool {
         match &self.request {
             Request::Define(request) => request.version == 0,
