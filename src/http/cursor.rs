@@ -43,8 +43,8 @@ pub(super) fn next(call: &Call, last: &[u8]) -> String {
 }
 
 pub(super) fn refusal() -> Error {
-    invalid("the parameter 'after' is not the 'next' of an earlier page")
-        .hint("pass 'next' unchanged; to start a list of keys at a key, use ?from=KEY")
+    invalid("the parameter 'after' is not the 'next' of an earlier page, or is from version 0.1.6 and its row was deleted")
+        .hint("pass 'next' unchanged, or start the list again; only a list of keys can start at ?from=KEY")
         .into()
 }
 

@@ -14,7 +14,7 @@ const binary = process.env.PRKDB_BIN;
 /** Starts a node that ends with the test `t`. With `secured`, commands act as the admin. */
 export async function start(t, { secured = false, args = [], http = "127.0.0.1:0" } = {}) {
   const cwd = mkdtempSync(join(tmpdir(), "prkdb-http-"));
-  const env = { HOME: cwd, PRKDB_DISK_LOW_PERCENT: "0", ...(secured && { PRKDB_CLUSTER_KEY: "cluster.key" }) };
+  const env = { HOME: cwd, PRKDB_DISK_LOW_PERCENT: "0", PRKDB_TIMEOUT: "100s", ...(secured && { PRKDB_CLUSTER_KEY: "cluster.key" }) };
   async function prkdb(line, input = "") {
     const running = run(binary, Array.isArray(line) ? line : line.split(" "), { cwd, env, maxBuffer: 2 ** 28 });
     running.child.stdin.on("error", () => {}).end(input);
