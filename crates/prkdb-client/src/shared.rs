@@ -182,6 +182,11 @@ impl Shared {
                 Err(status) => Err(link.fault(status)),
             }
         });
+        // This change is never retried, so giving up early on a slow server would only make its outcome unknown. The
+        // connection's pings still detect a frozen server.
+        if attempts.effect() == Effect::Once {
+            return attempts.within(true, answer).await;
+        }
         attempts.within(true, link.watch(answer)).await
     }
 
