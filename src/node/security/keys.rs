@@ -147,7 +147,9 @@ impl Security {
         };
         let Some(path) = config.cluster_key.clone() else {
             if old.is_some() {
-                error!("cluster_key was removed: the node stays secured until it is restarted");
+                error!(
+                    "cluster_key was removed: the node stays secured, and needs the key at its next start if it has users"
+                );
             }
             return Ok(());
         };
