@@ -157,6 +157,6 @@ fn a_damaged_fence_fails_a_check() {
     let home = used();
     fs::write(home.dir.path().join("d/FENCE"), "not a fence").unwrap();
     let found = doctor(&home);
-    assert_eq!(found.code, 10, "{}", found.text());
+    assert_eq!(found.code, 12, "{}", found.text());
     assert!(found.text().contains("FENCE"), "{}", found.text());
 }
