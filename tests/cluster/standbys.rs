@@ -32,7 +32,7 @@ fn a_node_that_ran_alone_cannot_join_or_become_a_standby() {
     cluster.start_alone(1, &[]);
     done(&cluster, 1, "put k kept");
     cluster.kill(&[1]);
-    let other = cluster.addresses[0].clone();
+    let other = cluster.addresses[0].to_string();
     for options in [&["--standby"][..], &["--join", &other]] {
         cluster.spawn_alone(1, options);
         assert_eq!(cluster.ended(1), Some(7), "{options:?}");
@@ -56,5 +56,5 @@ fn the_hint_for_a_stopped_standby_keeps_its_role() {
 fn removing_an_unknown_address_lists_the_standbys() {
     let cluster = node_with_standby();
     let printed = done(&cluster, 0, "replication remove 127.0.0.1:1 --if-exists");
-    assert!(printed.contains(&cluster.addresses[1]), "{printed}");
+    assert!(printed.contains(&cluster.addresses[1].to_string()), "{printed}");
 }
