@@ -259,14 +259,16 @@ impl Operator<'_> {
                 let is_done = self.attempt(None, client.rebalance(false)).await;
                 self.run.count_up("spread_leaders", is_done.into());
             }
-            Command::Place => {
-                let replicas =
-                    chance::one_of(&[1, 3, 3]).min(self.with_role(false).len()).try_into().unwrap();
-                let request = wire::RebalanceRequest { dry_run: false, replicas, shards: 2 };
-                let is_done = self.attempt(None, client.latest().rebalance(request)).await;
-                self.run.count_up("placements", is_done.into());
-            }
+            Command::Place => self.place(client).await,
         }
+    }
+
+    async fn place(&self, client: &Client) {
+        let replicas =
+            chance::one_of(&[1, 3, 3]).min(self.with_role(false).len()).try_into().unwrap();
+        let request = wire::RebalanceRequest { dry_run: false, replicas, shards: 2 };
+        let is_done = self.attempt(None, client.latest().rebalance(request)).await;
+        self.run.count_up("placements", is_done.into());
     }
 
     /// Runs a command, and returns whether it has succeeded. With a situation, the command is abandoned after one of its
