@@ -61,7 +61,9 @@ async fn step(node: &Node, handle: &ShardHandle) -> Step {
     while let Some(action) = situation.next_action() {
         let applied = match action {
             Action::Change(Change::Move { .. }) if bug!(LearnersGetNoVote) => break,
-            Action::Change(Change::AddVoters(_)) if bug!(VoteInOneShard) && handle.number != 0 => {
+            Action::Change(Change::AddVoters(_))
+                if bug!(VoteInOneShard) && handle.number != 0 && node.check_leads(0).is_ok() =>
+            {
                 break;
             }
             Action::Change(change) => guard.apply(change).await,
