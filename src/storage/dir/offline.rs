@@ -15,7 +15,7 @@ use super::{
 use crate::disk::{Access, Disk};
 
 /// The small files beside the identity that restrict what a node may do. The node writes the last two during a recovery.
-const STATE_FILES: [&str; 5] = [STARTED, CLOCK, "SECURED", "FENCE", "FENCED"];
+const STATE_FILES: [&str; 6] = [STARTED, CLOCK, "KEYED", "SECURED", "FENCE", "FENCED"];
 
 /// The purpose for which a directory is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
