@@ -60,7 +60,7 @@ pub fn row(state: &wire::CollectionState) -> Vec<Cell> {
     let places = state.partitions.iter().filter_map(|partition| partition.place.as_ref());
     let shards: std::collections::BTreeSet<u32> = places.map(|place| place.shard).collect();
     let sum = |field: fn(&wire::PartitionState) -> u64| -> u64 {
-        state.partitions.iter().map(field).sum()
+        state.partitions.iter().map(field).fold(0, u64::saturating_add)
     };
     let number = |number| if number == 0 { Cell::Absent } else { Cell::Number(number) };
     vec![

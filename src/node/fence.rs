@@ -6,6 +6,7 @@
 //! Does not know: how a recovery decides. `cluster/recovery` does.
 
 mod file;
+mod number;
 mod wire;
 
 use std::{
@@ -27,7 +28,10 @@ use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-pub(crate) use self::wire::{Channel, Visit, refusal};
+pub(crate) use self::{
+    number::{min_epoch, next_number, offset_after},
+    wire::{Channel, Visit, refusal},
+};
 use crate::{Node, NodeError, outcome::Failure, rows::cluster_property, threads::off_runtime};
 
 /// The property of the cluster with the number of the last fence whose recovery has ended.
@@ -145,11 +149,6 @@ fn declared_lost(node_id: u64, data_dir: &Path) -> NodeError {
 /// Returns the number of the last fence whose recovery has ended.
 pub(crate) fn settled_in(catalog: &Catalog) -> u64 {
     cluster_property(catalog, SETTLED).and_then(|text| text.parse().ok()).unwrap_or(0)
-}
-
-/// Returns the offset at which a partition continues after the recovery with this number, unless the partition is very long.
-pub(crate) fn offset_after(recovery: u64) -> u64 {
-    2 * recovery * prkdb_storage::sequencer::RECOVERY_GAP
 }
 
 impl Node {

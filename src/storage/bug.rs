@@ -33,6 +33,12 @@ pub enum Bug {
     OldestLogWins,
     /// After a recovery, new records get the offsets of lost ones.
     LostOffsetsReused,
+    /// The number of a rewind depends only on the surviving state.
+    RewindIgnoresClock,
+    /// A rewind does not raise the leader epochs.
+    RewindKeepsEpochs,
+    /// A replica that an operator has truncated votes when all other voters have responded.
+    TruncatedReplicaVotes,
     /// A point of the archive has what each shard has applied, without a hold.
     PointWithoutHold,
     /// A leader sweeps the archive although it is deposed, and its page was refused.

@@ -16,7 +16,7 @@ use super::{
     Change, Definition, declaration, levels::LEVEL_OF_PROPERTIES, partitions::ShardChoice,
 };
 use crate::{
-    Node,
+    Node, fence,
     outcome::Failure,
     router::{RENAMES, Route},
     rows,
@@ -262,6 +262,9 @@ pub(super) fn new_row(
 ) -> Result<CollectionEntry, Failure> {
     let catalog = node.catalog();
     catalog.check_collections_left().map_err(numbers_gone)?;
+    // Kafka clients may know higher leader epochs of this name from before a rewind.
+    let min_epoch =
+        if name.is_system() { 0 } else { fence::min_epoch(fence::settled_in(&catalog)) };
     let empty = CollectionEntry {
         id: catalog.next_collection(),
         version: 0,
@@ -270,7 +273,7 @@ pub(super) fn new_row(
         created_ms: node.clock().wall_ms(),
         partitions: Vec::new(),
         is_dropped: false,
-        layout,
+        layout: Layout { min_epoch, ..layout },
     };
     next_row(node, &empty, settings)
 }

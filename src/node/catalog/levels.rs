@@ -28,8 +28,8 @@ pub(crate) const LEVEL_OF_VOTES: u32 = 5;
 pub(crate) const LEVEL_OF_FORMER_MEMBERS: u32 = 9;
 /// The level that lets a new shard give up its replicas, and begin again.
 pub(crate) const LEVEL_OF_NEW_BEGINNINGS: u32 = 5;
-/// The level whose nodes keep to the fence of a recovery.
-pub(crate) const LEVEL_OF_FENCES: u32 = 6;
+/// The level that adds jumps of offsets, and the `min_epoch` and `floor` of rows.
+pub(crate) const LEVEL_OF_REWINDS: u32 = 9;
 /// The level that lets the catalogue forget dropped collections.
 pub(crate) const LEVEL_OF_FORGETTING: u32 = 6;
 /// Clients send runs of puts, which any later leader must accept as retries.

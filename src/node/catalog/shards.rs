@@ -27,7 +27,7 @@ use crate::{Node, fence, forward, outcome::Failure};
 
 /// Number of commands in one entry: those of a large collection need several, and those of all ranges fit.
 const COMMANDS_AT_ONCE: usize = 4096;
-/// Number of partitions that one entry creates with a gap, which takes about 50 frames for each recovery.
+/// Number of partitions that one entry creates with a gap, which takes many frames after a recovery by an older version.
 const GAPS_AT_ONCE: usize = 32;
 
 /// By shard and collection, the version of the row that a shard on other nodes has confirmed.
@@ -127,23 +127,35 @@ pub(crate) async fn write_commands(
         let request = WriteRequest::Reshape(Arc::new(Reshape::Host { records, first_offset }));
         node.write(shard, request, Some(deadline))
     };
-    // A recovered catalogue may have lost a partition of the same name, in which clients still hold offsets.
-    let loss = node.last_loss(|shard| shard == 0);
     let creates = |record: &Bytes| collection_of_new_partition(&hosted, record);
-    if loss > 0 && records.iter().any(|it| creates(it).is_some()) && !bug!(NewPartitionWithoutGap) {
+    if node.fencing().number() > 0
+        && records.iter().any(|it| creates(it).is_some())
+        && !bug!(NewPartitionWithoutGap)
+    {
         node.catch_up_catalog().await?;
-        let catalog = node.catalog();
-        let is_of_user = |id| catalog.collections.get(&id).is_some_and(|it| !it.name.is_system());
-        let new: Vec<_> =
-            records.extract_if(.., |it| creates(it).is_some_and(is_of_user)).collect();
-        for some in new.chunks(GAPS_AT_ONCE) {
-            host(some.to_vec(), fence::offset_after(loss)).await?;
+        let (catalog, mut by_offset) = (node.catalog(), BTreeMap::<u64, Vec<Bytes>>::new());
+        for record in records {
+            let row = creates(&record).and_then(|id| catalog.collections.get(&id));
+            by_offset.entry(row.map_or(0, |row| first_offset(node, row))).or_default().push(record);
+        }
+        records = by_offset.remove(&0).unwrap_or_default();
+        for (offset, new) in by_offset {
+            for some in new.chunks(GAPS_AT_ONCE) {
+                host(some.to_vec(), offset).await?;
+            }
         }
     }
     if !records.is_empty() {
         host(records, 0).await?;
     }
     Ok(())
+}
+
+/// Returns where a new partition starts after a rewind. The catalogue may have lost a partition with the same name and number,
+/// in which clients still hold offsets.
+fn first_offset(node: &Node, row: &CollectionEntry) -> u64 {
+    let loss = node.last_loss(|shard| shard == 0);
+    if row.name.is_system() { 0 } else { row.layout.floor.max(fence::offset_after(loss)) }
 }
 
 /// Returns the collection in which a command creates an empty partition. A partition that comes from a split or a move does not

@@ -50,7 +50,7 @@ use crate::{Node, catalog::levels::LEVEL, outcome::Failure, raft::Member};
 const PAUSE: Duration = Duration::from_millis(100);
 /// So long before its deadline, a recovery says what it waits for.
 const ANSWER_TIME: Duration = Duration::from_millis(500);
-/// Elections among the lost nodes that cannot make the leader epochs fall which Kafka clients have seen.
+/// The number of terms that a recovery skips, because the lost nodes may have used them.
 const TERMS_MARGIN: u64 = 64;
 
 fn waiting(message: String) -> Failure {
@@ -127,7 +127,8 @@ impl Recovery<'_> {
         if self.reply.is_none() {
             self.probe(&survivors).await?;
         }
-        let plan = Plan::of(&survivors, &silent, &self.lost, &self.asks.give_up)?;
+        let wall_ms = self.node.clock().wall_ms();
+        let plan = Plan::of(&survivors, &silent, &self.lost, &self.asks.give_up, wall_ms)?;
         let (node, fence) = (self.node, survivors.fence().number);
         if self.reply.is_none() {
             let preview = self.preview(&survivors, &plan).await?;

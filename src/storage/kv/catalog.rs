@@ -139,6 +139,8 @@ pub struct Catalog {
     pub properties: PagedMap<u32, BTreeMap<String, String>>,
     /// The roles of the hosted partitions that have one.
     roles: PagedMap<u32, Role>,
+    /// The phases in `roles` other than `Serving`. After a rewind, every partition has a role.
+    reshaping: BTreeMap<u32, Phase>,
     /// The state of hosted parents and children of splits.
     lineages: PagedMap<u32, Arc<Lineage>>,
     by_name: PagedMap<String, u32>,
@@ -281,8 +283,19 @@ impl Catalog {
 
     /// Returns the hosted partitions that take part in a split or a move.
     pub fn reshaping(&self) -> impl Iterator<Item = (&PartitionPut, Phase)> {
-        let busy = self.roles.entries().filter(|(_, role)| role.phase() != Phase::Serving);
-        busy.filter_map(|(partition, role)| Some((self.partitions.get(partition)?, role.phase())))
+        let busy = self.reshaping.iter();
+        busy.filter_map(|(partition, phase)| Some((self.partitions.get(partition)?, *phase)))
+    }
+
+    fn set_role(&mut self, partition: u32, role: Option<Role>) {
+        match role.as_ref().map(Role::phase) {
+            None | Some(Phase::Serving) => self.reshaping.remove(&partition),
+            Some(phase) => self.reshaping.insert(partition, phase),
+        };
+        match role {
+            Some(role) => self.roles.insert(partition, role),
+            None => self.roles.remove(&partition),
+        };
     }
 
     /// Returns the partitions of a collection whose keys are in the index, and are not this shard's to show.
@@ -296,7 +309,7 @@ impl Catalog {
     /// Removes a hosted partition.
     pub(crate) fn remove_partition(&mut self, partition: u32) {
         self.partitions.remove(&partition);
-        self.roles.remove(&partition);
+        self.set_role(partition, None);
         self.lineages.remove(&partition);
     }
 
@@ -400,10 +413,7 @@ impl Catalog {
                 Hosting::Unchanged
             }
             ShardChange::PartitionPut(put) => {
-                match role {
-                    Some(role) => self.roles.insert(put.partition, role),
-                    None => self.roles.remove(&put.partition),
-                };
+                self.set_role(put.partition, role);
                 let before = self.partitions.insert(put.partition, *put);
                 let was_kept = before.is_some_and(|before| !before.compact);
                 Hosting::Added { put: *put, begins_compaction: put.compact && was_kept }

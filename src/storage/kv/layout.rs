@@ -41,6 +41,12 @@ pub struct Layout {
     /// The highest number in frames that the target of a move has got.
     #[prost(uint32, tag = "6")]
     pub last_target: u32,
+    /// The lowest [`Role::epoch_base`] of any partition. Each rewind raises it. It needs level 9.
+    #[prost(uint32, tag = "7")]
+    pub min_epoch: u32,
+    /// The first offset of an added partition, after a rewind that may have lost one with its number. It needs level 9.
+    #[prost(uint64, tag = "8")]
+    pub floor: u64,
 }
 
 /// The keys of one partition.
@@ -236,7 +242,7 @@ impl CollectionEntry {
 
     /// Returns the [`Role::epoch_base`] of the partition of a number.
     pub fn epoch_base(&self, number: u32) -> u32 {
-        self.layout.epoch_bases.get(&number).copied().unwrap_or_default()
+        self.layout.epoch_bases.get(&number).copied().unwrap_or_default().max(self.layout.min_epoch)
     }
 
     /// Returns the place of the partition of a number.

@@ -26,10 +26,10 @@ use crate::{
 /// The most bytes of a step. It may exceed the limit of an entry, since its batch may have filled one by itself.
 const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
 
-/// A recovery [skips](Reshape::Skip) at least this many offsets: a million records per second for more than a day.
+/// The unit of a gap that does not come from the clock: a million records per second for more than a day.
 pub const RECOVERY_GAP: u64 = 100_000_000_000;
-/// The smallest gap that hides lost offsets. A truncated log in a cluster uses it, so that a later recovery still continues after it.
-pub const GAP_MIN: u64 = RECOVERY_GAP / 20;
+/// The smallest run of aborted offsets that counts as a gap. Two rewinds that are a second apart leave this many.
+pub const GAP_MIN: u64 = 1_000_000;
 /// The smallest target of a jump. Older versions cannot read a jump, so skipping to such an offset needs feature level 9.
 pub const JUMP_OFFSET_MIN: u64 = 10_000_000_000_000;
 

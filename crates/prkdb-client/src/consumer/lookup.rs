@@ -150,7 +150,7 @@ impl Asker {
         let mut offsets = Vec::with_capacity(bounds.len());
         for bound in &bounds {
             let offset = self.check_start(&collection, bound, &known)?;
-            skipped += offset - bound.offset;
+            skipped = u64::saturating_add(skipped, offset - bound.offset);
             offsets.push((bound.partition, offset));
         }
         let is_new =

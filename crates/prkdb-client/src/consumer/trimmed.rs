@@ -65,13 +65,13 @@ impl Consumer {
         for bound in bounds? {
             let next = self.cursors.get(bound.partition).map(super::cursors::Cursor::next);
             if let Some(next) = next.filter(|next| *next < bound.log_start) {
-                skipped += bound.log_start - next;
+                skipped = u64::saturating_add(skipped, bound.log_start - next);
                 self.cursors.advance(bound.partition, bound.log_start);
             }
         }
         // An open stream may still have records that a cursor has just skipped.
         self.feeds.restart();
-        self.trimmed.skipped += skipped;
+        self.trimmed.skipped = self.trimmed.skipped.saturating_add(skipped);
         match refusal {
             // The refusal had another reason, and would be repeated.
             Some(refusal) if skipped == 0 => Poll::Ready(Err(refusal)),

@@ -16,7 +16,11 @@ use prkdb_storage::kv::catalog::Catalog;
 use tracing::warn;
 
 use super::{settle::settle, steps::ask};
-use crate::{Node, NodeError, fence::settled_in, outcome::Failure};
+use crate::{
+    Node, NodeError,
+    fence::{next_number, settled_in},
+    outcome::Failure,
+};
 
 /// Stores the fence, before the shards start. The standbys are declared lost, because their logs have the removed entries.
 pub(crate) async fn begin(
@@ -26,7 +30,7 @@ pub(crate) async fn begin(
     standbys: BTreeMap<u64, BTreeSet<u64>>,
 ) -> Result<(), NodeError> {
     let earlier = node.fencing().get();
-    let number = earlier.number.max(settled_in(catalog)) + 1;
+    let number = next_number(earlier.number.max(settled_in(catalog)), node.clock().wall_ms());
     let mut forced = earlier.forced.clone();
     forced.retain(|it| !shards.contains(&it.shard));
     forced.extend(shards.iter().map(|&shard| Forced { shard, number }));

@@ -19,10 +19,10 @@ use crate::{Node, fence::offset_after, outcome::Failure};
 const PARTITIONS_AT_ONCE: usize = 256;
 
 /// Returns the offset at which a partition continues under a fence. It follows from the number of the fence, because the
-/// surviving replica may be empty, or may lack the gap of an earlier recovery. Only a very long partition continues later.
+/// surviving replica may be empty, or may lack the gap of an earlier recovery. A partition that ends beyond it continues later.
 fn next_offset(log_end: u64, fence: u64) -> u64 {
     let usual = offset_after(fence);
-    if log_end == usual { usual } else { usual.max((log_end / RECOVERY_GAP + 2) * RECOVERY_GAP) }
+    if log_end <= usual { usual } else { (log_end / RECOVERY_GAP + 2) * RECOVERY_GAP }
 }
 
 /// Returns the partitions of users' collections in the forced shards.
@@ -54,20 +54,19 @@ pub(super) async fn skip(node: &Node, shard: u32, partitions: Vec<u32>) -> Resul
 mod tests {
     use super::*;
 
+    const FENCE: u64 = 31_536_000_000_123;
+
     #[test]
-    fn a_partition_continues_a_whole_gap_after_its_end() {
-        for log_end in [0, 50, RECOVERY_GAP - 1, RECOVERY_GAP, 7 * RECOVERY_GAP + 1] {
-            assert!(next_offset(log_end, 1) > log_end + RECOVERY_GAP);
+    fn a_partition_continues_at_the_number_of_the_fence_also_if_the_step_is_repeated() {
+        for log_end in [0, 50, 2 * RECOVERY_GAP, FENCE - 1_000_000, FENCE] {
+            assert_eq!(next_offset(log_end, FENCE), FENCE);
         }
     }
 
     #[test]
-    fn an_empty_partition_continues_after_the_offsets_of_all_earlier_recoveries() {
-        let mut log_end = 50;
-        for fence in 1..10 {
-            assert!(next_offset(0, fence) > log_end + RECOVERY_GAP);
-            let repeated = next_offset(next_offset(log_end, fence), fence);
-            log_end = repeated + 1000;
+    fn a_partition_beyond_that_number_continues_a_whole_gap_after_its_end() {
+        for log_end in [FENCE + 1, 2 * FENCE] {
+            assert!(next_offset(log_end, FENCE) > log_end + RECOVERY_GAP);
         }
     }
 }

@@ -16,7 +16,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 
 use super::{refused, waiting};
-use crate::{cluster::lead::eligibility, outcome::Failure, raft::Member};
+use crate::{cluster::lead::eligibility, fence::next_number, outcome::Failure, raft::Member};
 
 #[cfg(test)]
 mod tests;
@@ -318,7 +318,12 @@ impl Survivors {
     }
 
     /// Returns the fence that the survivors need, unless they have it.
-    fn next_fence(&self, lost: &BTreeSet<u64>, actions: &BTreeMap<u32, Action>) -> Option<Fence> {
+    fn next_fence(
+        &self,
+        lost: &BTreeSet<u64>,
+        actions: &BTreeMap<u32, Action>,
+        wall_ms: i64,
+    ) -> Option<Fence> {
         let (latest, settled) = (self.fence(), self.settled());
         let keepers = || self.all().filter(|it| it.state.has_directory);
         let is_fenced = |node: &u64| {
@@ -336,7 +341,7 @@ impl Survivors {
         {
             return None;
         }
-        let number = latest.number.max(settled) + 1;
+        let number = next_number(latest.number.max(settled), wall_ms);
         let mut forced = BTreeMap::<u32, u64>::new();
         let earlier =
             self.all().filter_map(|it| it.state.fence.as_ref()).flat_map(|fence| &fence.forced);
@@ -392,6 +397,7 @@ impl Plan {
         silent: &BTreeMap<u64, String>,
         lost: &BTreeSet<u64>,
         give_up: &[u32],
+        wall_ms: i64,
     ) -> Result<Self, Failure> {
         let (members, fence) = (survivors.members(), survivors.fence());
         if let Some(opening) = survivors.all().find(|it| it.said.is_opening) {
@@ -429,7 +435,7 @@ impl Plan {
         }
         let removed: Vec<u64> = members.into_keys().filter(|id| lost.contains(id)).collect();
         Ok(Self {
-            fence: survivors.next_fence(lost, &actions),
+            fence: survivors.next_fence(lost, &actions, wall_ms),
             is_done: actions.is_empty() && removed.is_empty() && !survivors.is_unsettled(),
             actions,
             removed,

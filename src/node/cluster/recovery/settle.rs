@@ -11,8 +11,9 @@ use prkdb_proto::v1::{
     RecoveryStepReply,
     recovery_step_request::{Plain, Skip, Step},
 };
+use prkdb_storage::kv::catalog::CollectionEntry;
 use prkdb_types::command::PartitionPlace;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::{
     contents::Contents,
@@ -23,7 +24,10 @@ use super::{
 };
 use crate::{
     Node,
-    catalog::{Turn, levels::LEVEL_OF_FENCES},
+    catalog::{
+        Turn,
+        levels::{self, LEVEL_OF_REWINDS},
+    },
     cluster::Cluster,
     fence, groups,
     layout::{Layout, Row},
@@ -41,9 +45,10 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
     if !node.is_recovering() {
         return Ok(Vec::new());
     }
-    // An older release would ignore the fence. If a member has no data yet, the level is raised later.
-    if let Err(failure) = cluster.require_level(&turn, LEVEL_OF_FENCES, "a recovery").await {
-        debug!(%failure, "cannot raise the level of the cluster yet");
+    // The recovery has compared the versions. A member without data would block `require_level`.
+    if !cluster.has_level(LEVEL_OF_REWINDS) {
+        let level = LEVEL_OF_REWINDS.to_string();
+        turn.write(vec![cluster_record(&node.catalog(), levels::PROPERTY, level)]).await?;
     }
     let survey = cluster.survey().await;
     let shards = 1..survey.shards();
@@ -69,6 +74,10 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
     for row in &rows {
         turn.write(vec![row.record()]).await?;
     }
+    for row in node.catalog().live() {
+        turn.write(Vec::from_iter(raised(row, number, forced.contains(&0)).map(|it| it.record())))
+            .await?;
+    }
     changes.iter().for_each(|change| warn!("recovery: {change}"));
     info!(rows = rows.len(), "recovery: the catalogue follows the shards");
     // The catalogue does not store the row of a dropped collection that it has forgotten.
@@ -88,6 +97,21 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
     turn.write(vec![cluster_record(&node.catalog(), fence::SETTLED, number.to_string())]).await?;
     warn!(number, "recovery: it has ended");
     Ok(changes)
+}
+
+/// Returns the row of a user's collection with the leader epochs and the first offset of new partitions that a fence
+/// requires, or `None` if the row has them.
+fn raised(row: &CollectionEntry, fence: u64, is_catalog_forced: bool) -> Option<CollectionEntry> {
+    let mut layout = row.layout.clone();
+    layout.min_epoch = layout.min_epoch.max(fence::min_epoch(fence));
+    if is_catalog_forced {
+        layout.floor = layout.floor.max(fence::offset_after(fence));
+    }
+    (!row.name.is_system() && layout != row.layout).then(|| CollectionEntry {
+        version: row.version + 1,
+        layout,
+        ..row.clone()
+    })
 }
 
 async fn skip_offsets(node: &Arc<Node>, places: Vec<PartitionPlace>) -> Result<(), Failure> {

@@ -71,7 +71,7 @@ impl Catalog {
             if let Ok(Extension { role: Some(role), role_of: Some(partition), lineage, .. }) =
                 Extension::decode(record)
             {
-                catalog.roles.insert(partition, role);
+                catalog.set_role(partition, Some(role));
                 if let Some(lineage) = lineage {
                     catalog.change_lineage(partition, lineage);
                 }

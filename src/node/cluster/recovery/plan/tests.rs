@@ -37,6 +37,7 @@ fn plan(nodes: &[Survivor], lost: &[u64]) -> Result<Plan, Failure> {
         &BTreeMap::new(),
         &lost.iter().copied().collect(),
         &[],
+        1_800_000_000_000,
     )
 }
 
@@ -95,9 +96,12 @@ fn every_member_answers_or_is_named() {
 fn a_fence_is_used_only_when_all_survivors_have_it_and_shuts_out_whom_it_does_not_list() {
     let mut nodes = vec![node(1, (3, 7), FIVE), node(2, (3, 7), FIVE)];
     let first = plan(&nodes, &[3, 4, 5]).unwrap().fence.unwrap();
-    assert_eq!((first.number, first.survivors.len(), first.forced.len()), (1, 2, 1));
+    assert_eq!(
+        (first.number, first.survivors.len(), first.forced.len()),
+        (32_774_400_000_000, 2, 1)
+    );
     nodes[0].state.fence = Some(first.clone());
-    assert_eq!(plan(&nodes, &[3, 4, 5]).unwrap().fence.unwrap().number, 2);
+    assert!(plan(&nodes, &[3, 4, 5]).unwrap().fence.unwrap().number > first.number);
     nodes[1].state.fence = Some(first);
     assert_eq!(plan(&nodes, &[3, 4, 5]).unwrap().fence, None);
     nodes.push(node(3, (9, 9), FIVE));
