@@ -246,11 +246,18 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
             let hint = "the log of the node lists the damaged places; other nodes, the archive or an earlier backup may have the lost records";
             (Critical, "damaged", places(), hint.to_owned())
         }
+        None if handle.is_some_and(|it| it.group.is_truncated()) => {
+            let message = format!(
+                "the log of shard {number} was truncated with prkdb wal: this node does not vote until a leader has sent it the removed entries"
+            );
+            let hint = "start the nodes that are down; if the shard still has no leader, run: prkdb recover --dry-run";
+            (Degraded, "cut_tail", message, hint.to_owned())
+        }
         None if handle.is_some_and(|it| it.group.is_in_doubt() && !it.group.is_alone()) => {
             let message = format!(
                 "an incomplete entry was truncated from the log of shard {number} at startup: this node votes again when a leader or all other voters have responded"
             );
-            let hint = "start the nodes that are down; if one of them is permanently lost, start this node once with --trust-log, or run prkdb recover if you have truncated the log with prkdb wal";
+            let hint = "start the nodes that are down; if one of them is permanently lost, start this node once with --trust-log";
             (Degraded, "cut_tail", message, hint.to_owned())
         }
         None => return None,

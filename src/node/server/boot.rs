@@ -84,7 +84,7 @@ pub(crate) async fn start(
     node.shards().start_all(node, host, opened).await?;
     crate::budget::warn_at_start(node);
     if begins || is_alone {
-        for handle in node.shards().local() {
+        for handle in node.shards().local().filter(|it| !it.group.is_truncated()) {
             handle.group.initialize().await?;
         }
     }

@@ -119,9 +119,6 @@ pub(crate) async fn open_replicas(
     let is_old_copy = retire_old_copies(node, &others, &mut replicas).await?;
     // The copy may be from the time when the node was alone.
     check_losses(node, if is_old_copy { &others } else { members }, &mut replicas).await?;
-    if votes {
-        truncated::check_memberships(node, replicas.sound())?;
-    }
     let opened = files::on_site(node, directory, |site| replicas.begin_repairs(site)).await?;
     Ok((opened, role == Some(Role::Begin)))
 }

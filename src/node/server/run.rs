@@ -243,14 +243,14 @@ pub(crate) async fn boot(
     if role.is_none() {
         cluster::check_peers(node).await?;
     }
-    let (opened, begins) = open::open_replicas(node, &directory, role).await?;
+    let (mut opened, begins) = open::open_replicas(node, &directory, role).await?;
     if begins {
         node.cluster().note_bootstrap();
     }
     let membership = opened.first().and_then(|metadata| metadata.log.shard.applied().1);
     let is_restored = membership
         .is_some_and(|(_, bytes)| prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()));
-    let recovers = Box::pin(truncated::begin_recovery(node, &opened)).await?;
+    let recovers = Box::pin(truncated::begin_recovery(node, &mut opened)).await?;
     // Only now, because the fence of that recovery may need the space.
     if let Err(error) = directory.begin_ballast(node.disk()) {
         warn!(%error, "no space to create the disk reserve");
@@ -270,7 +270,6 @@ pub(crate) async fn boot(
     {
         warn!(%failure, "cannot compare the committed offsets with the restored partitions: see prkdb consumer lag");
     }
-    Box::pin(truncated::protect_offsets(node)).await;
     // A replica applies only the entries that it has synced.
     let has_entries = |shard: &prkdb_storage::Shard| shard.applied().0.is_some();
     if node.shards().local().all(|it| it.dir.id().is_some() || has_entries(&it.shard))

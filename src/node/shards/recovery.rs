@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use prkdb_storage::{
     JudgedShard, Shard, ShardOptions, StorageError,
+    bug::bug,
     clock::{Clock, Rng},
     dir::{Note, ReplicaDir},
     disk::Disk,
@@ -145,8 +146,12 @@ impl Site<'_> {
         } else if log.cuts_tail() {
             dir.write(disk, Note::CutTail, "")?;
         }
-        let cut_tail = was_cut && !self.trusts_log;
-        let cut_tail = cut_tail.then(|| CutTail { disk: Arc::clone(&self.disk), dir: dir.clone() });
+        let is_truncated = dir.has(disk, Note::Truncated)? && !bug!(TruncatedReplicaVotes);
+        let cut_tail = (is_truncated || (was_cut && !self.trusts_log)).then(|| CutTail {
+            disk: Arc::clone(&self.disk),
+            dir: dir.clone(),
+            is_truncated,
+        });
         let (log, recovery) = log.settle().map_err(|source| NodeError::Shard { shard, source })?;
         let took = took + self.clock.monotonic().saturating_sub(started);
         Ok(Found {

@@ -157,6 +157,7 @@ fn look(node: &Node) -> State {
         membership: handle.group.membership(),
         leads: handle.leads_group(),
         abstains: handle.group.abstains()
+            || handle.group.is_truncated()
             || (handle.group.is_in_doubt() && !handle.group.is_alone()),
         is_damaged: handle.is_damaged(),
         is_filling: node.cluster().repairs.is_filling(&handle),

@@ -31,6 +31,7 @@ impl Group {
         let reasons = [
             (self.is_drained(), "the node is drained"),
             (self.is_damaged(), "its log is damaged"),
+            (self.is_truncated(), "its log was truncated"),
             (self.is_in_doubt(), "an incomplete entry was truncated from its log"),
             (self.abstains(), "it has not caught up since a recovery"),
         ];

@@ -7,6 +7,9 @@
 //! - So is the latest of the last entries of all other voters, because a committed entry is on more than one replica.
 //!
 //! Until its own log reaches the floor, the replica does not campaign, and votes only for a log that does.
+//!
+//! An operator can *truncate* the same entries on several replicas. So a truncated replica accepts only a leader's floor, and
+//! does not vote at all before it has reached it. Without a leader, it waits for a recovery.
 
 use std::sync::{Arc, Mutex};
 
@@ -41,6 +44,8 @@ const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 pub(crate) struct CutTail {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: ReplicaDir,
+    /// An operator has truncated the log, and no recovery covers that yet.
+    pub(crate) is_truncated: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -100,7 +105,11 @@ impl Doubt {
     /// Keeps the lower of two floors, since a leader's log grows; returns it.
     fn lower(&self, found: Option<Floor>) -> Option<Floor> {
         let mut state = lock(&self.state);
-        let known = if let State::Below(floor) = &*state { Some(floor.clone()) } else { None };
+        let known = match &*state {
+            State::Whole => return None,
+            State::NoFloor => None,
+            State::Below(floor) => Some(floor.clone()),
+        };
         let lowest = known.into_iter().chain(found).min_by_key(|floor| floor.last)?;
         *state = State::Below(lowest.clone());
         Some(lowest)
@@ -113,6 +122,11 @@ impl Group {
         !matches!(*lock(&self.doubt.state), State::Whole)
     }
 
+    /// Returns whether an operator has truncated the log, and the replica waits for a leader or a recovery.
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.options.cut_tail.as_ref().is_some_and(|it| it.is_truncated) && self.is_in_doubt()
+    }
+
     /// Answers a candidate, or says what the answer would be.
     pub(super) async fn answer_candidate(
         &self,
@@ -120,7 +134,9 @@ impl Group {
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, String> {
         let last_term = asked.last_log_id.map_or(0, |last| from_log_id(&last).term);
-        let is_admitted = self.doubt.admits(&asked) && !self.is_before_recovery(last_term);
+        let is_admitted = self.doubt.admits(&asked)
+            && !self.is_truncated()
+            && !self.is_before_recovery(last_term);
         let answered = if is_admitted && !is_pre_vote {
             self.raft.vote(asked).await
         } else {
@@ -133,9 +149,15 @@ impl Group {
 
     /// Returns once the log has everything that this replica can have acknowledged, and removes the note.
     pub(super) async fn settle_cut_tail(&self) {
-        let Some(CutTail { disk, dir }) = &self.options.cut_tail else { return };
         loop {
-            let floor = self.doubt.lower(self.find_floor().await);
+            let found = if self.is_truncated() {
+                self.floor_of_leader().await
+            } else if self.is_in_doubt() {
+                self.find_floor().await
+            } else {
+                return;
+            };
+            let floor = self.doubt.lower(found);
             let last = self.shard.log_state().last.map(to_log_id);
             if floor.is_some_and(|floor| last >= floor.last) {
                 break;
@@ -147,15 +169,31 @@ impl Group {
             let Ok(mark) = self.shard.mark() else { return };
             let Ok(()) = self.installer.flusher.synced(mark).await else { return };
         }
-        *lock(&self.doubt.state) = State::Whole;
-        self.update_candidacy();
-        let shard = self.options.shard;
         if !self.is_alone() {
+            let shard = self.options.shard;
             info!(shard, "nothing is missing from the log that was cut: the replica votes again");
         }
-        if let Err(error) = dir.erase(disk.as_ref(), Note::CutTail) {
-            warn!(shard, %error, "the next start will ask the other nodes again");
+        self.end_doubt();
+    }
+
+    /// Lets the replica vote again, and removes its notes.
+    pub(super) fn end_doubt(&self) {
+        let Some(CutTail { disk, dir, is_truncated }) = &self.options.cut_tail else { return };
+        *lock(&self.doubt.state) = State::Whole;
+        self.update_candidacy();
+        let mut notes = is_truncated.then_some(Note::Truncated).into_iter().chain([Note::CutTail]);
+        if let Err(error) = notes.try_for_each(|note| dir.erase(disk.as_ref(), note)) {
+            warn!(shard = self.options.shard, %error, "the next start will ask the other nodes again");
         }
+    }
+
+    async fn floor_of_leader(&self) -> Option<Floor> {
+        let (leader, member) = self.leader().filter(|(id, _)| *id != self.replica())?;
+        // The truncation may have removed this replica's vote, so its term does not reveal a deposed leader.
+        self.read_barrier().await.ok()?;
+        let VoteResponse { vote, last_log_id, .. } = (self.doubt.ask)(leader, member).await?;
+        (vote.committed && vote.leader_id.voted_for == leader)
+            .then_some(Floor { last: last_log_id, term: vote.leader_id.term })
     }
 
     async fn find_floor(&self) -> Option<Floor> {

@@ -89,6 +89,10 @@ impl Group {
             dir.write(disk.as_ref(), Note::Recovery, &term.to_string())
         };
         off_runtime("recover", store).await.map_err(failed)?.map_err(failed)?;
+        if self.is_truncated() {
+            // The fence records the loss, and the replica abstains until it has the recovery's entry.
+            self.end_doubt();
+        }
         info!(shard = self.options.shard, term, "recovery: a replica has voted");
         Ok(())
     }
