@@ -40,6 +40,7 @@ struct Name {
 #[derive(Debug, Default)]
 pub(super) struct Names {
     by_partition: BTreeMap<u32, Name>,
+    by_collection: BTreeMap<u32, String>,
 }
 
 impl Names {
@@ -81,6 +82,7 @@ impl Names {
     }
 
     fn put(&mut self, put: &CollectionPut) {
+        self.by_collection.insert(put.collection, put.name.clone());
         for place in &put.partitions {
             let name =
                 Name { collection: put.name.clone(), number: place.number, shard: place.shard };
@@ -91,6 +93,11 @@ impl Names {
     /// Returns the collection of a partition, and its number there.
     pub(super) fn of(&self, partition: u32) -> Option<(&str, u32)> {
         self.by_partition.get(&partition).map(|name| (name.collection.as_str(), name.number))
+    }
+
+    /// Returns the last name of a collection, or else its ID.
+    pub(super) fn of_collection(&self, id: u32) -> String {
+        self.by_collection.get(&id).map_or_else(|| format!("ID {id}"), |name| format!("'{name}'"))
     }
 
     /// Returns the shards with partitions of collections, including dropped ones, in order.

@@ -1,6 +1,7 @@
 //! `prkdb wal repair`: cuts off damaged logs after the last readable entry.
 
 use std::{
+    collections::BTreeSet,
     fmt::Write as _,
     io,
     path::{Path, PathBuf},
@@ -9,6 +10,7 @@ use std::{
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_storage::{
     clock::{Clock as _, SystemClock},
+    dir::Kind,
     disk::{Disk as _, RealDisk},
     log::inspect::{self, CutPlan, Damage, Depth, LogReport},
 };
@@ -26,10 +28,6 @@ use crate::support::{
     session::Session,
     stderr::Stderr,
 };
-
-/// Warning for replicas that have lost a part of their log.
-pub(super) const FORGETS: &str = "a truncated log loses acknowledged writes. If the shard has other replicas, this replica does not vote \
-     until it has caught up with them; otherwise, its partitions continue after a gap in their offsets";
 
 /// A log, and the plan for cutting it if it is damaged.
 struct Log {
@@ -80,6 +78,13 @@ pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
     let lost: u64 =
         logs.iter().filter_map(Log::damage).map(|damage| damage.following.records).sum();
     print_plan(session.stderr, &logs);
+    let changed = logs.iter().filter_map(Log::damage).flat_map(|it| &it.following.collections);
+    warn_of_losses(session.stderr, &place, &changed.copied().collect());
+    if args.to.is_some() && place.dir().identity().kind == Kind::Node {
+        session.stderr.notice(
+            "to try the copy, start it with --archive none; otherwise it takes over the archive of the original",
+        );
+    }
     let records = messages::count(
         lost,
         "record that can still be read is",
@@ -182,7 +187,26 @@ fn print_plan(stderr: Stderr, logs: &[Log]) {
             stderr.notice(&format!("  {} {what}", messages::file(path)));
         }
     }
-    stderr.warning(FORGETS);
+}
+
+/// Warns of the effects of a truncation. `changed` has the collections with a command in a removed entry.
+pub(super) fn warn_of_losses(stderr: Stderr, place: &OpenDirectory, changed: &BTreeSet<u32>) {
+    let effect = if place.dir().identity().kind == Kind::Node {
+        "A single node continues after a gap in its offsets. In a cluster, this replica does not vote until it has caught \
+         up, so a shard without a quorum of intact replicas needs prkdb recover"
+    } else {
+        "New writes will reuse their offsets, versions and revisions, so discard those that the program stores elsewhere"
+    };
+    stderr.warning(&format!("a truncated log loses acknowledged writes. {effect}"));
+    if !changed.is_empty() {
+        let names = Names::read(place);
+        let names: Vec<String> = changed.iter().map(|id| names.of_collection(*id)).collect();
+        stderr.warning(&format!(
+            "the removed entries change these collections, which may lose settings, or all records of a partition that has \
+             moved: {}",
+            names.join(", ")
+        ));
+    }
 }
 
 /// Describes the last remaining entry, and what is lost after it.

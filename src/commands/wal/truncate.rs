@@ -16,7 +16,7 @@ use super::{
     dump, messages,
     names::{METADATA_SHARD, Names},
     open_directory::{OpenDirectory, of_log},
-    repair::{FORGETS, check_catalogue, check_history},
+    repair::{check_catalogue, check_history, warn_of_losses},
 };
 use crate::support::{output::Object, session::Session};
 
@@ -27,6 +27,8 @@ struct Search {
     found: Option<(u64, u64)>,
     /// Number of records of the entries after it, by index.
     later: BTreeMap<u64, u64>,
+    /// The index of each such entry that changes a collection, with the ID of that collection.
+    changed: Vec<(u64, u32)>,
 }
 
 impl Search {
@@ -38,12 +40,15 @@ impl Search {
                     self.found = Some((visited.segment, visited.end));
                 } else if index > self.after {
                     self.later.insert(index, inspect::records(visited.item));
+                    let changed = inspect::changed_collections(visited.item);
+                    self.changed.extend(changed.into_iter().map(|id| (index, id)));
                 }
             }
             // Entries that an earlier truncation removed may have been written again at another place.
             Item::Control(Control::Truncate(kept)) => {
                 let first_gone = kept.map_or(0, |kept| kept.index + 1);
                 self.later.split_off(&first_gone);
+                self.changed.retain(|(index, _)| *index < first_gone);
                 if self.after >= first_gone {
                     self.found = None;
                 }
@@ -60,7 +65,8 @@ impl Search {
 pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     let place = OpenDirectory::change(session, &args.data_dir)?;
     place.shards(Some(args.shard))?;
-    let mut search = Search { after: args.after, found: None, later: BTreeMap::new() };
+    let mut search =
+        Search { after: args.after, found: None, later: BTreeMap::new(), changed: Vec::new() };
     let walked = place.walk(args.shard, |visited| {
         search.take(visited);
         ControlFlow::Continue(())
@@ -96,7 +102,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         let what = kept.map_or("is set aside".to_owned(), |len| format!("is cut to {len} bytes"));
         session.stderr.notice(&format!("{} {what}", messages::file(path)));
     }
-    session.stderr.warning(FORGETS);
+    warn_of_losses(session.stderr, &place, &search.changed.iter().map(|(_, id)| *id).collect());
     let entries = messages::count(search.later.len() as u64, "entry", "entries");
     let lost = messages::count(records, "record", "records");
     session.confirmation.destructive(&format!(

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{report::Following, tally::records};
+use super::{
+    report::Following,
+    tally::{changed_collections, records},
+};
 use crate::{
     StorageError,
     log::{
@@ -20,6 +23,7 @@ const FIRST_BYTE: u8 = b'P';
 #[derive(Debug, Default)]
 pub(super) struct Search {
     found: Vec<Found>,
+    collections: BTreeSet<u32>,
     /// A copy that recovery made has the LSN of its original.
     seen: BTreeSet<Lsn>,
     /// The highest committed index that any of them states.
@@ -76,6 +80,7 @@ impl Search {
         if header.lsn > after && self.seen.insert(header.lsn) {
             let index = (!header.kind.is_control()).then_some(header.index);
             self.found.push(Found { index, records: records(&item) });
+            self.collections.extend(changed_collections(&item));
         }
         header.total_bytes()
     }
@@ -89,6 +94,7 @@ impl Search {
             records: self.found.iter().map(|found| found.records).sum(),
             committed_records: self.found.iter().filter(is_committed).map(|f| f.records).sum(),
             last_index: self.found.iter().filter_map(|found| found.index).max(),
+            collections: self.collections.clone(),
         }
     }
 }

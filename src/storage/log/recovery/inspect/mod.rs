@@ -33,5 +33,5 @@ pub use report::{
     Damage, Depth, Following, LogOwner, LogReport, Problem, SegmentReport, SegmentState, Torn,
     Visited,
 };
-pub use tally::records;
+pub use tally::{changed_collections, records};
 pub use verdict::{inspect, verify};

@@ -155,7 +155,7 @@ pub struct Damage {
 }
 
 /// Entries that verify by themselves after the end of what can be read in order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Following {
     /// Entries of all kinds.
     pub entries: u64,
@@ -165,6 +165,8 @@ pub struct Following {
     pub committed_records: u64,
     /// The largest index of the replicated ones.
     pub last_index: Option<u64>,
+    /// The IDs of the collections that they [change](super::changed_collections).
+    pub collections: std::collections::BTreeSet<u32>,
 }
 
 /// Bytes after the last entry that were never acknowledged.

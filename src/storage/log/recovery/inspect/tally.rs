@@ -2,18 +2,39 @@
 
 use std::path::{Path, PathBuf};
 
-use prkdb_types::DecompressLimit;
+use prkdb_types::{DecompressLimit, ShardCommand, command::ShardChange};
 
 use super::report::{SegmentReport, SegmentState, Visited};
 use crate::{
     StorageError,
     disk::{Access, Disk},
-    kv::state::DECOMPRESSED_BYTES_MAX,
+    kv::{catalog::CONTROL_PARTITION, state::DECOMPRESSED_BYTES_MAX},
     log::{
         entry::{Entry, Item, Payload},
         segment::parse_file_name,
     },
 };
+
+/// Returns the IDs of the collections whose rows or partitions an entry creates or changes.
+pub fn changed_collections(item: &Item) -> Vec<u32> {
+    let Item::Entry(Entry { payload: Payload::Normal(write), is_void: false, .. }) = item else {
+        return Vec::new();
+    };
+    let mut collections = Vec::new();
+    for frame in write.frames.iter().filter(|frame| frame.partition == CONTROL_PARTITION) {
+        let Ok(records) = frame.batch.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX)) else {
+            continue;
+        };
+        collections.extend(records.iter().filter_map(|record| {
+            match ShardCommand::parse_record(record.ok()?.value?).ok()?.change? {
+                ShardChange::CollectionPut(put) => Some(put.collection),
+                ShardChange::PartitionPut(put) => Some(put.collection),
+                ShardChange::PartitionDrop(_) | ShardChange::Trim(_) => None,
+            }
+        }));
+    }
+    collections
+}
 
 /// Counts for the report of a segment.
 #[derive(Default)]
