@@ -95,6 +95,12 @@ impl Fencing {
         self.number.load(Ordering::Acquire)
     }
 
+    /// Returns whether the cluster has had no recovery since it was created or restored.
+    pub(crate) fn is_initial(&self) -> bool {
+        let fence = self.get();
+        fence.number == fence.restored
+    }
+
     /// Returns whether the node has read its fence, or chosen one for a new directory.
     pub(crate) fn is_open(&self) -> bool {
         self.own.load().pass.cluster != 0

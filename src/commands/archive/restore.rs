@@ -26,7 +26,7 @@ use crate::{
     backup::{
         collection,
         contents::Contents,
-        directory::{self, Guard},
+        directory::{self, Guard, NewNode},
     },
     support::{
         load::progress::Progress,
@@ -40,7 +40,7 @@ use crate::{
 /// Arguments of `archive restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
-    prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored\n  \
+    prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored --offset-gap\n  \
     prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored --at 2027-01-04T14:03:00Z --dry-run\n  \
     prkdb archive restore file:///var/lib/prkdb-archive --collection orders --as orders-before --at -10m")]
 pub(super) struct Args {
@@ -65,6 +65,9 @@ pub(super) struct Args {
     /// Name of the restored collection [default: its original name]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
     new_name: Option<String>,
+    /// Continue all partitions after a gap, so that no offset or version is reused. Use it to replace a lost cluster
+    #[arg(long, conflicts_with = "collection")]
+    offset_gap: bool,
     /// ID of the node that will use the directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
@@ -94,12 +97,14 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let chosen = choose(session, &args.source, wanted).await?;
     let mut new = None;
     if !args.dry_run {
-        let (id, contents) = chosen.restore(session, dir, args.node_id).await?;
+        let node = NewNode { node_id: args.node_id, has_gap: args.offset_gap };
+        let (id, contents) = chosen.restore(session, dir, node).await?;
         directory::announce(session, ("point", chosen.plan.point.clock_ms()), &contents);
         new = Some(id);
     } else if let Err(Stop::Failed(failure)) = chosen.check_space(dir) {
         session.stderr.warning(&failure.message());
     }
+    directory::explain_options(session, "point", args.offset_gap, args.new_name.as_deref());
     let (mut document, point) = chosen.describe(session, "prkdb.archive-restore/1");
     document
         .add("data_dir", dir.display().to_string())
@@ -122,8 +127,9 @@ async fn copy_collection(
     chosen: &Chosen,
     (name, target): (&str, &str),
 ) -> Result {
+    let node = NewNode { node_id: 1, has_gap: false };
     let fill =
-        async |session: &Session, dir: &Path| chosen.restore(session, dir, 1).await.map(drop);
+        async |session: &Session, dir: &Path| chosen.restore(session, dir, node).await.map(drop);
     let records = collection::restore(session, (name, target), "point", fill).await?;
     let (mut document, point) = chosen.describe(session, "prkdb.archive-restore-collection/1");
     document.add("collection", target).add("records", records);
@@ -179,7 +185,7 @@ impl Chosen {
         &self,
         session: &Session,
         dir: &Path,
-        node_id: u64,
+        node: NewNode,
     ) -> Result<(ClusterId, Contents)> {
         self.check_space(dir)?;
         let (guard, progress) =
@@ -190,7 +196,7 @@ impl Chosen {
         let _stops_when_dropped = stop.clone().drop_guard();
         let work = move || {
             let mut built = Ok(Contents::default());
-            let new = directory::create(&dir, node_id, &is_stopped, |data_dir, cluster| {
+            let new = directory::create(&dir, node, &is_stopped, |data_dir, cluster| {
                 let restore = Restore {
                     runtime,
                     folder: &folder,

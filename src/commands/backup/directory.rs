@@ -83,10 +83,18 @@ pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::io(format_args!("{what} {}", path.display()), error)
 }
 
+/// The options of a new data directory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewNode {
+    pub(crate) node_id: u64,
+    /// `--offset-gap`.
+    pub(crate) has_gap: bool,
+}
+
 /// Creates the directory of a node. `fill` writes and syncs its shards, and gets the id of the new cluster.
 pub(crate) fn create(
     dir: &Path,
-    node_id: u64,
+    NewNode { node_id, has_gap }: NewNode,
     is_stopped: &AtomicBool,
     fill: impl FnOnce(&Path, ClusterId) -> Result,
 ) -> Result<ClusterId> {
@@ -107,7 +115,9 @@ pub(crate) fn create(
     let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     let new = data.identity().cluster_id;
     fill(&place, new)?;
-    mark_if_complete(&place).map_err(|error| Failure::of(error.code(), error.to_string()))?;
+    mark_if_complete(&place)
+        .and_then(|()| ReplicaDir::set_need_gap(&RealDisk, &place, has_gap))
+        .map_err(|error| Failure::of(error.code(), error.to_string()))?;
     drop(data);
     if is_stopped.load(Ordering::Relaxed) {
         return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
@@ -138,15 +148,36 @@ fn move_into(scratch: &Scratch, dir: &Path) -> Result {
     Ok(move_one(IDENTITY)?)
 }
 
+/// Describes the offsets of the restored cluster, and warns if `--as` is ignored.
+pub(crate) fn explain_options(
+    session: &Session,
+    source: &str,
+    has_gap: bool,
+    new_name: Option<&str>,
+) {
+    if new_name.is_some() {
+        session
+            .stderr
+            .warning("--as has no effect without --collection: all collections keep their names");
+    }
+    if has_gap {
+        session.stderr.notice(
+            "at its first start, the node makes all partitions continue after a gap in their offsets. Start it with a \
+             correct clock, and with this version of prkdb on every node",
+        );
+    } else {
+        session.stderr.warning(&format!(
+            "new records will reuse the offsets and versions that were assigned after the time of the {source}, so \
+             consumers of the original cluster would skip records without an error. To replace that cluster, restore with --offset-gap",
+        ));
+    }
+}
+
 /// Says which rights return, what the restored node will remove by itself, and how the cluster gets its shape back.
 pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), contents: &Contents) {
     session.stderr.notice(&format!(
         "users, roles, passwords and tokens are restored as of the time of the {source}, so anything that was \
          revoked since is valid again. If the cluster has users, check them with: prkdb user list; prkdb token list",
-    ));
-    session.stderr.warning(&format!(
-        "new records will reuse the offsets and versions that were assigned after the time of the {source}. Restart all \
-         consumers, and reset the offsets that applications store outside PrkDB; otherwise they skip records without an error",
     ));
     let age_s =
         SystemClock::default().wall_ms().saturating_sub(time_ms).max(0).cast_unsigned() / 1000;

@@ -17,7 +17,7 @@ use super::{
     archive::{self, Archive, Fault},
     collection,
     contents::Contents,
-    directory::{self, Guard, announce, check_unused, failed, nearest},
+    directory::{self, Guard, NewNode, announce, check_unused, failed, nearest},
     inspect::{checked_in, failure, open},
     records::Records,
 };
@@ -41,7 +41,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Arguments of `backup restore`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb backup restore nightly.backup --data-dir ./restored\n  \
+    after_help = "Examples:\n  prkdb backup restore nightly.backup --data-dir ./restored --offset-gap\n  \
     prkdb backup restore nightly.backup --data-dir ./restored --node-id 2 --dry-run\n  \
     prkdb backup restore nightly.backup --collection flights --as flights-restored"
 )]
@@ -63,6 +63,9 @@ pub(super) struct RestoreArgs {
     /// Name of the restored collection [default: its original name]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
     new_name: Option<String>,
+    /// Continue all partitions after a gap, so that no offset or version is reused. Use it to replace a lost cluster
+    #[arg(long, conflicts_with = "collection")]
+    offset_gap: bool,
     /// ID of the node that will use the directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
@@ -117,6 +120,7 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     let (archive, contents, new) =
         restored(session, args, args.data_dir.as_deref().unwrap_or(Path::new(""))).await?;
     let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
+    directory::explain_options(session, "backup", args.offset_gap, args.new_name.as_deref());
     announce(session, ("backup", archive.about.created_ms), &contents);
     report(session, args, &archive, new, bytes)
 }
@@ -150,7 +154,8 @@ async fn restored(
                 let fill = |place: &Path, new: ClusterId| {
                     extract((&arguments.file, &file), place, (old, new.0), watched())
                 };
-                Some(directory::create(dir, arguments.node_id, &is_stopped, fill)?)
+                let node = NewNode { node_id: arguments.node_id, has_gap: arguments.offset_gap };
+                Some(directory::create(dir, node, &is_stopped, fill)?)
             };
             Ok((archive, records.finish(), new))
         });

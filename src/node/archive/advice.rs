@@ -26,7 +26,7 @@ pub(crate) async fn advice_for_recovery(node: &Node) -> Option<String> {
     Some(match newest.await {
         Some(time) => format!(
             "the newest restore point of the archive is from {time}, and may have writes that this recovery loses. \
-             To restore it: prkdb archive restore {url} --cluster {cluster} --at {time} --data-dir DIR"
+             To restore it: prkdb archive restore {url} --cluster {cluster} --at {time} --data-dir DIR --offset-gap"
         ),
         None => format!(
             "the archive may have writes that this recovery loses. To see its restore points: prkdb archive list {url}"

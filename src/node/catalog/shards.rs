@@ -155,7 +155,14 @@ pub(crate) async fn write_commands(
 /// in which clients still hold offsets.
 fn first_offset(node: &Node, row: &CollectionEntry) -> u64 {
     let loss = node.last_loss(|shard| shard == 0);
-    if row.name.is_system() { 0 } else { row.layout.floor.max(fence::offset_after(loss)) }
+    if row.name.is_system() {
+        0
+    } else if loss == node.fencing().get().restored {
+        // Scripts expect a collection that is created after a restore to start at 0.
+        row.layout.floor
+    } else {
+        row.layout.floor.max(fence::offset_after(loss))
+    }
 }
 
 /// Returns the collection in which a command creates an empty partition. A partition that comes from a split or a move does not

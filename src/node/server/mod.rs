@@ -16,6 +16,7 @@ mod machine;
 pub(crate) mod open;
 mod readiness;
 mod response;
+mod restored;
 mod run;
 mod signals;
 mod sync_time;

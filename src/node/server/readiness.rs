@@ -111,7 +111,7 @@ fn missing(node: &Node) -> Option<String> {
         let number = handle.number;
         let replicas = handle.replicas();
         // After a recovery, one replica votes alone for a while.
-        if begins(&handle) && node.fencing().number() == 0 {
+        if begins(&handle) && node.fencing().is_initial() {
             let is_full = voters(&handle) >= cluster::VOTERS_MAX;
             let is_there = |id: u64| {
                 let mut all = replicas.iter().filter(|replica| replica.member.node_id == id);

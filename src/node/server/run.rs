@@ -15,7 +15,7 @@ use super::{
     boot::{self, Booted},
     directory,
     listeners::{Listeners, Serving, Sockets},
-    machine, open, readiness,
+    machine, open, readiness, restored,
     signals::{Reload, Signals, dump_on_signal, exit_at_once, listen, reload_on_signal},
     truncated,
 };
@@ -250,12 +250,14 @@ pub(crate) async fn boot(
     let membership = opened.first().and_then(|metadata| metadata.log.shard.applied().1);
     let is_restored = membership
         .is_some_and(|(_, bytes)| prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()));
-    let recovers = Box::pin(truncated::begin_recovery(node, &mut opened)).await?;
+    let mut recovers = Box::pin(restored::begin_recovery(node, &opened)).await?;
+    recovers |= Box::pin(truncated::begin_recovery(node, &mut opened)).await?;
     // Only now, because the fence of that recovery may need the space.
     if let Err(error) = directory.begin_ballast(node.disk()) {
         warn!(%error, "no space to create the disk reserve");
     }
-    let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
+    let booted =
+        boot::start(node, &directory, opened, begins || recovers, consensus, fatal).await?;
     tokio::spawn(catalog::keep(Arc::clone(node)));
     if recovers {
         truncated::finish_recovery(node).await?;

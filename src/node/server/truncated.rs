@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::{
     Node, NodeError,
-    cluster::recovery::alone,
+    cluster::recovery::alone::{self, Rewind},
     raft::membership_from_bytes,
     shards::recovery::{Found, Open},
 };
@@ -63,7 +63,8 @@ pub(super) async fn begin_recovery(
                 .to_owned(),
         });
     }
-    alone::begin(node, &metadata.log.shard.catalog(), &shards, standbys).await?;
+    alone::begin(node, &metadata.log.shard.catalog(), &shards, Rewind::Truncation { standbys })
+        .await?;
     // The notes stay until the recovery has ended, so that a start after a crash repeats it.
     for cut_tail in replicas.iter_mut().filter_map(|found| found.log.cut_tail.as_mut()) {
         cut_tail.is_truncated = false;
@@ -72,7 +73,7 @@ pub(super) async fn begin_recovery(
 }
 
 /// Returns the replicas of each standby or learner; `None` if the cluster has other voters, or a replica is being rebuilt.
-fn standbys_of_only_voter(
+pub(super) fn standbys_of_only_voter(
     node: &Node,
     replicas: &[Found<Open>],
 ) -> Option<BTreeMap<u64, BTreeSet<u64>>> {
@@ -96,10 +97,10 @@ fn standbys_of_only_voter(
     Some(standbys)
 }
 
-/// Finishes the recovery that [`begin_recovery`] has begun. Until then, the node is not ready.
+/// Finishes the recovery after a truncation or a restore. Until then, the node is not ready.
 pub(super) async fn finish_recovery(node: &Arc<Node>) -> Result<(), NodeError> {
     while let Err(failure) = Box::pin(alone::finish(node)).await {
-        node.waits(format!("recovering from a truncated log: {failure}"));
+        node.waits(format!("writing the gap in the offsets: {failure}"));
         sleep(RETRY_PAUSE).await;
     }
     for handle in node.shards().local() {

@@ -78,7 +78,7 @@ fn judge(dir: &Path, logs: &[CheckedLog]) -> Result {
     }
     let message = format!("{}: damaged at {count} places; a node serves the rest", dir.display());
     Err(Failure::of(ErrorCode::Corrupt, message)
-        .hint("an earlier backup may have them: prkdb backup restore FILE --data-dir DIR")
+        .hint("an earlier backup may have them: prkdb backup restore FILE --data-dir DIR --offset-gap")
         .into())
 }
 

@@ -6634,6 +6634,43 @@ pub mod reshape_request {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Fence {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub survivors: ::prost::alloc::vec::Vec<fence::Survivor>,
+    #[prost(message, repeated, tag = "3")]
+    pub lost: ::prost::alloc::vec::Vec<fence::Lost>,
+    #[prost(message, repeated, tag = "4")]
+    pub forced: ::prost::alloc::vec::Vec<fence::Forced>,
+}
+/// Nested message and enum types in `Fence`.
+pub mod fence {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Survivor {
+        #[prost(uint64, tag = "1")]
+        pub node: u64,
+        #[prost(string, tag = "2")]
+        pub address: ::prost::alloc::string::String,
+        #[prost(uint64, tag = "3")]
+        pub incarnation: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Lost {
+        #[prost(uint64, tag = "1")]
+        pub node: u64,
+        #[prost(uint64, repeated, tag = "2")]
+        pub replicas: ::prost::alloc::vec::Vec<u64>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Forced {
+        #[prost(uint32, tag = "1")]
+        pub shard: u32,
+        #[prost(uint64, tag = "2")]
+        pub number: u64,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecoveryStepRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster_id: ::prost::bytes::Bytes,
@@ -6693,7 +6730,7 @@ pub mod recovery_step_request {
         #[prost(message, tag = "5")]
         Probe(Probe),
         #[prost(message, tag = "6")]
-        SetFence(crate::v1::Fence),
+        SetFence(super::Fence),
         #[prost(message, tag = "7")]
         Begin(Plain),
         #[prost(message, tag = "8")]
@@ -6734,7 +6771,7 @@ pub mod recovery_step_reply {
         #[prost(message, optional, tag = "1")]
         pub from: ::core::option::Option<super::Introduction>,
         #[prost(message, optional, tag = "2")]
-        pub fence: ::core::option::Option<crate::v1::Fence>,
+        pub fence: ::core::option::Option<super::Fence>,
         #[prost(uint64, tag = "3")]
         pub settled: u64,
         #[prost(message, repeated, tag = "4")]

@@ -193,6 +193,10 @@ impl Cluster<'_> {
         // A deposed leader has an outdated list of members.
         metadata.read_barrier().await?;
         self.node.check_leads(0)?;
+        if self.node.is_recovering() && self.node.fencing().is_initial() {
+            // A restored node writes its gaps alone.
+            return Err(crate::fence::recovering());
+        }
         let from = asks.from.clone().unwrap_or_default();
         let id = from.node_id;
         self.check_compatible(&from)?;

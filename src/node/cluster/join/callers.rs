@@ -116,7 +116,7 @@ impl Cluster<'_> {
         let last = lock(&self.callers.last).clone();
         let (id, address, _) = last.filter(|(.., at)| at.elapsed() < SILENCE_TIME)?;
         Some(format!(
-            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node; to run a separate cluster here, stop that node"
+            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node with --offset-gap; to run a separate cluster here, stop that node"
         ))
     }
 

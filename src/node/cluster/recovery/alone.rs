@@ -1,4 +1,4 @@
-//! The recovery that the only voter of a cluster runs at its start, after an operator has truncated some of its logs.
+//! The recovery that the only voter of a cluster runs at its start, after a truncation or a restore.
 //!
 //! Those shards have gone back in time like shards that were recovered without a quorum, but they do not need an election.
 
@@ -22,12 +22,21 @@ use crate::{
     outcome::Failure,
 };
 
-/// Stores the fence, before the shards start. The standbys are declared lost, because their logs have the removed entries.
+/// The reason why shards have gone back in time.
+pub(crate) enum Rewind {
+    /// The standbys, with their replicas, are declared lost, because their logs have the removed entries.
+    Truncation {
+        standbys: BTreeMap<u64, BTreeSet<u64>>,
+    },
+    Restore,
+}
+
+/// Stores the fence, before the shards start.
 pub(crate) async fn begin(
     node: &Arc<Node>,
     catalog: &Catalog,
     shards: &BTreeSet<u32>,
-    standbys: BTreeMap<u64, BTreeSet<u64>>,
+    rewind: Rewind,
 ) -> Result<(), NodeError> {
     let earlier = node.fencing().get();
     let number = next_number(earlier.number.max(settled_in(catalog)), node.clock().wall_ms());
@@ -39,13 +48,14 @@ pub(crate) async fn begin(
         address: node.cluster().own_member().address,
         incarnation: node.identity().map_or(0, |identity| identity.incarnation),
     };
+    let (standbys, restored, event) = match rewind {
+        Rewind::Truncation { standbys } => (standbys, earlier.restored, "truncated"),
+        Rewind::Restore => (BTreeMap::new(), number, "restored"),
+    };
     let lost = standbys.into_iter().map(|(node, ids)| Lost { node, replicas: Vec::from_iter(ids) });
-    warn!(
-        number,
-        ?shards,
-        "recovery: logs were truncated, so their partitions continue after a gap"
-    );
-    node.set_fence(Fence { number, survivors: vec![own], lost: lost.collect(), forced }).await
+    warn!(number, ?shards, "recovery: logs were {event}, so their partitions continue after a gap");
+    node.set_fence(Fence { number, survivors: vec![own], lost: lost.collect(), forced, restored })
+        .await
 }
 
 /// Removes the standbys, and makes the catalogue, the shards and the groups agree. It can be repeated after a failure.

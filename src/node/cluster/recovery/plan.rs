@@ -275,7 +275,7 @@ impl Survivors {
             return Err(refused(
                 "no replica of shard 0 is left, which has the catalogue".to_owned(),
             )
-            .with_hint("start a node that has its data, or: prkdb backup restore"));
+            .with_hint("start a node that has its data, or: prkdb backup restore --offset-gap"));
         }
         let is_new = self.best(0).is_some_and(|(node, _)| node.state.new_shards.contains(&shard));
         if !is_new && !give_up.contains(&shard) {
@@ -365,6 +365,7 @@ impl Survivors {
             survivors: keepers().map(survivor).collect(),
             lost: named.chain(unfinished.cloned()).collect(),
             forced: forced.into_iter().map(|(shard, number)| Forced { shard, number }).collect(),
+            restored: latest.restored,
         })
     }
 
