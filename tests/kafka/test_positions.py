@@ -98,3 +98,29 @@ def test_a_plan_notes_offsets_that_it_does_not_move_as_asked(node):
     node.prkdb("reset-offset other --topic t:0 --to-earliest --allow-new --execute")
     assert "offsets that have no record" in node.prkdb("reset-offset g --topic t --shift-by 1 --dry-run -o json")
     assert "has no offset here" in node.prkdb("reset-offset g --topic t --to-group other --dry-run -o json")
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.parametrize("first_request", ["heartbeat", "commit", "transaction"])
+def test_group_restarts_when_another_collection_gets_its_topic_name(node, outsider, protocol, first_request):
+    """The member kept its position and committed it for the new collection, so the group skipped the first records."""
+    for topic, count in ("t", 3), ("new", 5):
+        node.create(topic)
+        node.produce(topic, [{"value": f"{topic}-{number}"} for number in range(count)])
+    member = node.member("t", {"group.protocol": protocol})
+    read(member, 3)
+    producer, identity = transaction(node), member.consumer_group_metadata()
+    # A paused member does not fetch, so it does not notice that the name is unused for a moment.
+    member.pause(member.assignment())
+    node.prkdb("collection rename t old")
+    node.prkdb("collection rename new t")
+    if first_request != "heartbeat":
+        with pytest.raises(KafkaException, match="UNKNOWN_MEMBER_ID|ASSIGNMENT_LOST"):
+            if first_request == "commit":
+                commit(member, "t", 3)
+            else:
+                producer.send_offsets_to_transaction([TopicPartition("t", 0, 3)], identity, PATIENCE)
+    producer.abort_transaction(PATIENCE)
+    assert outsider.committed([TopicPartition("t", 0)], PATIENCE)[0].offset < 0
+    member.resume(member.assignment())
+    until("it reads the first record", lambda: (record := member.poll(0.1)) and record.value() == b"new-0")

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 /// A shard without a leader must not hold up the change.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
-const ADVICE: &str = "Stop their Kafka consumers before you use the name again, or they skip records of the new collection";
+const ADVICE: &str = "Stop their Kafka consumers before you use the name again, or they may skip records of the new collection";
 
 /// Returns the warning for a collection that active groups read, if the node serves Kafka clients.
 pub(super) async fn warning(client: &Client, name: &str) -> Option<String> {

@@ -36,6 +36,8 @@ pub(crate) const LEVEL_OF_FORGETTING: u32 = 6;
 pub(crate) const LEVEL_OF_PUT_RUNS: u32 = 8;
 /// The level whose coordinators check the offset from which a commit continues.
 pub(crate) const LEVEL_OF_CONTINUED_COMMITS: u32 = 9;
+/// The level whose coordinators store the collection ID of each topic that is assigned to a Kafka member.
+pub(crate) const LEVEL_OF_TOPIC_NAMES: u32 = 9;
 /// The level whose nodes write an archive, and keep the log for it.
 pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
 /// The level whose leader of shard 0 takes a restore point for another node that stops.

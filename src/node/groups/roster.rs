@@ -42,6 +42,8 @@ pub struct Roster {
     pub classic: Option<Box<ClassicGroup>>,
     /// The last epoch that a member got. It outlasts the members, because one may join again under its id.
     pub epoch: i32,
+    /// The collection ID of each topic name that is assigned to a Kafka member; empty before level 9.
+    pub topics: BTreeMap<String, u32>,
 }
 
 /// A roster whose free partitions are assigned, with what a request about one member needs from all others.

@@ -18,7 +18,7 @@ use tokio::{
 use super::{Answer, Caller, Phase, Refusal, Request, machine::Machine};
 use crate::{
     Node,
-    groups::{Edit, Roster, RowEdit, commits, shard_of, store},
+    groups::{Edit, Roster, RowEdit, commits, shard_of, store, topics},
     outcome::Failure,
 };
 
@@ -112,6 +112,7 @@ async fn serve(
     let started = Instant::now();
     let mut machine = Machine::new(*stored.classic.clone().unwrap_or_default(), Duration::ZERO);
     let (mut batch, mut checked_catalog) = (Vec::new(), Weak::new());
+    let mut assigned_catalog = Weak::new();
     while machine.next_deadline().is_some() || !commands.is_empty() {
         let deadline = machine.next_deadline();
         tokio::select! {
@@ -120,15 +121,20 @@ async fn serve(
             _ = commands.recv_many(&mut batch, QUEUE_MAX) => {}
             () = sleep_until(started + deadline.unwrap_or_default()), if deadline.is_some() => {}
         }
+        let catalog = Arc::downgrade(&node.catalog());
+        if !catalog.ptr_eq(&checked_catalog) && !has_other_kind {
+            follow_catalog(node, name, &stored, &mut machine).await?;
+            checked_catalog = catalog;
+        }
         // A consumer that knew a partition before a recovery lost it sees no change when the partition is added again.
         if node.fencing().number() > 0 && machine.group.phase() == Phase::Stable {
-            let (group, catalog) = (&machine.group, Arc::downgrade(&node.catalog()));
-            if !catalog.ptr_eq(&checked_catalog)
+            let group = &machine.group;
+            if !checked_catalog.ptr_eq(&assigned_catalog)
                 && group.members.values().any(|it| group.misses_partitions(node, &stored, it))
             {
                 machine.rebalance();
             }
-            checked_catalog = catalog;
+            assigned_catalog.clone_from(&checked_catalog);
         }
         for command in batch.drain(..) {
             match command {
@@ -148,13 +154,30 @@ async fn serve(
         }
         machine.tick(started.elapsed());
         if std::mem::take(&mut machine.is_changed) {
-            replace(node, name, &mut stored, machine.group.roster(node)).await?;
+            let roster = machine.group.roster(node, &stored.topics);
+            replace(node, name, &mut stored, roster).await?;
         }
         for (ticket, answer) in machine.answers.drain(..) {
             // The member may have closed its connection.
             let _sent = ticket.send(answer);
         }
     }
+    Ok(())
+}
+
+/// Compares the assigned topics with a changed catalogue. Fails if the group must be loaded again.
+async fn follow_catalog(
+    node: &Arc<Node>,
+    name: &str,
+    stored: &Roster,
+    machine: &mut Machine<Ticket>,
+) -> Result<(), Failure> {
+    if topics::reused(node, stored).is_some() {
+        topics::read_checked(node, name).await?;
+        return Err(interrupted());
+    }
+    // The feature level or an assigned collection may be new to this node.
+    machine.is_changed |= machine.group.topics(node, &stored.topics) != stored.topics;
     Ok(())
 }
 

@@ -21,7 +21,7 @@ pub(crate) use offsets::pending_rows;
 pub use offsets::{Offset, commit, delete_offsets, read};
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};
 
-use super::{COLLECTION, check_coordinates, commits::admit, settings};
+use super::{COLLECTION, check_coordinates, commits::admit, settings, topics};
 use crate::{catalog, context::Context, outcome::Failure, security::Action};
 
 /// How a member names itself.
@@ -132,6 +132,9 @@ pub async fn ask(
     request: Request,
 ) -> Result<Answer, Refusal> {
     admit_member(context, group).await?;
+    if matches!(request, Request::Join(_)) {
+        topics::prepare_join(&context.node).await?;
+    }
     context.node.coordinator().classic.ask(&context.node, group, caller, request).await
 }
 

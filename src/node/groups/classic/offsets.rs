@@ -8,7 +8,7 @@ use crate::{
     groups::{
         COLLECTION, Change, CommitKey, CommitNote, Edit, Group,
         commits::{self, admit},
-        store,
+        store, topics,
     },
     outcome::Failure,
     rows::{Attempts, RowChanges},
@@ -66,14 +66,14 @@ pub(crate) async fn pending_rows(
 ) -> Result<RowChanges, Refusal> {
     admit_member(context, name).await?;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
-    let mut group = store::read_commits(&context.node, name, &[]).await?;
+    let mut group = topics::read_checked(&context.node, name).await?;
     let (begun, mut attempts) =
         (keys.iter().map(|key| key.collection).collect::<BTreeSet<_>>(), Attempts::default());
     // Written outside the transaction, because members cannot join while the group's own row is pending.
     while begun.iter().any(|id| group.begins_with_commit(*id)) {
         let edit = Edit { begun: begun.clone(), ..Edit::default() };
         let written = Box::pin(commits::write(&context.node, name, (&group, &[]), edit)).await;
-        group = store::read_commits(&context.node, name, &[]).await?;
+        group = topics::read_checked(&context.node, name).await?;
         if attempts.is_applied(written)? {
             break;
         }
@@ -156,7 +156,7 @@ async fn write_if(
 ) -> Result<(), Refusal> {
     let mut attempts = Attempts::default();
     loop {
-        let group = store::read_commits(&context.node, name, &[]).await?;
+        let group = topics::read_checked(&context.node, name).await?;
         check(&group)?;
         if edit.commits.is_empty() {
             return Ok(());

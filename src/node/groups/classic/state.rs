@@ -11,7 +11,10 @@ use prost::Message;
 use super::{Caller, Refusal};
 use crate::{
     Node,
-    groups::{CommitKey, Member, Roster},
+    groups::{
+        CommitKey, Member, Roster,
+        topics::{self, Topics},
+    },
 };
 
 /// A larger group is stored without metadata and assignments, and rebalances after a change of leader.
@@ -130,13 +133,15 @@ impl ClassicGroup {
     }
 
     /// Returns the group's row, with the members and owners that PrkDB's own commands show.
-    pub(super) fn roster(&self, node: &Node) -> Roster {
-        let mut roster = Roster::default();
+    pub(super) fn roster(&self, node: &Node, known: &Topics) -> Roster {
+        let mut roster = Roster { topics: self.topics(node, known), ..Roster::default() };
         for (id, member) in &self.members {
             let mut owned = Vec::new();
-            if self.protocol_type == "consumer" {
-                // An assignment in another format is passed on, and only not shown.
-                let _is_whole = read_assignment(node, &member.assignment, &mut owned);
+            for (topic, partitions) in self.assignment_of(member) {
+                let Ok(route) = node.route(topic) else { continue };
+                let collection = roster.topics.get(topic).copied().unwrap_or(route.collection.id);
+                let existing = partitions.into_iter().filter(|it| route.place(*it).is_ok());
+                owned.extend(existing.map(|partition| CommitKey { collection, partition }));
             }
             let shown = Member {
                 collections: owned.iter().map(|key| key.collection).collect(),
@@ -150,6 +155,32 @@ impl ClassicGroup {
         }
         roster.classic = (!self.members.is_empty()).then(|| Box::new(self.stored()));
         roster
+    }
+
+    /// Returns the collection of each assigned topic. The topics in `known` keep their collections.
+    pub(super) fn topics(&self, node: &Node, known: &Topics) -> Topics {
+        let assignments = self.members.values().flat_map(|member| self.assignment_of(member));
+        let assigned: BTreeSet<&str> = assignments.map(|(topic, _)| topic).collect();
+        let mut topics = known.clone();
+        // Until its rebalance ends, a large group that was loaded from its row does not know its assignments.
+        if self.phase() == Phase::Stable || self.members.is_empty() {
+            topics.retain(|topic, _| assigned.contains(topic.as_str()));
+        }
+        for topic in assigned {
+            if let Ok(route) = node.route(topic) {
+                topics::remember(node, &mut topics, topic, route.collection.id);
+            }
+        }
+        topics
+    }
+
+    /// Returns the topics of which a member has partitions, with those partitions.
+    fn assignment_of<'a>(&self, member: &'a ClassicMember) -> Vec<(&'a str, Vec<u32>)> {
+        if self.protocol_type != "consumer" {
+            return Vec::new();
+        }
+        // An assignment in another format is passed on, and only not shown.
+        read_assignment(&member.assignment).unwrap_or_default()
     }
 
     /// Returns whether a static consumer that returns needs a new assignment, because it subscribes to other topics or
@@ -212,16 +243,16 @@ fn read_name<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
 }
 
 /// Reads the partitions of a `ConsumerProtocolAssignment`, whose versions all begin alike.
-fn read_assignment(node: &Node, mut bytes: &[u8], owned: &mut Vec<CommitKey>) -> Option<()> {
+fn read_assignment(mut bytes: &[u8]) -> Option<Vec<(&str, Vec<u32>)>> {
     let _version = bytes.try_get_i16().ok()?;
+    let mut assigned = Vec::new();
     for _ in 0..bytes.try_get_i32().ok()? {
-        let route = node.route(read_name(&mut bytes)?).ok();
-        for _ in 0..bytes.try_get_i32().ok()? {
-            let partition = bytes.try_get_u32().ok()?;
-            if let Some(route) = route.as_ref().filter(|route| route.place(partition).is_ok()) {
-                owned.push(CommitKey { collection: route.collection.id, partition });
-            }
+        let topic = read_name(&mut bytes)?;
+        let count = bytes.try_get_i32().ok()?;
+        if count > 0 {
+            let partitions = (0..count).map(|_| bytes.try_get_u32().ok());
+            assigned.push((topic, partitions.collect::<Option<_>>()?));
         }
     }
-    Some(())
+    Some(assigned)
 }

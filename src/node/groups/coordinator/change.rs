@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{Live, collections_of, lock};
 use crate::{
     Node,
-    groups::{Balanced, Change, CommitKey, Edit, Roster, RowEdit, store},
+    groups::{Balanced, Change, CommitKey, Edit, Roster, RowEdit, store, topics},
     limits::REQUEST_TIME_MAX,
     outcome::Failure,
     rows::Attempts,
@@ -57,6 +57,10 @@ pub(super) async fn change<T>(
         } else {
             store::read(node, name).await?
         };
+        if topics::reused(node, &group.roster).is_some() {
+            Box::pin(topics::read_checked(node, name)).await?;
+            continue;
+        }
         if group.roster.classic.is_some() {
             return beside_kafka_members(name, event);
         }
@@ -67,7 +71,9 @@ pub(super) async fn change<T>(
         let answer = event(&mut roster);
         // The event may have seen a newer catalogue.
         let collections = collections_of(&node.catalog(), &roster);
-        let balanced = Arc::new(Balanced::new(roster, &collections));
+        let mut balanced = Balanced::new(roster, &collections);
+        topics::update_polled(node, Arc::make_mut(&mut balanced.roster));
+        let balanced = Arc::new(balanced);
         let is_gone =
             |key: &&CommitKey| catalog.is_dropped(key.collection) && !group.pending.contains(key);
         let gone = group.commits.keys().filter(is_gone);

@@ -16,7 +16,7 @@ use prost::Message;
 use super::{
     Assignor, CommitKey, Roster,
     classic::{Refusal, admit_member},
-    collections_of, store,
+    collections_of, store, topics,
 };
 use crate::{
     catalog::{levels::LEVEL_OF_KAFKA_JOBS, require_kafka_level, require_level},
@@ -171,6 +171,9 @@ pub async fn heartbeat(
 
 async fn require_levels(context: &Context, heartbeat: &Heartbeat) -> Result<(), Failure> {
     let node = &context.node;
+    if heartbeat.epoch == JOINS {
+        topics::prepare_join(node).await?;
+    }
     if node.cluster().has_level(LEVEL_OF_KAFKA_JOBS) {
         return Ok(());
     }

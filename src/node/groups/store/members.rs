@@ -32,6 +32,7 @@ pub(super) fn read(
         owners: row.owners.into_iter().map(owner).collect(),
         classic: row.classic,
         epoch: row.epoch,
+        topics: row.topics,
     };
     let Some(count) = row.member_rows else {
         let states = roster.members.values().filter_map(|member| member.polled.as_ref());

@@ -64,7 +64,12 @@ fn rows_of(
     let before = if group.member_rows > Some(0) { &*group.roster } else { &none };
     let (inline, after) = if roster.classic.is_some() { (roster, &none) } else { (&none, roster) };
     let member_rows = Some(u32::try_from(after.members.len()).unwrap_or(u32::MAX));
-    let row = GroupRow { member_rows, epoch: roster.epoch, ..members::inline(inline) };
+    let row = GroupRow {
+        member_rows,
+        epoch: roster.epoch,
+        topics: roster.topics.clone(),
+        ..members::inline(inline)
+    };
     (row, members::changed(name, before, after))
 }
 
