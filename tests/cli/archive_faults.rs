@@ -60,9 +60,13 @@ fn stored_window_applies_when_the_option_is_missing() {
         sync(&node);
         home = node.killed();
     }
-    // The conflict of a node without the option shows the stored settings.
-    let status = json(&Node::start_in(home), "status --fail-on never").to_string();
-    assert!(status.contains("--archive-window 2592000s"), "{status}");
+    let restored = vault.start(vault.restored("").killed(), &[]);
+    sync(&restored);
+    for home in [home, restored.killed()] {
+        // The conflict of a node without the option shows the stored settings.
+        let status = json(&Node::start_in(home), "status --fail-on never").to_string();
+        assert!(status.contains("--archive-window 2592000s"), "{status}");
+    }
 }
 
 /// Each restart or election set the lag to 0 while the store was still unavailable.

@@ -18,7 +18,7 @@ pub(super) const PROPERTY: &str = "archive_record";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// A restored cluster has another ID, and ignores the record of its source.
+    /// A restored cluster has another ID, and keeps only the window of its source.
     cluster: [u8; 16],
     /// The URL that `folder` and `behind` refer to. An older release changes the settings without this record.
     url: Option<String>,
@@ -56,8 +56,8 @@ impl Record {
         let url = Settings::stored(node).url().map(str::to_owned);
         let text = cluster_property(&catalog, PROPERTY);
         let found = text.and_then(|text| serde_json::from_str::<Self>(text).ok());
-        match found.filter(|record| record.cluster == cluster) {
-            Some(record) if record.url == url => record,
+        match found {
+            Some(record) if record.cluster == cluster && record.url == url => record,
             other => {
                 Self { cluster, url, window: other.and_then(|it| it.window), ..Self::default() }
             }

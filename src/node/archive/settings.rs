@@ -1,5 +1,5 @@
 //! The URL and the window that all nodes have agreed on. Shard 0 stores them with the cluster's id, so a restored
-//! cluster has none.
+//! cluster does not have the URL of its source. It inherits the window.
 
 use std::time::Duration;
 
@@ -41,8 +41,10 @@ impl Settings {
             Destination::Unnamed => Self::Unnamed,
             Destination::None => Self::None,
             Destination::At(at) => {
-                let stored = || Self::stored(node).window().or_else(|| Record::stored(node).window);
-                let window = config.window.or_else(stored).unwrap_or(ArchiveConfig::WINDOW_DEFAULT);
+                let window = config
+                    .window
+                    .or_else(|| Self::stored_window(node))
+                    .unwrap_or(ArchiveConfig::WINDOW_DEFAULT);
                 Self::At { url: at.url().to_owned(), window }
             }
         }
@@ -50,13 +52,22 @@ impl Settings {
 
     /// Returns those of the cluster, as this node knows them.
     pub(super) fn stored(node: &Node) -> Self {
-        let catalog = node.catalog();
-        let text = cluster_property(&catalog, PROPERTY);
-        // A release that stores another form raises the level, and this one then refuses to start.
-        match text.and_then(|text| serde_json::from_str::<([u8; 16], Self)>(text).ok()) {
+        match Self::read(node) {
             Some((cluster, settings)) if cluster == node.cluster_id() => settings,
             _ => Self::None,
         }
+    }
+
+    /// Returns the last window that this cluster, or the cluster from which it was restored, has stored.
+    fn stored_window(node: &Node) -> Option<Duration> {
+        let window = Self::read(node).and_then(|(_, settings)| settings.window());
+        window.or_else(|| Record::stored(node).window)
+    }
+
+    /// Returns the settings in shard 0, with the ID of the cluster that stored them.
+    fn read(node: &Node) -> Option<([u8; 16], Self)> {
+        // A release that stores another form raises the level, and this one then refuses to start.
+        serde_json::from_str(cluster_property(&node.catalog(), PROPERTY)?).ok()
     }
 
     pub(super) fn url(&self) -> Option<&str> {
