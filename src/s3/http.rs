@@ -1,6 +1,6 @@
 //! Carries the requests of `object_store` over HTTP and HTTPS, with time limits.
 
-use std::{error::Error as StdError, ffi::OsString, path::Path, sync::Arc, time::Duration};
+use std::{ffi::OsString, path::Path, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -26,7 +26,7 @@ use rustls::{
 use tokio::time::timeout;
 
 use crate::{
-    errors::{deepest, summary},
+    errors::{NetworkError, deepest, summary},
     settings::wrong,
 };
 
@@ -127,9 +127,9 @@ impl HttpService for Http {
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         Box::pin(async move {
             self.exchange(request).await.map_err(|problem| {
-                let error: Box<dyn StdError + Send + Sync> = format!("{host}: {problem}").into();
+                let error = NetworkError(format!("{host}: {problem}"));
                 // This kind is always repeated. A put that arrives twice finds its name taken, which the archive expects.
-                HttpError::new_boxed(HttpErrorKind::Request, error)
+                HttpError::new(HttpErrorKind::Request, error)
             })
         })
     }

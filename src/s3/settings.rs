@@ -63,7 +63,10 @@ pub(crate) fn client(bucket: &str, variables: Variables<'_>) -> Result<AmazonS3>
     let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_retry(RETRIES);
     // A bucket with Object Lock refuses a put without a checksum. SHA-256 is computed for the signature anyway.
     let checksums = text(variables, "AWS_REQUEST_CHECKSUM_CALCULATION")?;
-    if !checksums.is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
+    if checksums.is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
+        // `object_store` sends a checksum with every bulk deletion.
+        builder = builder.with_disable_bulk_delete(true);
+    } else {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     if let Some(kind) = encryption(variables)? {

@@ -217,3 +217,47 @@ async fn setting_that_would_be_ignored_is_refused_without_a_request() {
     }
     assert_eq!(server.request(0), "");
 }
+
+/// A restore waited ten minutes for a store that responded with 400, and the hints named unrelated settings.
+#[tokio::test]
+async fn lasting_refusal_is_not_retried_and_has_the_hint_of_its_cause() {
+    for (status, body, hint) in [
+        (400, "<Message>Unsupported header x-amz-checksum-sha256", "set AWS_REQUEST_CHECKSUM"),
+        (400, "<Message>Stored with Server Side Encryption", "check AWS_SERVER_SIDE"),
+        (501, "<Message>Server side encryption needs KMS", "check AWS_SERVER_SIDE"),
+        (501, "<Header>If-None-Match", "use a store that supports conditional"),
+        (403, "<Code>InvalidObjectState", "restore the object"),
+        (405, "", "check AWS_ENDPOINT_URL"),
+    ] {
+        let error = failure(&Server::start(&[(status, body)]).bucket(&KEYS)).await;
+        assert!(!error.is_transient && error.hint.starts_with(hint), "{error:?}");
+    }
+}
+
+#[tokio::test]
+async fn overload_timeouts_and_network_errors_are_transient() {
+    let answers = [
+        (408, ""),
+        (409, ""),
+        (429, ""),
+        (500, ""),
+        (503, ""),
+        (400, "<Code>RequestTimeout"),
+        (BREAKS_OFF, ""),
+    ];
+    let checks = answers.map(async |answer| {
+        let error = failure(&Server::start(&[answer; 7]).bucket(&KEYS)).await;
+        assert!(error.is_transient, "{error:?}");
+    });
+    futures_util::future::join_all(checks).await;
+}
+
+#[tokio::test]
+async fn deletion_has_no_checksum_with_when_required() {
+    let server = Server::start(&[(204, "")]);
+    let bucket =
+        server.bucket(&[("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required"), KEYS[0], KEYS[1]]);
+    assert_eq!(bucket.delete(vec!["a".to_owned()]).await, Ok(()));
+    let request = server.request(0);
+    assert!(request.starts_with("DELETE ") && !request.contains("checksum"), "{request}");
+}
