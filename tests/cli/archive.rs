@@ -315,6 +315,10 @@ fn a_restored_cluster_gets_a_folder_of_its_own() {
     before.sort();
     after.sort();
     assert_eq!(after, before);
+    for line in ["archive list", "archive restore --data-dir other --dry-run"] {
+        let notice = child.run(line).stderr;
+        assert!(notice.contains(&parent) && notice.contains("--cluster"), "{notice}");
+    }
     assert!(vault.refused(7, "").contains(&parent));
     vault.refused(3, "--cluster 0123");
     assert_eq!(ok(&vault.restored(&format!("--cluster {parent}")), "get who").trim(), "parent");

@@ -4,7 +4,9 @@ use prkdb_archive::{Folder, Gap, Location, Point, verify::Verified};
 use prkdb_documents::failure::Result;
 use prkdb_types::ErrorCode;
 
-use super::{Source, choice::check_clocks, failure, folders, moment, of_server};
+use super::{
+    Source, choice::check_clocks, failure, folders, mention_other_clusters, moment, of_server,
+};
 use crate::support::{
     load::progress::Progress,
     moment::{Moment, time_text, understood, zone_of},
@@ -78,6 +80,9 @@ pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
         Some(location) => (location.clone(), None),
         None => of_server(session).await.map(|(location, id)| (location, Some(id)))?,
     };
+    if let Some(own) = &cluster {
+        mention_other_clusters(session, &location, own).await;
+    }
     for folder in folders(&prkdb_s3::open(&location), cluster.as_deref()).await? {
         match folder.newest_page().await.and_then(|page| Ok((folder.span(&page)?, page.gaps))) {
             Ok(((oldest, newest), gaps)) => {

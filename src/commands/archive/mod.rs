@@ -117,6 +117,20 @@ async fn folders(archive: &Archive, cluster: Option<&str>) -> Result<Vec<Folder>
     Ok(folders)
 }
 
+/// Reports the other clusters at a URL, because the cluster at `--server` may be the empty successor of a lost cluster.
+async fn mention_other_clusters(session: &Session, location: &Location, own: &str) {
+    // The command does not depend on this listing, and reports an unavailable store itself.
+    let mut others = prkdb_s3::open(location).folders().await.unwrap_or_default();
+    others.retain(|folder| folder.cluster.to_string() != own);
+    if !others.is_empty() {
+        session.stderr.notice(&format!(
+            "using cluster {own}, but {location} also has: {}. Pass the URL to 'archive list' to see all clusters, \
+             and select a cluster to restore with --cluster ID",
+            ids(&others)
+        ));
+    }
+}
+
 impl Source {
     /// Returns the folder that `--cluster` or `--server` specifies, or else all.
     async fn folders(&self, session: &Session) -> Result<Vec<Folder>> {
@@ -124,6 +138,9 @@ impl Source {
             Some(location) => (location.clone(), None),
             None => of_server(session).await.map(|(location, id)| (location, Some(id)))?,
         };
+        if let (Some(own), None) = (&own, &self.cluster) {
+            mention_other_clusters(session, &location, own).await;
+        }
         let archive = prkdb_s3::open(&location).with_patience(patience(session));
         folders(&archive, self.cluster.as_deref().or(own.as_deref())).await
     }
