@@ -108,6 +108,14 @@ fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> String {
             nodes(down)
         );
     }
+    if up.is_empty() && !down.is_empty() {
+        return format!(
+            "start {} first, because the shard is lost on {} and no running voter has a copy. Then run: prkdb recover --dry-run. \
+             Only if every copy is permanently lost, run: {recover}",
+            nodes(down),
+            nodes(empty)
+        );
+    }
     let mut left = [up.as_slice(), down].concat();
     left.sort_unstable();
     let left =
@@ -137,7 +145,8 @@ mod tests {
         begins([&[1, 2], &[], &[3]], "wait for the election");
         begins([&[1], &[2, 3], &[]], "start nodes 2, 3 with");
         begins([&[1], &[2], &[3]], "start node 2 with");
-        begins([&[], &[1], &[2, 3]], "the shard is lost on nodes 2, 3 and left on only node 1");
+        begins([&[], &[1], &[2, 3]], "start node 1 first");
+        begins([&[1], &[], &[2, 3]], "the shard is lost on nodes 2, 3 and left on only node 1");
         begins([&[], &[], &[3]], "the shard is lost on node 3 and left on no voter");
     }
 }
