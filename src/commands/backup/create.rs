@@ -276,7 +276,7 @@ async fn receive_into<W: Write>(
 fn refused(place: &str) -> Failure {
     let message = format!("the node's log is damaged, and was not backed up: {place}");
     Failure::of(ErrorCode::Corrupt, message).hint(
-        "--skip-damaged backs up the intact records; an earlier backup may contain the others",
+        "'backup create --skip-damaged' backs up the intact records; an earlier backup may contain the others",
     )
 }
 
