@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{BufWriter, Write as _},
     ops::ControlFlow,
+    os::unix::fs::OpenOptionsExt as _,
     path::Path,
 };
 
@@ -53,7 +54,7 @@ pub(super) fn run(
     let mut target = if file.as_os_str() == "-" {
         Target::Stdout
     } else {
-        let created = File::create_new(file);
+        let created = File::options().write(true).create_new(true).mode(0o600).open(file);
         Target::File(BufWriter::new(created.map_err(|error| failed(&error))?))
     };
     let mut written = Written::default();

@@ -155,6 +155,8 @@ fn raw_batches_are_whole_record_batches_end_to_end() {
     let said = wal(&home, "dump --shard 1 --raw-batches out.bin");
     assert_eq!(said.code, 0, "{}", said.stderr);
     let stored = fs::read(home.dir.path().join("out.bin")).unwrap();
+    let metadata = fs::metadata(home.dir.path().join("out.bin")).unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&metadata) & 0o777, 0o600);
     let mut rest = Bytes::from(stored.clone());
     let mut keys = Vec::new();
     while !rest.is_empty() {
