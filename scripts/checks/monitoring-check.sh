@@ -16,6 +16,6 @@ done
 
 promtool check config docker/prometheus.yml
 promtool test rules docker/alerts.test.yml
-diff <(sed -n 's/.*- alert: //p' docker/alerts.yml) <(sed -n 's/.*- alertname: //p' docker/alerts.test.yml)
+diff <(sed -n 's/.*- alert: //p' docker/alerts.yml | sort) <(sed -n 's/.*- alertname: //p' docker/alerts.test.yml | sort -u)
 docker/dashboards.py --check
 python3 -B scripts/checks/monitoring_check.py "$binary"
