@@ -214,6 +214,11 @@ async fn alter(session: &mut Session, request: AlterUserRequest) -> Result {
         (false, _) if roles.is_empty() => format!("{name} has no role"),
         (false, _) => format!("roles of {name}: {}", roles.join(", ")),
     };
+    if is_password {
+        session.stderr.notice(&format!(
+            "tokens stay valid, and so do sessions from version 0.1.6 or earlier; to revoke them, see: prkdb token list --user {name}"
+        ));
+    }
     let mut document = Object::document("prkdb.user-alter/1");
     document.add("user", name).add("roles", roles).add("password", has_password);
     session.output.done(document.add("changed", altered.changed), &done)

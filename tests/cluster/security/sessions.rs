@@ -46,6 +46,7 @@ fn new_password(cluster: &Cluster, step: usize) -> Credential {
     let password = format!("password-{step}");
     let (code, _, stderr) = cluster.run(ADMIN, "user password ann", &password);
     assert_eq!(code, 0, "{stderr}");
+    assert!(stderr.contains("prkdb token list --user ann"), "{stderr}");
     Credential::independent(password)
 }
 
