@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use prkdb_testkit::Process;
+use prkdb_testkit::{Process, wait_until};
 
 use crate::{
     serve::Node,
@@ -174,6 +174,8 @@ fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
     let node = Node::secured();
     let marker = node.home.dir.path().join("d/SECURED");
     node.must("user create ann --role admin");
+    let audit_log = marker.with_file_name("audit.log");
+    wait_until("the change is audited", || audit_log.exists());
     let node = Node::start_with(node.killed(), &["--allow-insecure"]);
     assert!(!is_reported(&node));
     let home = node.killed();
@@ -183,10 +185,17 @@ fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
 
     // A follower can crash after it has stored the first user, and before it has created the file.
     fs::remove_file(&marker).unwrap();
+    let aside = home.dir.path().join("audit.log");
+    fs::rename(&audit_log, &aside).unwrap();
+    refused(&home, "--listen 127.0.0.1:0 --data-dir d", 2, &["--cluster-key", "--allow-insecure"]);
+
+    // Version 0.1.6 leaves only its audit log.
+    fs::remove_file(marker.with_file_name("KEYED")).unwrap();
+    fs::rename(&aside, &audit_log).unwrap();
     refused(&home, "--listen 127.0.0.1:0 --data-dir d", 2, &["--cluster-key", "--allow-insecure"]);
 
     // A restored backup has the users, but has never had a key.
-    fs::remove_file(marker.with_file_name("KEYED")).unwrap();
+    fs::remove_file(&audit_log).unwrap();
     let node = Node::start_in(home);
     assert!(is_reported(&node) && node.log().contains("users but no cluster key"));
     node.done("health --wait 100s");

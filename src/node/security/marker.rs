@@ -5,6 +5,7 @@
 //!
 //! A node stores its first user before it can create that file, and may crash in between. It therefore creates the file `KEYED`
 //! before it uses a key. With `KEYED` alone, a start without a key is refused once the log turns out to have users.
+//! Version 0.1.6 wrote neither file, but only a node with a key writes an audit log, so that file counts as `KEYED`.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -16,6 +17,8 @@ use crate::{Config, Node, NodeError};
 
 const NAME: &str = "SECURED";
 const KEYED: &str = "KEYED";
+/// The default path of the audit log in version 0.1.6.
+const AUDIT_LOG: &str = "audit.log";
 
 /// What a running node knows about its file.
 #[derive(Debug, Default)]
@@ -38,7 +41,8 @@ pub(crate) fn check_key_after_replay(node: &Node) -> Result<(), NodeError> {
     if node.security().keys().is_some() || !Users::are_stored(node) {
         return Ok(());
     }
-    require_key_if_exists(node.disk(), node.config(), KEYED)
+    require_key_if_exists(node.disk(), node.config(), KEYED)?;
+    require_key_if_exists(node.disk(), node.config(), AUDIT_LOG)
 }
 
 fn require_key_if_exists(disk: &dyn Disk, config: &Config, name: &str) -> Result<(), NodeError> {
