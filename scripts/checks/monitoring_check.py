@@ -101,7 +101,9 @@ def check_expressions(rig: Rig) -> None:
     rules = [rule for group in rig.ask("rules")["groups"] for rule in group["rules"]]
     # With `bool`, the comparison of an alert has a value while all is well. Both sides of an `unless` need one.
     queries = [rule["query"].replace(" unless ", " and ") for rule in rules]
-    # Likewise for the panels that hide the series that were always 0.
+    # Prometheus has only just started, so a rule cannot look minutes back.
+    queries = [re.sub(r" offset \d+m", " offset 5s", query) for query in queries]
+    # Some panels hide the series that were always 0.
     panels = [it.replace("@ end())) > 0", "@ end())) >= 0") for it in panel_expressions()]
     expressions = panels + [re.sub(r" ([<>]=?|==) ", r" \1 bool ", query) for query in queries]
     reference = (PROJECT / "docs/reference/metrics.md").read_text()
