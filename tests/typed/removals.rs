@@ -95,6 +95,24 @@ fn adapter_removes_the_expired_records_of_an_older_release() {
     wait_until("the record is removed", || keys(&storage) == empty);
 }
 
+/// A process that had not written an expiring record itself left the index entries of such records behind.
+#[test]
+fn adapter_removes_the_expired_records_of_another_process() {
+    let (storage, clock) = (Arc::new(MemoryStorage::new()), Arc::new(ManualClock::new(1000)));
+    let open = || IndexedStorage::with_clock(Arc::clone(&storage), Arc::clone(&clock) as _);
+    let store = open();
+    store.open_collection::<Session>().wait().unwrap();
+    let empty = keys(&storage);
+    for id in [1, 2] {
+        open().put_with_ttl(&session(id), MINUTE).wait().unwrap();
+    }
+    clock.advance(2 * MINUTE);
+    store.insert(&Session { user: 8, ..session(1) }).wait().unwrap();
+    assert_clean(&store);
+    store.delete::<Session>(&session(1).id).wait().unwrap();
+    wait_until("the records are removed", || keys(&storage) == empty);
+}
+
 #[test]
 fn default_ttl_applies_to_records_and_their_entries() {
     let (_dir, clock, db) = with_clock();

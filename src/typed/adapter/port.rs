@@ -197,6 +197,15 @@ fn is_live(space: Space, value: &[u8], now_ms: i64) -> bool {
 }
 
 impl AdapterView {
+    /// Returns a value unless it has expired. Another process may have written the first expiring record since the opening,
+    /// so such a record also starts the removal of expired records.
+    fn if_live(&self, space: Space, value: Bytes) -> Result<Option<Bytes>, DbError> {
+        let Space::Records(_) = space else { return Ok(Some(value)) };
+        let Some(expires_ms) = expiry_of(&value) else { return Ok(Some(value)) };
+        self.port.expect_expiries()?;
+        Ok((expires_ms > self.now_ms).then_some(value))
+    }
+
     /// Returns the batch of a commit, which also keeps the list of expiries up to date.
     fn batch(&self, changes: Vec<Change>) -> Result<WriteBatch, DbError> {
         if changes.iter().any(|change| change.expires_ms.is_some()) {
@@ -230,7 +239,7 @@ impl AdapterView {
 impl View for AdapterView {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DbError> {
         let found = self.snapshot.get(&key_in(space, key))?;
-        Ok(found.filter(|value| is_live(space, value, self.now_ms)))
+        found.map_or(Ok(None), |value| self.if_live(space, value))
     }
 
     fn stamp(&self, space: Space, key: &[u8]) -> Result<Option<Stamp>, DbError> {
@@ -246,14 +255,11 @@ impl View for AdapterView {
         let range = (within(from, whole.0), within(to, whole.1));
         let rows = self.snapshot.scan(range, order);
         let own = prefix(space).len();
-        let live = rows.filter(move |row| match row {
-            Ok((_, value)) => is_live(space, value, self.now_ms),
-            Err(_) => true,
-        });
-        Ok(Box::new(live.map(move |row| {
+        let live = rows.map(move |row| {
             let (key, value) = row?;
-            Ok((key.slice(own..), value))
-        })))
+            Ok(self.if_live(space, value)?.map(|value| (key.slice(own..), value)))
+        });
+        Ok(Box::new(live.filter_map(Result::transpose)))
     }
 
     fn keys_in(&self, space: Space, range: KeyRange, order: Order) -> Result<Keys<'_>, DbError> {
