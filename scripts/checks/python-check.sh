@@ -6,9 +6,10 @@ cd "$(dirname "$0")/../.."
 source scripts/checks/install.sh
 need python
 older='batches-check|cleaning-figures|power-cuts|prkdb_log|programs-check'
-older="$older|replace_check|startup-figures|stream-check"
+older="$older|startup-figures|stream-check"
+older="^((scripts/checks|benches/figures)/($older)|benches/figures/replace_check)\.py$"
 untyped='^tests/(http|kafka)/'
-files() { git ls-files --cached --others --exclude-standard '*.py' | grep -Ev "^(scripts/checks|benches/figures)/($older)\.py$"; }
+files() { git ls-files --cached --others --exclude-standard '*.py' | grep -Ev "$older"; }
 mapfile -t typed < <(files | grep -Ev "$untyped")
 mapfile -t tests < <(files | grep -E "$untyped")
 ruff=(--no-cache --line-length 130)
