@@ -128,7 +128,7 @@ class DirectWrites(unittest.TestCase):
             with mock.patch.multiple(rounds, attempt=attempt, say=mock.DEFAULT):
                 rounds.compare(name, plan, plan.setup, mock.MagicMock())
             self.assertCountEqual(started, first + second + more, name)
-        self.assertNotIn("direct", f"{layout.TABLES['headline']} {layout.CHART}")
+        self.assertNotIn("direct", f"{layout.TABLES['headline']} {layout.TABLES['readme-headline']} {layout.CHART}")
 
 
 class Pages(unittest.TestCase):
@@ -150,7 +150,7 @@ class Pages(unittest.TestCase):
         results, before = results_of({"prkdb": [12345], "prkdb" + OTHER: [7654321]}), self.files()
         pages.publish(results, self.project)
         after = self.files()
-        self.assertIn("| one client, gets/s | 12,300 |", after[self.project / "README.md"])
+        self.assertIn("| one client, gets/s | 12,300 |", after[self.project / "docs/benchmarks.md"])
         for path, text in before.items():
             self.assertEqual(pages.MARKED.sub("", text), pages.MARKED.sub("", after[path]))
         self.assertIn("7,650,000", pages.report(results))
@@ -169,12 +169,21 @@ class Pages(unittest.TestCase):
         for name, text in pages.blocks(Results.read(PROJECT / pages.RESULTS_FILE)).items():
             self.assertNotIn(tables.NOT_MEASURED, text, name)
 
-    def test_the_readme_compares_like_with_like(self) -> None:
+    def test_the_readme_refuses_mixed_runs_and_shortened_loads(self) -> None:
+        """Its labels do not state a run or a scale."""
+        saved = Results.read(PROJECT / pages.RESULTS_FILE)
+        later = dataclasses.replace(results_of({}), comparisons={"waiting": {"prkdb": [{"rate": 1}]}})
+        for results in saved.joined(later), dataclasses.replace(later, scale=0.5):
+            with self.assertRaisesRegex(ValueError, "needs one run"):
+                pages.publish(results, self.project)
+
+    def test_the_overview_compares_like_with_like(self) -> None:
         """It sets no stream beside 64 connections."""
         rates = {"prkdb": 111, "connections": 222, "valkey": 333, "pipeline": 444}
         results = dataclasses.replace(results_of({}), comparisons={"put-64": {side: [{"rate": rates[side]}] for side in rates}})
         pages.publish(results, self.project)
-        self.assertRegex((self.project / "README.md").read_text(), r"\| 222 \| \| \| 333 \| \|\n.*\| 111 \| \| \| 444 \|")
+        overview = (self.project / "docs/benchmarks.md").read_text()
+        self.assertRegex(overview, r"\| 222 \| \| \| 333 \| \|\n.*\| 111 \| \| \| 444 \|")
         self.assertNotIn(">111<", (self.project / pages.CHART_FILE).read_text())
 
     def test_a_refusal_changes_nothing(self) -> None:
@@ -195,10 +204,10 @@ class Pages(unittest.TestCase):
         later = dataclasses.replace(results_of({"prkdb": [444]}), machine="another machine", scales={"get": 0.5})
         pages.publish(first.joined(later), self.project)
         files = self.files()
-        readme = files[self.project / "README.md"]
-        self.assertIn("produce, MB/s (run 1) | 333 |", readme)
-        self.assertIn("gets/s (run 2, scale 0.5) | 444 | | | not measured |", readme)
-        self.assertIn("- Run 1: a machine.\n- Run 2: another machine.", readme)
+        overview = files[self.project / "docs/benchmarks.md"]
+        self.assertIn("produce, MB/s (run 1) | 333 |", overview)
+        self.assertIn("gets/s (run 2, scale 0.5) | 444 | | | not measured |", overview)
+        self.assertIn("| machine | a machine | another machine |", overview)
         self.assertNotIn("7654321", "".join(files.values()))
         saved = Results.read(self.project / pages.RESULTS_FILE)
         pages.publish(saved, self.project)

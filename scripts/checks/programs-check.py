@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Compiles and runs the Rust programs of the README, the guide and examples/ as a newcomer would: in a new crate with
+"""Compiles and runs the Rust programs of the guide and examples/ as a newcomer would: in a new crate with
 PrkDB, serde, tokio and anyhow, each in an empty directory, those of clients against a new node.
 
-usage: programs-check.py PRKDB-BINARY [NAME...]     NAME: readme, typed, index_example, ...
+usage: programs-check.py PRKDB-BINARY [NAME...]     NAME: rust-service, typed, index_example, ...
 """
 
 import os
@@ -17,10 +17,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from lib.nodes import Node
 
 PROJECT = Path(__file__).resolve().parents[2]
-PAGES = ["README.md"] + [f"docs/guide/{name}.md" for name in ("embedded", "typed", "transactions", "groups")]
+PAGES = [f"docs/guide/{name}.md" for name in ("rust-service", "embedded", "typed", "transactions", "groups")]
 EXAMPLES = ["index_example", "transaction_example", "ttl_example"]
 # Programs that follow a stream never end: they have done their work when they print this.
-FOLLOWS = {"readme": "door opened", "groups": "flights 0: "}
+FOLLOWS = {"rust-service": "door opened", "groups": "flights 0: "}
 SECONDS_MAX = 60
 
 MANIFEST = """

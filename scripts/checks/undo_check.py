@@ -1,4 +1,4 @@
-"""Runs the commands of the archive guide's section "Undo a wrong load", with correct writes after the load.
+"""Runs the commands of the guide "Undo a wrong load", with correct writes after the load.
 
 usage: undo_check.py PRKDB-BINARY
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from lib.nodes import Cluster, expect, wait_until
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs/guide/archive.md"
+GUIDE = Path(__file__).resolve().parents[2] / "docs/guide/undo.md"
 HISTORY = "consume prices --exit-at-end -o ndjson"
 BEFORE = """\
 {"key":"changed","value":"1","headers":[["type","price"],["prkdb.ttl-ms","3600000"]]}

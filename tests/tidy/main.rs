@@ -6,6 +6,7 @@ mod imports;
 mod layers;
 mod licences;
 mod links;
+mod manual;
 mod wording;
 
 use std::{
@@ -117,7 +118,6 @@ fn openraft_is_named_in_one_folder() {
 fn programs_of_the_guide_need_few_crates() {
     const KNOWN: [&str; 6] = ["anyhow", "prkdb", "prkdb_client", "serde", "std", "tokio"];
     let files = [
-        "README.md",
         "docs/guide/embedded.md",
         "docs/guide/rust-service.md",
         "docs/guide/typed.md",

@@ -38,6 +38,17 @@ def stream(comparison: str, sides: str) -> list[list[str]]:
 
 # The name of a table is that of its markers in the docs.
 TABLES = {
+    "readme-headline": Table(
+        KAFKA_HEADER[:-1],
+        [
+            row("64 producers that await each write, records/s", "waiting-64", "prkdb kafka kafka-cache", "rate"),
+            row("one such producer, records/s", "waiting", "prkdb kafka kafka-cache", "rate"),
+            row("100 partitions, p99 until consumed, ms", "partitions", "prkdb kafka kafka-cache", "p99_ms"),
+            row("produce small records, MB/s", "librdkafka", "prkdb kafka -", "mb_s"),
+            row("consume small records, MB/s", "librdkafka", "prkdb kafka -", "read_mb_s"),
+        ],
+        has_ranges=False,
+    ),
     "headline": Table(
         ["", "PrkDB", "Kafka", "Kafka, not synced", "Valkey", "etcd"],
         [
@@ -52,15 +63,6 @@ TABLES = {
             row("64 clients with a gRPC call for each put, puts/s", "put-64", "calls - - - etcd", "rate"),
             row("64 clients on three nodes, puts/s", "put-64", "three - - - etcd-three", "rate"),
             row("one client, gets/s", "get", "prkdb - - valkey etcd", "rate"),
-        ],
-        has_ranges=False,
-    ),
-    "embedded-headline": Table(
-        ["embedded", *STORE_HEADER[1:]],
-        [
-            row("synced puts/s, one at a time", "embedded-puts", STORE_SIDES, "puts_s"),
-            row("synced puts/s, 256 in flight", "embedded-puts", "in-flight - - - -", "puts_s"),
-            row("gets/s, one thread", "embedded", STORE_SIDES, "gets_s_1"),
         ],
         has_ranges=False,
     ),

@@ -18,7 +18,9 @@ MARKED = re.compile(r"(<!-- figures: (\S+) -->\n)(?:(?!<!-- figures: ).)*?(<!-- 
 def blocks(results: Results) -> dict[str, str]:
     """Returns the text for each pair of markers."""
     texts = {name: tables.render(sources.annotated(table, results), results) for name, table in TABLES.items()}
-    return texts | {"run": sources.runs_table(results), "machine": sources.machines(results)}
+    readme = TABLES["readme-headline"]
+    texts["readme-headline"] = tables.render(readme, results)
+    return texts | {"run": sources.runs_table(results), "machine": sources.machine(readme, results)}
 
 
 def publish(results: Results, project: Path) -> None:

@@ -38,12 +38,10 @@ def runs_table(results: Results) -> str:
     return markdown(header, [list(row) for row in zip(*columns, strict=True)])
 
 
-def machines(results: Results) -> str:
-    """Returns the README's description of the machines."""
-    if is_uniform(results):
-        return f"Medians on {results.machine}. Clients and servers share the machine.\n"
-    listed = "".join(f"- Run {number}: {run.machine}.\n" for number, run in enumerate(results.runs(), 1))
-    return (
-        "The values are medians, and clients and servers share one machine. Compare values only within a row.\n"
-        f"A scale is the fraction of the full load's duration and size that was run.\n\n{listed}"
-    )
+def machine(table: Table, results: Results) -> str:
+    """Returns the sentence that names a table's machine. Raises ValueError unless the table is from one full-length run."""
+    names = sorted({terms(cell)[0][0] for row in table.rows for cell in row[1:] if cell})
+    run = results.run_of(names[0])
+    if any(results.run_of(name) != run or results.scale_of(name) != 1 for name in names):
+        raise ValueError(f"the README's table needs one run without --scale: measure {', '.join(names)} together")
+    return f"Medians on {run.machine}. Clients and servers share the machine.\n"

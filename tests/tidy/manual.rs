@@ -1,0 +1,52 @@
+//! The manual stays short, and its table of contents is complete.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::{files_in, root, shown};
+
+const PAGE_WORDS_MAX: usize = 1_200;
+const GUIDES_WORDS_MAX: usize = 35_000;
+/// The pages that have their own limit.
+const OTHER_WORDS_MAX: [(&str, usize); 3] =
+    [("README.md", 800), ("CHANGELOG.md", 4_000), ("docs/guide/runbooks.md", 2_000)];
+
+/// Counts as `wc -w` does.
+fn words(page: &Path) -> usize {
+    fs::read_to_string(page).unwrap().split_whitespace().count()
+}
+
+fn guides_and_concepts() -> impl Iterator<Item = PathBuf> {
+    ["docs/guide", "docs/concepts"].into_iter().flat_map(|dir| files_in(dir, "md"))
+}
+
+#[test]
+fn each_page_is_within_its_word_limit() {
+    for page in guides_and_concepts().chain(OTHER_WORDS_MAX.map(|(name, _)| root().join(name))) {
+        let (name, count) = (shown(&page), words(&page));
+        let own = OTHER_WORDS_MAX.iter().find(|(other, _)| *other == name);
+        let limit = own.map_or(PAGE_WORDS_MAX, |(_, limit)| *limit);
+        assert!(count <= limit, "{name} has {count} words, and may have {limit}: move rare cases");
+    }
+}
+
+#[test]
+fn guides_and_concepts_are_within_their_total_word_limit() {
+    let count: usize = guides_and_concepts().map(|page| words(&page)).sum();
+    assert!(count <= GUIDES_WORDS_MAX, "they have {count} words, and may have {GUIDES_WORDS_MAX}");
+}
+
+/// The step `guides` of CI finds the guides through the summary, so it would skip an unlisted guide.
+#[test]
+fn summary_lists_every_page() {
+    let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
+    for page in files_in("docs", "md") {
+        let name = shown(&page).replacen("docs/", "", 1);
+        assert!(
+            name == "SUMMARY.md" || summary.contains(&format!("({name})")),
+            "{name} is missing"
+        );
+    }
+}
