@@ -5,6 +5,10 @@ It fetches and builds what it needs. A run of all comparisons writes the tables 
 docs/benchmarks; any other run only prints. It needs a quiet machine, 40 GB of disk, a C compiler, Go, a JDK with
 Maven, and micromamba.
 
+--goals compares the first build's median ratios with their limits; a missed goal does not change the exit code. One round of
+all goals takes about 35 minutes with two builds. The goals get-three and embedded are relative to version 0.1.5: pass its
+binary as --other, and a build of benches/peers with its library as --other-stores.
+
 Exit codes: 0 if all went well, 1 if something failed, 2 for wrong options, 130 if interrupted.
 """
 
@@ -30,7 +34,11 @@ SCALE_MIN, SCALE_MAX = 0.01, 1
 def arguments() -> argparse.Namespace:
     """Reads and checks the command line."""
     listed = "".join(f"\n  {name:15}{each.about}: {', '.join(each.sides)}" for name, each in COMPARISONS.items())
-    aims = "".join(f"\n  {name:15}{goal.ratios[0].label}" for name, goal in goals.GOALS.items())
+    aims = "".join(
+        f"\n  {name:15}{ratio.label}: at {'most' if ratio.is_upper_limit else 'least'} {ratio.limit:g}"
+        for name, goal in goals.GOALS.items()
+        for ratio in goal.ratios
+    )
     epilog = f"comparisons, and their sides:{listed}\n\ngoals:{aims}"
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument

@@ -1,11 +1,12 @@
-//! The manual stays short, and its table of contents is complete.
+//! The manual stays short, and its lists of pages and limits are complete.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
 
-use super::{files_in, root, shown};
+use super::{files_in, root, rust_files, shown};
 
 const PAGE_WORDS_MAX: usize = 1_200;
 const GUIDES_WORDS_MAX: usize = 35_000;
@@ -49,4 +50,26 @@ fn summary_lists_every_page() {
             "{name} is missing"
         );
     }
+}
+
+/// Returns the names such as `max-key` that a text has between two marks.
+fn limit_names<'a>(text: &'a str, open: &'a str, close: char) -> impl Iterator<Item = &'a str> {
+    let is_word = |word: &str| word.len() > 1 && word.bytes().all(|it| it.is_ascii_lowercase());
+    let enclosed = text.split(open).filter_map(move |rest| rest.split_once(close));
+    let names = enclosed.map(|(name, _)| name.trim_matches('`'));
+    names.filter(move |name| name.contains('-') && name.split('-').all(is_word))
+}
+
+/// Messages and comments have a limit's name in parentheses, and the metrics have it in a constant.
+#[test]
+fn limits_page_lists_each_limit_that_the_source_names() {
+    let read = |path: PathBuf| fs::read_to_string(path).unwrap();
+    let page = read(root().join("docs/reference/limits.md"));
+    let source: String = ["src", "crates"].into_iter().flat_map(rust_files).map(read).collect();
+    let counted = read(root().join("src/node/metrics/limit_names.rs"));
+    let mut names: BTreeSet<&str> =
+        limit_names(&source, "(", ')').chain(limit_names(&counted, "= \"", '"')).collect();
+    assert!(names.contains("max-ttl") && names.contains("user-rate"), "{names:?}");
+    names.retain(|name| !page.contains(&format!("`{name}`")));
+    assert!(names.is_empty(), "add to docs/reference/limits.md: {names:?}");
 }
