@@ -55,6 +55,9 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let Args { lost, give_up, dry_run, confirm } = args;
     let mut asks = RecoverRequest { lost, give_up, dry_run: true, ..RecoverRequest::default() };
     let (client, plan) = find_plan(session, &asks).await?;
+    if !plan.shards.is_empty() {
+        check_version(&client).await?;
+    }
     session.output.list(PLAN, plan.shards.iter().map(row).collect(), &session.stderr)?;
     if plan.is_unchanged {
         session.stderr.notice("nothing is left to do");
@@ -62,7 +65,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let id = hex::encode(&plan.cluster_id);
     if !plan.shards.is_empty() {
-        session.stderr.warning("writes that were stored only on the lost nodes are lost, and the offsets of these partitions continue after a gap (nodes of version 0.1.5 reuse the offsets instead: upgrade them first)");
+        session.stderr.warning("writes that were stored only on the lost nodes are lost, and the offsets of these partitions continue after a gap");
     }
     plan.changes.iter().for_each(|change| session.stderr.warning(change));
     if plan.shards.iter().any(|shard| shard.shard == 0) {
@@ -119,6 +122,17 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
     }
     Err(failure
         .map_or_else(|| Failure::usage("no server is specified"), |error| session::failure(&error))
+        .into())
+}
+
+/// Refuses the one version that recovers a shard without a gap in its offsets.
+async fn check_version(client: &Client) -> Result {
+    if client.version().await.map_err(|error| session::failure(&error))?.version != "0.1.5" {
+        return Ok(());
+    }
+    let message = "cannot recover: the nodes run version 0.1.5, which would reuse the offsets of the lost records";
+    Err(Failure::of(ErrorCode::MemberRefused, message)
+        .hint("restart all remaining nodes with this version of prkdb, and run the command again")
         .into())
 }
 
