@@ -51,7 +51,7 @@ struct Promised {
     counters: Counters,
 }
 
-struct Backup {
+pub(crate) struct Backup {
     begin: Begin,
     /// The shard, the name and the bytes of each file.
     files: Vec<(u32, String, Vec<u8>)>,
@@ -64,7 +64,7 @@ pub(crate) struct Backups {
     stale: RefCell<Option<Backup>>,
 }
 
-async fn take(client: &Client, is_stale: bool) -> Result<Backup, ClientError> {
+pub(crate) async fn take(client: &Client, is_stale: bool) -> Result<Backup, ClientError> {
     let request = BackupRequest { is_stale, skips_lost_shards: false };
     let mut stream = client.latest().backup(request).await?;
     let mut backup = Backup { begin: Begin::default(), files: Vec::new() };
@@ -80,7 +80,7 @@ async fn take(client: &Client, is_stale: bool) -> Result<Backup, ClientError> {
 
 impl Backup {
     /// Writes a data directory for a host, as `backup restore` does.
-    fn restore(&self, host: u8) -> SimDisk {
+    pub(crate) fn restore(&self, host: u8) -> SimDisk {
         let (disk, data_dir) = (SimDisk::new(), hosts::data_dir());
         let wanted = Wanted { kind: Kind::Node, node_id: host.into(), cluster_id: None };
         let mut rng = SeededRng::new(chance::below(u64::MAX));

@@ -263,6 +263,11 @@ impl Hosts {
         self.with(number, |host| host.disk.clone())
     }
 
+    /// Gives a stopped node another disk.
+    pub(crate) fn set_disk(&self, number: u8, disk: SimDisk) {
+        self.with(number, |host| host.disk = disk);
+    }
+
     /// Returns whether a node has had only a wrong clock to take its time from.
     pub(crate) fn has_guessed_time(&self) -> bool {
         self.0.borrow().iter().any(|host| host.has_guessed_time)

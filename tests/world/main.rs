@@ -39,6 +39,7 @@ mod planted;
 mod readers;
 mod resets;
 mod retention;
+mod rewinds;
 mod roles;
 mod run;
 mod scenarios;
@@ -82,10 +83,12 @@ const WIDE: &str = "wide-";
 const MEMBERS: &str = "members-";
 /// Consumer groups whose offsets are reset.
 const RESETS: &str = "resets-";
+/// Several restores, recoveries and truncations in one history.
+const REWINDS: &str = "rewinds-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 11] = [
+    const KINDS: [&str; 12] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -97,8 +100,9 @@ fn kind_of(seed: u64) -> &'static str {
         ARCHIVE_MISTAKES,
         MEMBERS,
         RESETS,
+        REWINDS,
     ];
-    KINDS[usize::try_from(seed % 11).unwrap()]
+    KINDS[usize::try_from(seed % 12).unwrap()]
 }
 
 fn print(text: &str) {
@@ -134,6 +138,7 @@ fn one_seed() {
         WIDE => Story::Wide,
         MEMBERS => Story::Members { is_level_8: roles::choose_level(seed.parse().unwrap()) },
         RESETS => Story::Resets,
+        REWINDS => Story::Rewinds,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -158,6 +163,11 @@ fn all_shards_agree_on_the_roles_after_interrupted_member_commands() {
 #[test]
 fn resets_hold_among_running_readers() {
     assert_seeds_pass(RESETS, 10).assert_counted(&resets::SITUATIONS);
+}
+
+#[test]
+fn offsets_keep_their_meaning_across_rewinds() {
+    assert_seeds_pass(REWINDS, 8).assert_counted(&rewinds::SITUATIONS);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, FAULTS, MEMBERS, RECOVERY, RESETS, WIDE, print, run,
+    ARCHIVE, FAULTS, MEMBERS, RECOVERY, RESETS, REWINDS, WIDE, print, run,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -139,6 +139,9 @@ planted! {
     planted_new_partition_without_a_gap_is_caught: RECOVERY, "NewPartitionWithoutGap", "", ["reuses a version"];
     planted_early_promotion_of_a_learner_is_caught: FAULTS, "LearnerPromotedEarly", "", ["before it has caught up"];
     planted_reuse_of_lost_offsets_is_caught: RECOVERY, "LostOffsetsReused", "", ["two writes were acknowledged at"];
+    planted_rewind_without_the_clock_is_caught: REWINDS, "RewindIgnoresClock", "", ["an offset is reused"];
+    planted_rewind_that_keeps_the_epochs_is_caught: REWINDS, "RewindKeepsEpochs", "", ["a leader epoch has fallen"];
+    planted_rewind_by_truncated_voters_is_caught: REWINDS, "TruncatedReplicaVotes", "", ["an offset is reused"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

@@ -21,7 +21,7 @@ use crate::{
     keys::Keys,
     log, membership, mistakes, network,
     operator::{self, Operator},
-    resets, roles,
+    resets, rewinds, roles,
     scenarios::Scenario,
     scheduler,
     streams::Streams,
@@ -48,6 +48,8 @@ pub(crate) enum Story {
     Wide,
     /// Consumer groups whose offsets are reset.
     Resets,
+    /// Several restores, recoveries and truncations.
+    Rewinds,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -122,6 +124,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Disaster if disaster::has_different_logs(seed) => &[4, 4, 5],
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Members { .. } => roles::sizes(seed),
+            Story::Rewinds => rewinds::sizes(seed),
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes | Story::Resets => &[1, 1, 3],
             Story::Scenario(scenario) => &[scenario.nodes],
@@ -134,6 +137,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Disaster => disaster::live(&run, seed).boxed_local(),
             Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
+            Story::Rewinds => rewinds::live(&run, seed).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),
