@@ -7,7 +7,10 @@ use prkdb_client::{Client, ErrorCode, Get, Put, latest::wire};
 use tokio::time::sleep;
 
 use super::start_with_shards;
-use crate::{hosts, log, network, operator, run::Run};
+use crate::{
+    hosts, log, network, operator,
+    run::{Run, assert_soon},
+};
 
 /// Connects to one node. The client does not retry, so that it cannot hide a timeout between nodes.
 async fn client_without_retries(host: u8) -> Client {
@@ -331,4 +334,26 @@ pub(super) async fn removal_among_six(run: &Run) {
         shards.iter().all(|shard| shard.replicas.iter().filter(|it| it.is_voter).count() == 5)
     })
     .await;
+}
+
+/// The leader of a data shard learns a new address from the membership, before one of its probes has failed.
+pub(super) async fn new_addresses(run: &Run) {
+    run.hosts.configure(|host, config| {
+        (config.peers, config.join) = (Vec::new(), (host > 1).then(|| hosts::address(1)));
+    });
+    let client = start_with_shards(run, 2).await;
+    client.rebalance(false).await.unwrap();
+    for round in 0..2 {
+        let standby = run.hosts.add_standby();
+        sleep(Duration::from_millis(200)).await;
+        client.start_replication(&hosts::address(standby), false).await.unwrap();
+        operator::await_healthy(run).await;
+        run.hosts.change_address(standby);
+        client.ensure_collection(&format!("spread-{round}"), 2).await.unwrap();
+        assert_soon("a leader does not replicate to the new address", async || {
+            let shards = client.list_shards().await.unwrap();
+            shards.iter().flat_map(|it| &it.replicas).all(|it| it.lag == Some(0))
+        })
+        .await;
+    }
 }
