@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// After this time in a quiet cluster, the operator does what the hint of `cut_tail` says.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// A cluster without faults must not report the same problems for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(70);
 
@@ -246,7 +246,7 @@ pub(crate) async fn reasons_of(host: u8) -> Option<Vec<wire::Reason>> {
 }
 
 /// Returns what is wrong with the cluster. A clock that was set, and the racks that were drawn, stay as they are.
-async fn problems(run: &Run) -> Vec<wire::Reason> {
+pub(crate) async fn problems(run: &Run) -> Vec<wire::Reason> {
     let other = |message: String| wire::Reason { message, ..Default::default() };
     let mut found = Vec::new();
     for host in run.hosts.all() {
@@ -287,14 +287,19 @@ pub(crate) async fn await_healthy(run: &Run) {
         }
         let is_stuck = scheduler::now() > unchanged_since + STUCK_AFTER;
         assert!(!is_stuck, "the cluster does not heal: {last}");
-        let in_doubt = found.iter().filter(|it| it.code == "cut_tail").find_map(|it| it.node);
-        if let Some(host) = in_doubt.filter(|_| scheduler::now() > since + PATIENCE) {
-            let host = u8::try_from(host).unwrap();
-            log::note(&format!("the operator starts node {host} with --trust-log"));
-            run.hosts.kill(host, None);
-            run.hosts.start(host, true);
+        if scheduler::now() > since + PATIENCE && trust_cut_tail(run, &found) {
             since = scheduler::now();
         }
         sleep(Duration::from_millis(500)).await;
     }
+}
+
+/// Follows the hint of a `cut_tail` among some problems. Returns whether there was one.
+pub(crate) fn trust_cut_tail(run: &Run, problems: &[wire::Reason]) -> bool {
+    let in_doubt = problems.iter().filter(|it| it.code == "cut_tail").find_map(|it| it.node);
+    let Some(host) = in_doubt.map(|node| u8::try_from(node).unwrap()) else { return false };
+    log::note(&format!("the operator starts node {host} with --trust-log"));
+    run.hosts.kill(host, None);
+    run.hosts.start(host, true);
+    true
 }

@@ -87,7 +87,6 @@ pub(crate) fn sizes(seed: u64) -> &'static [u8] {
 
 struct Operator<'a> {
     run: &'a Run,
-    is_level_8: bool,
     roles: RefCell<Roles>,
     acknowledged: RefCell<Vec<String>>,
 }
@@ -102,7 +101,7 @@ pub(crate) async fn live(run: &Run, seed: u64, is_level_8: bool) {
     });
     run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
     let roles = RefCell::new(run.hosts.all().into_iter().map(|host| (host, false)).collect());
-    let operator = Operator { run, is_level_8, roles, acknowledged: RefCell::default() };
+    let operator = Operator { run, roles, acknowledged: RefCell::default() };
     let steps = async {
         operator.settle().await;
         for _ in 0..[0, 2, 1, 1, 1, 1][usize::try_from(seed % 6).unwrap()] {
@@ -344,9 +343,8 @@ impl Operator<'_> {
                 .all(|voters| voters.len() > 2 || !voters.contains(host))
         });
         // Below feature level 9, the cluster forgets the role of a removed node.
-        spare.retain(|host| {
-            !(self.is_level_8 && replacement.is_some() && self.roles.borrow()[host])
-        });
+        let has_level_9 = log::lines(0).iter().any(|line| line.ends_with("cannot join level=9"));
+        spare.retain(|host| has_level_9 || !(replacement.is_some() && self.roles.borrow()[host]));
         if spare.is_empty() {
             return;
         }
@@ -358,7 +356,7 @@ impl Operator<'_> {
             let situation = is_interrupted.then_some("interrupted_replacement");
             self.attempt(situation, client.replace_member(host.into(), false)).await;
         }
-        if !self.is_level_8 && chance::one_in(2) {
+        if has_level_9 && chance::one_in(2) {
             hosts.omit_id(host);
         }
         hosts.renew_beside(host, hosts.any());

@@ -19,13 +19,18 @@ pub(super) fn voters(shard: &wire::ClusterShard) -> BTreeSet<u8> {
 
 /// Waits until every shard matches the roles, and every member is ready.
 pub(super) async fn await_roles(run: &Run, roles: &Roles) {
-    let deadline = scheduler::now() + TIME_MAX;
+    let (mut since, deadline) = (scheduler::now(), scheduler::now() + TIME_MAX);
     let client = run.hosts.client(Some(Duration::from_secs(2))).await;
     while let Err(difference) = Box::pin(compare(run, &client, roles)).await {
         for host in roles.keys() {
             assert_eq!(run.hosts.end_of(*host), None, "node {host} has exited");
         }
         assert!(scheduler::now() < deadline, "the cluster does not reach {roles:?}: {difference}");
+        // A torn write beside a lost disk leaves one intact voter of three.
+        if scheduler::now() > since + operator::PATIENCE {
+            operator::trust_cut_tail(run, &Box::pin(operator::problems(run)).await);
+            since = scheduler::now();
+        }
         sleep(PAUSE).await;
     }
 }
