@@ -105,6 +105,41 @@ fn a_node_is_restored_as_it_was_and_as_a_cluster_of_its_own() {
 }
 
 #[test]
+fn restores_with_a_gap_reuse_no_offset_or_version() {
+    let mut node = Node::start();
+    ok(&node.run("collection create c --partitions 1"));
+    ok(&node.run("put -c c k kept"));
+    ok(&node.run("backup create b.prkdb"));
+    let write = |node: &Node, name: &str| -> u64 {
+        ok(&node.run(&format!("put -c {name} k new")));
+        ok(&node.run(&format!("scan -c {name} --no-headers --columns version")))
+            .trim()
+            .parse()
+            .unwrap()
+    };
+    let mut lost = write(&node, "c");
+    // The second restore does not know the offsets of the first.
+    for _ in 0..2 {
+        let home = node.killed();
+        fs::remove_dir_all(path(&home, "d")).unwrap();
+        let said = home.run("backup restore b.prkdb --data-dir d --offset-gap --node-id 1 --as x");
+        ok(&said);
+        assert!(said.stderr.contains("--as has no effect") && !said.stderr.contains("will reuse"));
+        node = Node::start_in(home);
+        assert_eq!(ok(&node.run("get -c c k")), "kept\n");
+        let version = write(&node, "c");
+        assert!(version > lost, "{version} after {lost}");
+        let resumed = format!("consume c --from {} --exit-at-end -f %v,", lost + 1);
+        assert_eq!(ok(&node.run(&resumed)), "new,");
+        node = node.restart("-KILL", None);
+        lost = write(&node, "c");
+        assert_eq!(lost, version + 1, "only the first start writes a gap");
+        ok(&node.run("collection create later --partitions 1"));
+        assert!(write(&node, "later") < 2, "a new collection has no gap");
+    }
+}
+
+#[test]
 fn a_backup_under_load_is_one_revision_of_each_shard() {
     let node = used();
     let mut load = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"))

@@ -23,6 +23,22 @@ fn lose(node: Node, shard: u32, commands: &[&str]) -> Home {
     home
 }
 
+#[test]
+fn plan_of_a_truncation_names_the_collections_that_it_changes() {
+    let node = Node::start();
+    ok(&node, "collection create changed");
+    ok(&node, "collection create written");
+    let report = json(&wal(&node.home, "verify --allow-live -o json"));
+    ok(&node, "collection alter changed --retention 400d --yes");
+    ok(&node, "put -c written k v");
+    let home = stopped(node);
+    for shard in 0..2 {
+        let last = number(&report["items"][shard], "last_index");
+        let said = wal(&home, &format!("truncate --shard {shard} --after {last} --in-place"));
+        assert!(said.code == 9 && said.stderr.contains("moved: 'changed'\n"), "{}", said.stderr);
+    }
+}
+
 /// The parent kept the keys of its child, so a scan returned deleted and duplicate keys.
 #[test]
 fn scan_has_each_key_once_after_a_split_was_truncated() {
