@@ -3,7 +3,7 @@
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_proto::v1::{RecoverReply, RecoverRequest, recover_reply::Shard};
+use prkdb_proto::v1::{DiagnoseRequest, RecoverReply, RecoverRequest, recover_reply::Shard};
 
 use crate::support::{
     output::{Cell, Column, Kind, Listing},
@@ -56,7 +56,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let mut asks = RecoverRequest { lost, give_up, dry_run: true, ..RecoverRequest::default() };
     let (client, plan) = find_plan(session, &asks).await?;
     if !plan.shards.is_empty() {
-        check_version(&client).await?;
+        check_version(session, &client).await?;
     }
     session.output.list(PLAN, plan.shards.iter().map(row).collect(), &session.stderr)?;
     if plan.is_unchanged {
@@ -126,8 +126,12 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
 }
 
 /// Refuses the one version that recovers a shard without a gap in its offsets.
-async fn check_version(client: &Client) -> Result {
-    if client.version().await.map_err(|error| session::failure(&error))?.version != "0.1.5" {
+async fn check_version(session: &Session, client: &Client) -> Result {
+    // A node that has started without a quorum reports its version only in its diagnostics.
+    let diagnosed = client.latest().diagnose(DiagnoseRequest::default()).await.inspect_err(|error| {
+        session.stderr.warning(&format!("cannot check that the nodes are newer than version 0.1.5, which reuses offsets: {error}"));
+    });
+    if !diagnosed.is_ok_and(|it| it.metrics.contains("\nprkdb_build_info{version=\"0.1.5\"")) {
         return Ok(());
     }
     let message = "cannot recover: the nodes run version 0.1.5, which would reuse the offsets of the lost records";

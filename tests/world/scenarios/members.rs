@@ -329,7 +329,7 @@ pub(super) async fn removal_among_six(run: &Run) {
     let plan = client.remove_member(1, true).await.unwrap();
     assert_eq!(plan.after, [2, 3, 4, 5, 6]);
     assert_eq!(client.remove_member(1, false).await.unwrap().after, plan.after);
-    crate::run::assert_soon("the learner does not take the free vote", async || {
+    assert_soon("the learner does not take the free vote", async || {
         let shards = client.list_shards().await.unwrap();
         shards.iter().all(|shard| shard.replicas.iter().filter(|it| it.is_voter).count() == 5)
     })
