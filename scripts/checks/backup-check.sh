@@ -63,7 +63,7 @@ content > expected
 guide 'rclone copy'
 # An older backup of the cluster from before a restore, whose id sorts last.
 touch vault/prkdb/prkdb-ffffffff-20200101T000000.000Z.backup
-guide 'backup restore'
+guide 'rclone lsf'
 original=$PRKDB_SERVER
 start restored
 content | cmp - expected || fail "the newest backup of the timer has other content"
@@ -73,7 +73,7 @@ kill "${nodes[1]}" && wait "${nodes[1]}"
 rm -r restored restored.ready vault/*
 PRKDB_SERVER=$original
 guide 'rclone rcat'
-guide 'backup restore'
+guide 'rclone lsf'
 start restored
 content | cmp - expected || fail "the backup that went through a pipe has other content"
 echo "a backup went to rclone through a pipe, and came back equal"
