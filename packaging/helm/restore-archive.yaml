@@ -40,7 +40,7 @@ spec:
         - name: restore
           image: prkdb:0.1.6
           # Add --at=TIME for an earlier point, and --cluster=ID if the URL has several clusters.
-          args: [archive, restore, "s3://BUCKET/PREFIX", --data-dir=/data/node, --node-id=1]
+          args: [archive, restore, "s3://BUCKET/PREFIX", --data-dir=/data/node, --node-id=1, --offset-gap]
           envFrom:
             - secretRef: {name: archive}
           securityContext:

@@ -30,7 +30,7 @@ spec:
       containers:
         - name: restore
           image: prkdb:0.1.6
-          args: [backup, restore, /backups/prkdb.backup, --data-dir=/data/node, --node-id=1]
+          args: [backup, restore, /backups/prkdb.backup, --data-dir=/data/node, --node-id=1, --offset-gap]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
