@@ -98,7 +98,7 @@ class HttpReader:
             self.values |= {int(item["value"]) for item in page["items"]}
             self.position = f"after={page['next']}"
         except urllib.error.HTTPError as error:
-            if error.code != http.client.SERVICE_UNAVAILABLE:
+            if error.code < http.client.INTERNAL_SERVER_ERROR:
                 self.refusal = error.read().decode()
         return self.values
 
