@@ -95,7 +95,7 @@ pub(crate) async fn live(run: &Run, seed: u64) {
             log::note(&format!("era {era} ends, and the cluster returns to era {target}"));
             // The first rewind depends on the seed, so that a few seeds have every kind.
             match if era == 0 { seed / 2 % 3 } else { chance::below(3) } {
-                0 => Box::pin(truncate(run, &saved[target], behind)).await,
+                0 => Box::pin(truncate(run, [&saved[target], &saved[era]], behind)).await,
                 1 if hosts.all().len() > 1 => Box::pin(recover(run, &saved[target])).await,
                 _ => Box::pin(restore(run, &saved[target])).await,
             }
@@ -173,12 +173,13 @@ async fn recover(run: &Run, saved: &Saved) {
 }
 
 /// Truncates one shard on some nodes. The node that is behind is the last to be chosen.
-async fn truncate(run: &Run, saved: &Saved, behind: Option<u8>) {
+async fn truncate(run: &Run, saved: [&Saved; 2], behind: Option<u8>) {
     let (hosts, shard) = (&run.hosts, chance::one_of(&SHARDS));
     let mut chosen = hosts.all();
     chosen.sort_by_key(|host| Some(*host) == behind);
-    chosen.truncate(chance::one_of(&[1, 2, 2, 3]));
-    let after = saved.ends[shard as usize];
+    chosen.truncate(chance::one_of(&[1, 2, 2, 2, 3]));
+    // The log of another branch of the history may have been longer.
+    let after = saved.iter().map(|it| it.ends[shard as usize]).min().unwrap();
     chosen.retain(|host| truncate_log(&hosts.disk(*host), shard, after));
     log::note(&format!("shard {shard} is truncated after index {after} on nodes {chosen:?}"));
     let is_alone = hosts.all().len() == 1;
