@@ -15,5 +15,6 @@ for seed in $(seq "$PRKDB_SEED" $((PRKDB_SEED + rounds - 1))); do
   echo "== PRKDB_SEED=$seed"
   cargo test --locked --workspace
   cargo test --locked --workspace --tests -- --ignored
+  cargo test --locked --workspace --test crash --test fuzz --test kill --test promises -- --include-ignored
   cargo test --locked --workspace --test cluster
 done
