@@ -65,7 +65,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let id = hex::encode(&plan.cluster_id);
     if !plan.shards.is_empty() {
-        session.stderr.warning("writes that were stored only on the lost nodes are lost, and the offsets of these partitions continue after a gap");
+        session.stderr.warning("writes that the remaining replicas do not have are lost, and the offsets of the listed partitions continue after a gap");
     }
     plan.changes.iter().for_each(|change| session.stderr.warning(change));
     if plan.shards.iter().any(|shard| shard.shard == 0) {

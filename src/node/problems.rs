@@ -250,8 +250,7 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
             let message = format!(
                 "the log of shard {number} was truncated with prkdb wal: this node does not vote until a leader has sent it the removed entries"
             );
-            let hint = "start the nodes that are down; if the shard still has no leader, run: prkdb recover --dry-run";
-            (Degraded, "cut_tail", message, hint.to_owned())
+            (Degraded, "cut_tail", message, outage::AFTER_TRUNCATION.to_owned())
         }
         None if handle.is_some_and(|it| it.group.is_in_doubt() && !it.group.is_alone()) => {
             let message = format!(

@@ -10,6 +10,10 @@ const NAMES_MAX: usize = 5;
 
 const WAIT: &str = "wait for the election; if no leader is elected, read the logs of the nodes";
 
+/// The hint for a replica that an operator has truncated.
+pub(super) const AFTER_TRUNCATION: &str =
+    "start the nodes that are down; if the shard still has no leader, run: prkdb recover --dry-run";
+
 /// Adds to a finding about a shard what is unavailable with it. Returns that message, and the hint.
 pub(super) fn describe(
     node: &Node,
@@ -49,6 +53,9 @@ fn remedy_of(node: &Node, shard: u32) -> String {
             "a recovery has not finished; if the command is no longer running, repeat it: {}",
             command(node, &Voters::default())
         );
+    }
+    if node.shards().both(shard).any(|handle| handle.group.is_truncated()) {
+        return AFTER_TRUNCATION.to_owned();
     }
     let mut full = voters.up.clone();
     full.retain(|id| node.cluster().has_full_disk(*id));
