@@ -242,7 +242,7 @@ async fn run_command(run: &Run, lost: &[u8]) {
         };
         match client.latest().recover(request.clone()).await.inspect_err(refuse_internal) {
             Ok(plan) if request.dry_run => {
-                (request.dry_run, request.cluster_id) = (false, plan.cluster_id)
+                (request.dry_run, request.cluster_id) = (false, plan.cluster_id);
             }
             Ok(_) => return,
             Err(error) => {
