@@ -48,7 +48,9 @@ def programs():
         name = Path(page).stem.lower()
         blocks = re.findall(r"^```rust[^\n]*\n(.*?)^```", (PROJECT / page).read_text(), re.M | re.S)
         for number, block in enumerate(blocks, 1):
-            found[name if number == 1 else f"{name}_{number}"] = block
+            # The node of this check listens on a free port.
+            text = block.replace('"127.0.0.1:9090".into()', 'std::env::var("PRKDB_SERVER")?')
+            found[name if number == 1 else f"{name}_{number}"] = text
     for name in EXAMPLES:
         found[name] = (PROJECT / "examples" / f"{name}.rs").read_text()
     return found
