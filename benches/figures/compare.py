@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Measures PrkDB beside Apache Kafka, Valkey, etcd and the bare disk, on loopback.
+"""Measures PrkDB beside Apache Kafka, Valkey, etcd, SQLite, kcat and the bare disk, on loopback.
 
 It fetches and builds what it needs. A run of all comparisons writes the tables and the chart of the README and of
 docs/benchmarks; any other run only prints. It needs a quiet machine, 40 GB of disk, a C compiler, Go, a JDK with
-Maven, and micromamba.
+Maven, micromamba, kcat, sqlite3 and zstd.
 
 --goals compares the first build's median ratios with their limits; a missed goal does not change the exit code. One round of
 all goals takes about 35 minutes with two builds. The goals get-three and embedded are relative to version 0.1.5: pass its

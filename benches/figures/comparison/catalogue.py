@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from . import backlog, disk, embedded, loads
+from . import backlog, disk, embedded, loads, many_keys, shell
 from .loads import HEADLINE_SECONDS, Load, Setup
 from .results import Figures
 
@@ -182,4 +182,14 @@ COMPARISONS = {
     "commit-8": commits("transactions of 8 clients", 8),
     "commit": commits("transactions of one client", 1),
     "waiting-three": franz_go("64 Kafka producers that wait, on three nodes", 16, 2, WAITING, nodes=3),
+    "commands": Comparison("a process for each put or get", {"prkdb": shell.prkdb_commands, "valkey": shell.valkey_commands}),
+    "pipes": Comparison(
+        "produce a file, and consume into a pipe", {side: partial(shell.pipes, side) for side in ("prkdb", "kcat")}
+    ),
+    "load-csv": Comparison("load a CSV file as keys", {"prkdb": shell.prkdb_csv, "sqlite": shell.sqlite_csv}),
+    # This is last, because its input stays on the disk until the run ends.
+    "many-keys": Comparison(
+        "load, start, scan, back up, restore and replicate three million keys",
+        {"valkey": many_keys.valkey, "prkdb": many_keys.prkdb, "sqlite": many_keys.sqlite},
+    ),
 }

@@ -195,6 +195,34 @@ TABLES = {
 }
 
 
+def task(label: str, comparison: str, peer: str, name: str) -> list[str]:
+    """Returns a row with the elapsed times of a task."""
+    return row(f"{label}, beside {peer}", comparison, f"prkdb {peer.lower()} {peer.lower()}/prkdb", f"{name}_s")
+
+
+# A run prints this table, but no page contains it.
+TASKS = Table(
+    ["seconds", "PrkDB", "peer", "peer / PrkDB"],
+    [
+        task("single puts", "commands", "Valkey", "put"),
+        task("single gets", "commands", "Valkey", "get"),
+        task("produce lines", "pipes", "kcat", "produce"),
+        task("consume values", "pipes", "kcat", "consume"),
+        task("consume as JSON", "pipes", "kcat", "json"),
+        task("load a CSV file", "load-csv", "SQLite", "load"),
+        task("load keys", "many-keys", "Valkey", "load"),
+        task("start", "many-keys", "Valkey", "start"),
+        task("scan", "many-keys", "SQLite", "scan"),
+        task("scan as CSV", "many-keys", "SQLite", "scan_csv"),
+        task("new standby", "many-keys", "Valkey", "standby"),
+        *(
+            [f"{name}, beside cp", *(f"many-keys prkdb {each}" for each in (f"{name}_s", "copy_s", f"copy_s/{name}_s"))]
+            for name in ("backup", "restore")
+        ),
+    ],
+)
+
+
 def kafka_bars(comparison: str, figure: str) -> list[Bar]:
     """Returns the bars of PrkDB, and of Kafka with and without syncs."""
     names = {"prkdb": "PrkDB", "kafka": "Kafka", "kafka-cache": "Kafka, not synced"}

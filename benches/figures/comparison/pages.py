@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from . import chart, goals, sources, tables
-from .layout import CHART, TABLES
+from .layout import CHART, TABLES, TASKS
 from .results import Results
 
 TOPICS = ["streams", "keys", "clusters", "embedded"]
@@ -42,7 +42,7 @@ def publish(results: Results, project: Path) -> None:
 
 def report(results: Results) -> str:
     """Returns the measured rows of all tables, the figures of a second build, and the goals."""
-    detailed = {name: table for name, table in TABLES.items() if "headline" not in name}
+    detailed = {name: table for name, table in TABLES.items() if "headline" not in name} | {"tasks": TASKS}
     shown = {name: tables.render(table, results, only_measured=True) for name, table in detailed.items()}
     shown["beside the other build"] = tables.beside_other(results)
     shown["goals"] = goals.table(results)

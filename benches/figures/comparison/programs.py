@@ -15,7 +15,7 @@ CLIENTS = PROJECT / "benches/figures/clients"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "prkdb-figures"
 BIN, JARS, CONDA = CACHE / "bin", CACHE / "jars", CACHE / "conda"
 CONDA_PACKAGES = ["valkey-server=9.1", "librdkafka=2.14"]
-NEEDED = ["cc", "go", "java", "micromamba", "mvn"]
+NEEDED = ["cc", "go", "java", "kcat", "micromamba", "mvn", "sqlite3", "zstd"]
 LOAD_SECONDS_MAX = 600
 BUILD_SECONDS_MAX = 3600
 
@@ -60,7 +60,7 @@ def fetch_conda() -> None:
 def prepare(needs_etcd: bool) -> None:
     """Puts the peers and the clients into the cache. Go compiles only what has changed."""
     if missing := [name for name in NEEDED if not shutil.which(name)]:
-        raise Failure(f"cannot fetch and build the peers: install {', '.join(missing)}")
+        raise Failure(f"cannot build and run the peers: install {', '.join(missing)}")
     BIN.mkdir(parents=True, exist_ok=True)
     fetch_conda()
     pom = CLIENTS / "pom.xml"
@@ -105,5 +105,7 @@ def versions() -> dict[str, str]:
         "etcd": run("go", "list", "-C", CLIENTS, "-m", "-f", "{{.Version}}", "go.etcd.io/etcd/server/v3"),
         "franz-go": run("go", "list", "-C", CLIENTS, "-m", "github.com/twmb/franz-go"),
         "librdkafka": run(BIN / "rk", "version"),
+        "kcat": run("kcat", "-V").partition("Version")[2],
+        "sqlite3": run("sqlite3", "--version"),
     }
     return {name: re.findall(r"\d+(?:\.\d+)*", text)[0] for name, text in printed.items()}

@@ -53,12 +53,11 @@ def started(home: str, commands: Sequence[Sequence[object]], addresses: list[str
 
 
 @contextlib.contextmanager
-def valkey() -> Iterator[Servers]:
-    """Runs Valkey, which syncs each write before it answers."""
+def valkey(options: Sequence[str] = ("--appendonly", "yes", "--appendfsync", "always")) -> Iterator[Servers]:
+    """Runs Valkey, which by default syncs each write before it answers."""
     addresses = free_addresses(1)
     host, port = addresses[0].split(":")
-    command = [CONDA / "bin/valkey-server", "--bind", host, "--port", port, "--save", ""]
-    command += ["--appendonly", "yes", "--appendfsync", "always"]
+    command = [CONDA / "bin/valkey-server", "--bind", host, "--port", port, "--save", "", *options]
     with tempfile.TemporaryDirectory() as home, started(home, [command], addresses, "Ready to accept connections") as servers:
         yield servers
 
