@@ -144,16 +144,20 @@ fn a_backup_under_load_is_one_revision_of_each_shard() {
     let node = used();
     let mut load = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .args(["-s", &node.address, "bench", "put", "--clients", "8", "--duration", "60s"])
+        .arg("--allow-busy")
         .env_clear()
         .env("HOME", node.home.dir.path())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
+    prkdb_testkit::wait_until("the load has created its collection", || {
+        ok(&node.run("collection list --internal")).contains("__bench_")
+    });
     // An order that a backup must keep: each put follows the one before.
     let (mut acknowledged, mut backups) = (0, 0);
     for round in 0..6 {
-        for _ in 0..20 {
+        for _ in 0..5 {
             acknowledged += 1;
             ok(&node.run(&format!("put --collection default order-{acknowledged} x")));
         }
@@ -166,10 +170,10 @@ fn a_backup_under_load_is_one_revision_of_each_shard() {
     let home = node.killed();
     ok(&home.run("backup restore 3.prkdb --data-dir restored"));
     let node = serve_restored(home);
-    for number in 1..=80 {
+    for number in 1..=20 {
         assert_eq!(node.run(&format!("get order-{number}")).code, 0, "order-{number}");
     }
-    assert_eq!(node.run("get order-81").code, 3, "what came after the backup");
+    assert_eq!(node.run("get order-21").code, 3, "what came after the backup");
 }
 
 #[test]

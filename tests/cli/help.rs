@@ -6,7 +6,9 @@ use crate::{cases::commands, support::Home};
 fn help_of_every_command_is_on_stdout_and_has_two_examples() {
     let home = Home::new();
     for command in commands() {
-        for line in [format!("{command} -h"), format!("{command} --help")] {
+        let by_help = home.run(&format!("help {command}"));
+        for option in ["-h", "--help"] {
+            let line = format!("{command} {option}");
             let said = home.run(&line);
             assert_eq!((said.code, said.stderr.as_str()), (0, ""), "{line}");
             let text = said.text();
@@ -14,9 +16,10 @@ fn help_of_every_command_is_on_stdout_and_has_two_examples() {
             assert!(text.contains("Examples:") && count >= 2, "{line}\n{text}");
             let first = text.lines().next().unwrap();
             assert!(!first.ends_with('.'), "{line}: {first}");
+            if option == "--help" {
+                assert_eq!(by_help.stdout, said.stdout, "{command}");
+            }
         }
-        let by_help = home.run(&format!("help {command}"));
-        assert_eq!(by_help.stdout, home.run(&format!("{command} --help")).stdout, "{command}");
     }
 }
 
@@ -36,12 +39,13 @@ pub(crate) fn examples() -> Vec<String> {
 
 #[test]
 fn every_example_can_be_parsed() {
+    let mut cli = prkdb::cli();
     let mut parsed = 0;
     for example in examples() {
         for part in example.split([';', '|', '<', '>', '(', ')']) {
             let Some(at) = part.find("prkdb ") else { continue };
             let words = words(&part[at..]);
-            if let Err(error) = prkdb::cli().try_get_matches_from(&words) {
+            if let Err(error) = cli.try_get_matches_from_mut(&words) {
                 panic!("{example}: {words:?}\n{error}");
             }
             parsed += 1;
