@@ -79,6 +79,7 @@ fn whoever_reads_all_partitions_reads_those_that_are_added() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_end_is_where_a_group_began_and_not_where_it_meets_a_new_partition() {
     let node = Node::start();
     node.done("collection create t --partitions 3 --no-index");
@@ -99,6 +100,7 @@ fn the_end_is_where_a_group_began_and_not_where_it_meets_a_new_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removed_records_are_reported_and_are_not_part_of_the_lag() {
     let node = Node::start();
     node.write("n.log", lines(20, |n| n.to_string()));

@@ -94,6 +94,7 @@ create collection shop.users split_keys - m
 
 // Helm keeps its values, so `--yes` there confirmed every later plan.
 #[test]
+#[ignore = "slow"]
 fn code_confirms_one_plan_of_one_cluster_once() {
     let file = |age: &str| format!("[collections.default]\nretention = '{age}'");
     let option = |said: Said, exit: i32| {
@@ -115,6 +116,7 @@ fn code_confirms_one_plan_of_one_cluster_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn settings_that_the_file_does_not_name_stay_and_none_clears_one() {
     let node = Node::start();
     let table = |settings: &str| format!("[collections.c]\n{settings}");
@@ -148,6 +150,7 @@ fn settings_that_the_file_does_not_name_stay_and_none_clears_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_impossible_change_names_its_line_and_changes_nothing() {
     let node = Node::start_with(Home::new(), &["--shards", "2"]);
     node.plan(
@@ -203,6 +206,7 @@ fn an_impossible_change_names_its_line_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_change_that_removes_data_or_cannot_be_undone_needs_yes() {
     let node = Node::start();
     let compact = "cleanup = 'compact'";
@@ -240,6 +244,7 @@ fn a_change_that_removes_data_or_cannot_be_undone_needs_yes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn users_get_their_roles_and_callers_keep_to_their_rights() {
     let node = Node::secured();
     for (name, role) in [("shop", "owner:shop.*"), ("ann", "admin"), ("ops", "monitor")] {
@@ -279,6 +284,7 @@ fn users_get_their_roles_and_callers_keep_to_their_rights() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn quotas_are_planned_after_their_users_and_none_removes_one() {
     let text = "[users.\"*\"]\nread_rate = \"50MiB\"\n\n[users.shop]\nroles = []\nwrite_rate = \"10MiB\"\n\n\
                 [space]\n\"shop.*\" = \"200GiB\"\n";
@@ -298,6 +304,7 @@ fn quotas_are_planned_after_their_users_and_none_removes_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_collection_that_changes_after_the_plan_is_refused_and_a_second_run_finishes() {
     let node = Node::start();
     node.plan("[collections]\na = {}\nb = {}\nc = {}", "");

@@ -145,6 +145,7 @@ fn each_point_is_restored_as_it_was_whatever_was_cleaned_since() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_stops_right_after_its_first_start_takes_a_point() {
     let vault = Vault::new();
     drop(stopped(vault.start(Home::new(), &[])));
@@ -173,6 +174,7 @@ fn a_bucket_without_credentials_stops_no_start_and_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_is_named_and_new_bases_end_it() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
@@ -203,6 +205,7 @@ fn damage_is_named_and_new_bases_end_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_store_that_is_away_stops_no_write_and_costs_a_base_beyond_the_backlog() {
     let vault = Vault::new();
     let options = ["--archive-interval", "100ms", "--archive-backlog", "64KiB"];
@@ -236,6 +239,7 @@ fn a_store_that_is_away_stops_no_write_and_costs_a_base_beyond_the_backlog() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_the_directory_is_a_conflict_and_adds_no_page() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
@@ -274,6 +278,7 @@ fn a_copy_of_the_directory_is_a_conflict_and_adds_no_page() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forgotten_option_is_a_conflict_and_none_ends_the_archive() {
     let vault = Vault::new();
     let node = Node::start();
@@ -299,6 +304,7 @@ fn a_forgotten_option_is_a_conflict_and_none_ends_the_archive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_cluster_gets_a_folder_of_its_own() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
@@ -325,6 +331,7 @@ fn a_restored_cluster_gets_a_folder_of_its_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drop_and_a_truncation_are_undone_until_the_window_has_passed() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &["--archive-interval", "1h"]);

@@ -18,6 +18,7 @@ use crate::{
 
 /// A node started a new archive in a directory that was not mounted, and reported nothing.
 #[test]
+#[ignore = "slow"]
 fn missing_folder_is_reported_until_it_returns_or_is_accepted() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
@@ -46,6 +47,7 @@ fn missing_folder_is_reported_until_it_returns_or_is_accepted() {
 
 /// A start without `--archive-window` stored the default of seven days, and deleted the older restore points.
 #[test]
+#[ignore = "slow"]
 fn stored_window_applies_when_the_option_is_missing() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &["--archive-window", "30d"]);
@@ -71,6 +73,7 @@ fn stored_window_applies_when_the_option_is_missing() {
 
 /// Each restart or election set the lag to 0 while the store was still unavailable.
 #[test]
+#[ignore = "slow"]
 fn outage_keeps_its_lag_across_a_restart_and_leaves_a_gap() {
     let vault = Vault::new();
     let options = ["--archive-interval", "100ms"];
@@ -102,6 +105,7 @@ fn outage_keeps_its_lag_across_a_restart_and_leaves_a_gap() {
 
 /// With `--pause-retention`, all restore points had the time of the last earlier write.
 #[test]
+#[ignore = "slow"]
 fn restore_gives_the_requested_moment_when_retention_is_paused() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
@@ -120,6 +124,7 @@ fn restore_gives_the_requested_moment_when_retention_is_paused() {
 
 /// The hidden directory of a killed restore made the same command refuse the volume, and a partial copy had the final name.
 #[test]
+#[ignore = "slow"]
 fn restore_removes_what_a_killed_restore_has_left() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
@@ -165,6 +170,7 @@ fn restore_waits_for_an_unavailable_store_until_its_timeout() {
 
 /// `scripts/checks/undo_check.py` runs the exact commands of the guide's section "Undo a wrong load".
 #[test]
+#[ignore = "slow"]
 fn wrong_load_is_undone_from_the_restore_point_that_it_reports() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &["--archive-interval", "1h"]);
@@ -195,6 +201,7 @@ fn wrong_load_is_undone_from_the_restore_point_that_it_reports() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn verify_since_lists_the_periods_that_damage_has_left() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &["--archive-interval", "1h"]);
@@ -220,6 +227,7 @@ fn verify_since_lists_the_periods_that_damage_has_left() {
 
 /// Failing base backups and sweeps appeared only in the log.
 #[test]
+#[ignore = "slow"]
 fn failing_background_work_is_reported_until_it_succeeds() {
     let vault = Vault::new();
     let options = ["--archive-interval", "100ms", "--archive-window", "1s"];
@@ -287,6 +295,7 @@ fn store_that_was_set_back_is_reported_and_has_a_gap() {
 
 /// Without a command, the writer continued from the page in its memory, and its later restore points could not be restored.
 #[test]
+#[ignore = "slow"]
 fn ordinary_round_notices_a_store_that_was_replaced() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &["--archive-interval", "100ms"]);

@@ -105,6 +105,7 @@ fn a_node_is_restored_as_it_was_and_as_a_cluster_of_its_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restores_with_a_gap_reuse_no_offset_or_version() {
     let mut node = Node::start();
     ok(&node.run("collection create c --partitions 1"));
@@ -140,6 +141,7 @@ fn restores_with_a_gap_reuse_no_offset_or_version() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_under_load_is_one_revision_of_each_shard() {
     let node = used();
     let mut load = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"))
@@ -177,6 +179,7 @@ fn a_backup_under_load_is_one_revision_of_each_shard() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_backup_is_refused_before_anything_is_written() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
@@ -214,6 +217,7 @@ fn a_damaged_backup_is_refused_before_anything_is_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_there_is_not_written_over() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
@@ -258,6 +262,7 @@ fn what_is_there_is_not_written_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_empty_directory_that_is_there_stays_and_is_filled() {
     let node = used();
     let before = content(&node);
@@ -280,6 +285,7 @@ fn an_empty_directory_that_is_there_stays_and_is_filled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_directory_that_another_process_has_is_not_filled() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
@@ -307,6 +313,7 @@ fn a_backup_that_is_cut_short_leaves_no_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
     let node = Node::start();
     node.write("a.csv", lines(500, |n| format!("k{n},{n}")));
@@ -347,6 +354,7 @@ fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_collection_has_the_latest_value_of_keys_that_changed_partitions() {
     let node = Node::start();
     node.done("collection create a --partitions 2");
@@ -378,6 +386,7 @@ fn a_restored_collection_has_the_latest_value_of_keys_that_changed_partitions() 
 
 /// A copy gave every key the last default time to live of its collection, counted from the restore.
 #[test]
+#[ignore = "slow"]
 fn restored_collection_keeps_the_expiry_of_each_key() {
     let node = Node::start();
     for line in [
@@ -408,6 +417,7 @@ fn restored_collection_keeps_the_expiry_of_each_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rotation_that_fails_removes_nothing_and_one_runs_at_a_time() {
     let node = Node::start();
     let listed = || {

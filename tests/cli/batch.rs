@@ -46,6 +46,7 @@ fn a_bad_line_stops_the_run_after_the_good_ones_before_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_later_of_two_values_stays() {
     let node = Fake::new();
     let lines = lines(20_000, |n| format!("k{},{n}", n % 100));

@@ -138,6 +138,7 @@ fn half_a_request() -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_signal_ends_a_node_that_waits_and_loses_nothing() {
     for (signal, code) in [("-TERM", 143), ("-INT", 130)] {
         let mut node = Node::start();

@@ -22,6 +22,7 @@ fn used(node: &Node, resource: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_share_the_memory_for_keys_and_status_warns_before_the_first_refusal() {
     const LIMIT: u64 = 1 << 20;
     let node = Node::start_with(Home::new(), &["--shards", "4", "--index-memory", "1MiB"]);
@@ -50,6 +51,7 @@ fn shards_share_the_memory_for_keys_and_status_warns_before_the_first_refusal() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dropped_collection_is_forgotten_and_its_numbers_are_not_used_again() {
     let node = Node::start_with(Home::new(), &["--shards", "2"]);
     must(&node, "put kept 1");

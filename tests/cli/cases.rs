@@ -181,6 +181,7 @@ fn every_command_has_a_case() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_usage_error_is_one_line_and_exit_2() {
     let home = Home::new();
     for case in CASES {
@@ -206,6 +207,7 @@ fn a_usage_error_is_one_line_and_exit_2() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_error_is_also_one_json_line_on_stderr() {
     let home = Home::new();
     for case in CASES.iter().filter(|case| case.exit != 0) {

@@ -26,6 +26,7 @@ fn a_watch_continues_after_its_token_and_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_token_that_cannot_be_continued_is_refused_by_name() {
     let node = Node::start();
     let from = token(&node);

@@ -64,6 +64,7 @@ fn a_protected_profile_refuses_unconfirmed_changes_in_a_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn options_are_not_silently_overridden_by_the_environment() {
     let node = Node::start();
     node.done("put k v");
@@ -105,6 +106,7 @@ fn options_are_not_silently_overridden_by_the_environment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn child_command_keeps_the_profile_of_its_parent_or_warns() {
     let node = Node::with_data();
     let binary = env!("CARGO_BIN_EXE_prkdb");

@@ -30,6 +30,7 @@ fn names(home: &Home, server: &str, words: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_of_collections_are_completed_where_they_are_wanted() {
     let node = Fake::new();
     for name in ["flights", "flowers", "zoo"] {

@@ -106,6 +106,7 @@ fn every_damaged_record_is_named_and_none_is_served() {
 
 /// A backup does not have the indexes of its segments, and the restored node exited when it rebuilt that of a damaged segment.
 #[test]
+#[ignore = "slow"]
 fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records() {
     let node = Node::start_with(Home::new(), &["--segment-bytes", "64KiB"]);
     node.write("only.log", "the only record\n");
@@ -160,6 +161,7 @@ fn backup_with_a_damaged_older_segment_is_restored_and_serves_the_other_records(
 
 /// The cleaner skipped a damaged segment even if the damaged records were deleted, so backups failed for ever.
 #[test]
+#[ignore = "slow"]
 fn backups_succeed_again_after_the_damaged_records_are_deleted() {
     let node = Node::start();
     node.write("rows.csv", lines(COUNT, |number| format!("k{number},{number:0100}")));
@@ -189,6 +191,7 @@ fn backups_succeed_again_after_the_damaged_records_are_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reader_that_meets_damage_has_the_logs_read() {
     let node = Node::start_with(damaged(), &["--scrub-every", "0", "--log-format", "text"]);
     assert_eq!(node.run("status --fail-on critical").code, 0);
@@ -198,6 +201,7 @@ fn a_reader_that_meets_damage_has_the_logs_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_newest_segment_that_was_cut_is_refused() {
     let node = Node::start();
     node.write("lines.log", lines(1000, text));

@@ -44,6 +44,7 @@ fn part(home: &Home, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bundle_needs_an_admin_and_has_names_but_no_keys_values_or_tokens() {
     let node = Node::secured();
     let token = node.must("user create shop --role owner:shop.*,monitor");

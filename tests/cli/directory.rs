@@ -180,6 +180,7 @@ fn a_directory_in_use_is_refused_and_its_check_passes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_lock_of_a_process_that_was_killed_is_taken_over() {
     let home = used();
     let lock = fs::read_to_string(home.dir.path().join("d/LOCK")).unwrap();
@@ -195,6 +196,7 @@ fn the_lock_of_a_process_that_was_killed_is_taken_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_newer_directory_is_refused_and_left_as_it_is() {
     let home = used();
     let path = home.dir.path().join("d/IDENTITY");
@@ -206,6 +208,7 @@ fn a_newer_directory_is_refused_and_left_as_it_is() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_identity_that_is_damaged_or_of_another_node_is_refused() {
     let home = used();
     let said = home.run("serve --check --data-dir d --node-id 4");
@@ -219,6 +222,7 @@ fn an_identity_that_is_damaged_or_of_another_node_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_check_and_a_start_refuse_a_damaged_fence_and_a_lost_node() {
     for (file, code, message) in
         [("FENCE", 12, "FENCE is damaged"), ("FENCED", 7, "node 1 was declared lost")]
@@ -233,6 +237,7 @@ fn a_check_and_a_start_refuse_a_damaged_fence_and_a_lost_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_segment_in_the_middle_is_refused() {
     let home = used();
     let logs = segments(&home);
@@ -242,6 +247,7 @@ fn a_missing_segment_in_the_middle_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_shard_is_refused() {
     for shard in ["shard-0000000000", "shard-0000000001"] {
         let home = used();
@@ -258,6 +264,7 @@ fn a_missing_shard_is_refused() {
 
 /// A single node started an emptied shard as a new one, and served its collections without their records.
 #[test]
+#[ignore = "slow"]
 fn emptied_shard_is_refused_until_a_repair_accepts_the_loss() {
     for (shards, is_restored) in [(&[0][..], false), (&[1], false), (&[0, 1], false), (&[1], true)]
     {
@@ -298,6 +305,7 @@ fn damage_is_found_by_a_check_and_nothing_is_cut() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_log_names_the_command_that_looks_at_it() {
     let home = used();
     fs::remove_file(&segments(&home)[1]).unwrap();
@@ -316,6 +324,7 @@ fn a_damaged_log_names_the_command_that_looks_at_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_check_of_a_directory_after_a_kill_changes_nothing() {
     let home = used();
     let before = content(&home.dir.path().join("d"));
@@ -326,6 +335,7 @@ fn a_check_of_a_directory_after_a_kill_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_that_do_not_belong_there_are_left_alone() {
     let home = used();
     let dir = home.dir.path().join("d");

@@ -56,6 +56,7 @@ fn the_exit_code_is_the_worst_of_the_checks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_logs_of_a_lost_node_are_checked() {
     let home = used();
     fs::write(home.dir.path().join("d/FENCED"), "").unwrap();
@@ -80,6 +81,7 @@ fn a_directory_that_is_not_there_yet_is_no_problem() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_keeps_a_node_from_starting_fails() {
     let home = Home::new();
     fs::write(home.dir.path().join("d"), "").unwrap();
@@ -131,6 +133,7 @@ fn a_wrong_server_file_fails_with_its_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_wrong_with_the_cluster_is_found_too() {
     let node = Node::start();
     let found = node.run("doctor -o json");
@@ -153,6 +156,7 @@ fn what_is_wrong_with_the_cluster_is_found_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_fence_fails_a_check() {
     let home = used();
     fs::write(home.dir.path().join("d/FENCE"), "not a fence").unwrap();

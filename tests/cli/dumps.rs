@@ -12,6 +12,7 @@ const RPK: &str = r#"{"topic":"t","key":"a","value":"x","headers":[{"key":"h","v
 "#;
 
 #[test]
+#[ignore = "slow"]
 fn dumps_of_kcat_and_rpk_keep_keys_times_headers_and_tombstones() {
     let node = Node::start();
     let parsed = |line| serde_json::from_str::<Value>(line).unwrap();

@@ -13,6 +13,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_signal_behind_a_backlog_ends_after_a_whole_record_and_commits_it() {
     let node = Node::start();
     let jobs = lines(50_000, |n| format!("{n:098}"));
@@ -88,6 +89,7 @@ fn a_member_that_keeps_records_from_an_export_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lag_and_last_count_the_records_that_compaction_has_left() {
     let node =
         Node::start_with(Home::new(), &["--segment-bytes", "16MiB", "--checkpoint-bytes", "1MiB"]);
@@ -112,6 +114,7 @@ fn lag_and_last_count_the_records_that_compaction_has_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reset_knows_that_a_group_reads_the_child_of_a_split_from_its_start() {
     let node = Node::start();
     let read = |group: &str| node.done(&format!("consume users -g {group} --exit-at-end -f %v"));

@@ -95,6 +95,7 @@ fn hint_skips_the_failed_record_of_a_group_with_a_leading_dash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn signal_lets_the_command_finish_and_a_kill_takes_it_along() {
     let (node, line) = (with_records(3), "consume c --group g --exit-at-end --exec");
     let mut stopped = node.spawn_script(

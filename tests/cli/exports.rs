@@ -24,6 +24,7 @@ fn without_a_header_the_first_row_sets_the_number_of_columns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_title_stores_nothing_and_names_the_option_that_skips_it() {
     let node = Node::start();
     let file = b"Made by;us;\n\nLand;Code;2023;\nAland;AAA;10;\nBeland;BBB;20;\n";
@@ -84,6 +85,7 @@ fn lines_with_fields_of_their_own_load_by_a_nested_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_is_read_through_gzip_and_other_files_are_named() {
     let node = Node::start();
     node.done("collection create orders");

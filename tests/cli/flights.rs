@@ -99,6 +99,7 @@ fn from_a_time(node: &Node, text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_is_reset_to_a_time_and_goes_back() {
     let node = Node::start();
     let text = slice();

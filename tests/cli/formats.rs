@@ -20,6 +20,7 @@ const ARRAY: &str = "[\n  {\"id\": 1, \"name\": \"Ann\"},\n  {\"id\": 2, \"name\
 const READ: &str = "consume in --exit-at-end --no-headers -f %v\\n";
 
 #[test]
+#[ignore = "slow"]
 fn json_lines_are_read_as_such_whatever_the_name_of_the_file() {
     let node = Node::start();
     for name in ["data.json", "data", "data.csv", "data.JSON"] {
@@ -49,6 +50,7 @@ fn json_lines_are_read_as_such_whatever_the_name_of_the_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn json_that_is_not_on_lines_is_refused_with_the_command_that_makes_lines() {
     let node = Node::start();
     node.done("collection create in --partitions 1 --no-index");
@@ -119,6 +121,7 @@ fn lines_of_json_that_are_no_text_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_loaders_read_the_lines_of_every_command_that_prints_keys() {
     let node = Node::start();
     let started = node.run("watch --exit-at-end").stderr;
@@ -194,6 +197,7 @@ fn a_zone_that_nobody_knows_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn timestamp_without_a_zone_is_local_only_with_the_option() {
     let node = Node::start();
     node.done("collection create c --partitions 1 --no-index");

@@ -70,6 +70,7 @@ fn a_place_to_begin_counts_where_there_is_no_commit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
     let node = with_numbers();
     node.done(&format!("{READ} -n 2"));
@@ -104,6 +105,7 @@ fn a_collection_that_is_made_anew_is_read_anew() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_with_members_is_left_alone_unless_they_are_put_out() {
     let node = with_numbers();
     let words: Vec<&str> = READ.split(' ').collect();

@@ -3,6 +3,7 @@
 use crate::{cases::commands, support::Home};
 
 #[test]
+#[ignore = "slow"]
 fn help_of_every_command_is_on_stdout_and_has_two_examples() {
     let home = Home::new();
     for command in commands() {

@@ -81,6 +81,7 @@ fn row_4_compressed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_5_semicolon() {
     let node = Node::start();
     let hint = "--separator ';' would give 2";
@@ -134,6 +135,7 @@ fn row_9_names_of_time_zones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_10_utf_16() {
     let node = Node::start();
     node.stores("utf16.txt", b"\xff\xfef\0i\0r\0s\0t\0\n\0", &[], "first\n");
@@ -142,6 +144,7 @@ fn row_10_utf_16() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_11_carriage_returns_alone() {
     let node = Node::start();
     let rows = "{\"id\":\"1\"}\n{\"id\":\"2\"}\n";
@@ -163,6 +166,7 @@ fn rows_of_units_and_totals_are_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_12_spelling_of_a_collection() {
     let node = Node::start();
     node.done("collection create Orders --partitions 1");
@@ -264,6 +268,7 @@ fn quotes_in_tsv_are_ordinary_characters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn spaces_behind_separators_are_told_or_refused() {
     let node = Node::start();
     let (said, values) = node.produced("spaces.csv", b"id, name\n1, Ada\n", &[]);

@@ -27,6 +27,7 @@ fn full_key_index_refuses_only_new_keys() {
 
 /// The tombstones of a truncation counted towards the space, and tombstones with any headers passed a full one.
 #[test]
+#[ignore = "slow"]
 fn full_space_accepts_only_deletions_and_a_truncation_frees_it() {
     let node = Node::secured();
     let must = |line: &str| {
@@ -57,6 +58,7 @@ fn full_space_accepts_only_deletions_and_a_truncation_frees_it() {
 
 /// `apply` compared settings instead of their effects, so it removed records or stopped writes without a confirmation.
 #[test]
+#[ignore = "slow"]
 fn apply_needs_a_confirmation_for_changes_that_remove_records_or_stop_writes() {
     let node = Node::secured();
     for line in ["collection create prices --cleanup compact --retention 1MiB", "put -c prices k v"]

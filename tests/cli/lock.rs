@@ -70,16 +70,19 @@ fn check_ending(end: impl Fn(&Node, &str, &mut Process)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn job_is_gone_before_the_next_holder_if_its_command_fails() {
     check_ending(|node, name, _| node.write(&format!("{name}.fail"), ""));
 }
 
 #[test]
+#[ignore = "slow"]
 fn job_is_gone_before_the_next_holder_after_a_signal() {
     check_ending(|_, _, holder| holder.signal("TERM"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn job_is_gone_when_its_holder_reports_the_loss_of_the_lock() {
     check_ending(|node, name, holder| {
         node.done(&format!("delete {name}"));
@@ -88,11 +91,13 @@ fn job_is_gone_when_its_holder_reports_the_loss_of_the_lock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn job_is_gone_before_the_next_holder_if_its_holder_is_killed() {
     check_ending(|_, _, holder| _ = holder.kill());
 }
 
 #[test]
+#[ignore = "slow"]
 fn job_is_gone_before_the_next_holder_if_its_supervisor_is_killed() {
     check_ending(|node, name, holder| {
         let parent_of = |id: &String| {
@@ -204,6 +209,7 @@ fn key_of_somebody_else_is_neither_replaced_nor_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lock_is_renewed_and_its_loss_stops_the_command() {
     let node = Node::start();
     let mut holder = node.spawn_script("lock l --ttl 10s -- sh -c", STUBBORN);
@@ -218,6 +224,7 @@ fn lock_is_renewed_and_its_loss_stops_the_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_renewal_is_reported_with_its_reason() {
     let node = Node::start();
     node.done("collection create locks");

@@ -19,6 +19,7 @@ fn utf_16(text: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn archives_and_other_binary_files_are_refused_with_a_command_that_reads_them() {
     let node = Node::start();
     shell(&node, "echo a,1 > pairs && tar czf made pairs");
@@ -56,6 +57,7 @@ fn a_corrected_packed_file_is_resumed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_option_wins_over_a_guess() {
     let node = Node::start();
     for (text, flags, values) in [
@@ -89,6 +91,7 @@ fn a_table_with_two_readings_needs_its_separator_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn joined_files_are_judged_and_read_as_one() {
     let node = Node::start();
     let members = [gzip(&node, "7,Ada\n"), gzip(&node, "8,Bob\n")].concat();

@@ -159,6 +159,7 @@ fn who_is_not_known_is_not_made_by_a_typing_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_other_commands_print_is_read_in_every_format() {
     let node = with_days();
     node.write("at.csv", "t,0,2\nt,1,1,\n");

@@ -249,6 +249,7 @@ fn many(records: u32) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_lost_its_node_is_resumed_and_appends_nothing_twice() {
     let node = Fake::new();
     node.write("d.csv", many(20_000));

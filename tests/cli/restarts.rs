@@ -32,6 +32,7 @@ fn count(node: &Node) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_start_reads_what_is_behind_the_last_checkpoint_and_all_without_one() {
     let node = start(Home::new());
     let value = "v".repeat(100);

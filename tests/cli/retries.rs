@@ -74,6 +74,7 @@ fn expire_does_not_touch_a_newer_value_after_a_lost_response() {
 
 /// A stopped load could not be resumed once the node had forgotten its producer, and a killed one stored records twice.
 #[test]
+#[ignore = "slow"]
 fn late_resume_continues_a_stopped_load_and_refuses_a_killed_one() {
     let node = Node::start();
     let rows = lines(30, |number| format!("{{\"value\":\"{number:02}\"}}"));

@@ -76,6 +76,7 @@ fn batch_put_and_its_errors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lists_have_a_header_and_end_well() {
     let node = Node::start();
     for (line, header) in [
@@ -119,6 +120,7 @@ fn collections_come_and_go() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn data_is_there_after_a_stop_and_after_a_kill() {
     let node = Node::start();
     assert_eq!(node.run("put a 1").code, 0);

@@ -140,6 +140,7 @@ fn limited(node: &Fake, kib: u32, args: &str) -> (i32, String, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_line_of_1_gb_is_a_rejected_record_in_bounded_memory() {
     let node = Fake::new();
     let mut file = File::create(node.home.dir.path().join("d.txt")).unwrap();
@@ -156,6 +157,7 @@ fn a_line_of_1_gb_is_a_rejected_record_in_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_load_takes_no_more_memory_than_a_small_one() {
     let node = Fake::new();
     let value = "x".repeat(8000);

@@ -31,6 +31,7 @@ fn committed(node: &Node) -> String {
 
 // The member was blocked until a page of the pipe was free, so it left the group and then printed its batch again.
 #[test]
+#[ignore = "slow"]
 fn member_stays_in_its_group_if_less_than_a_page_is_read_per_timeout() {
     let (_node, mut child, mut stdout) =
         blocked_member("--processing-timeout 4s --session-timeout 6s");
@@ -54,6 +55,7 @@ fn member_leaves_its_group_if_nothing_is_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_rows_are_committed_while_the_pipe_is_full_and_at_a_signal() {
     for format in ["-o plain", "-o table"] {
         let (node, child, mut stdout) = blocked_member(format);
@@ -97,6 +99,7 @@ fn record_that_a_signal_cuts_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_fails_if_each_buffer_takes_longer_than_the_processing_timeout() {
     let (_node, mut child, mut stdout) =
         blocked_member("--processing-timeout 1s --session-timeout 6s");

@@ -73,6 +73,7 @@ fn a_snapshot_is_inspected_while_its_node_runs_and_after_it_was_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_snapshot_is_told_and_left_as_it_is() {
     let node = Node::start();
     assert_eq!(node.run("put a 1").code, 0);

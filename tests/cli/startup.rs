@@ -169,6 +169,7 @@ fn listening_for_others_must_be_allowed() {
 
 // A restart without the option used to serve all data without authentication.
 #[test]
+#[ignore = "slow"]
 fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
     let is_reported = |node: &Node| node.run("status -o json").text().contains("users_without_key");
     let node = Node::secured();

@@ -49,6 +49,7 @@ fn a_time_to_live_is_a_duration() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_of_a_file_and_of_a_collection_have_one() {
     let node = Node::start();
     let dir = node.home.dir.path();

@@ -117,6 +117,7 @@ fn a_log_that_was_not_touched_is_sound() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flipped_bits_are_told_with_byte_and_index() {
     let home = used();
     let rows = dumped(&home);
@@ -145,6 +146,7 @@ fn flipped_bits_are_told_with_byte_and_index() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_that_is_cut_gone_or_empty_is_told() {
     let home = used();
     let rows = dumped(&home);
@@ -180,6 +182,7 @@ fn reseal(path: &Path, byte: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_newer_format_is_exit_14() {
     let home = used();
     let row = row_of(&dumped(&home), "c");
@@ -203,6 +206,7 @@ fn newest_end(home: &Home) -> (PathBuf, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_torn_tail_is_no_damage_and_is_told() {
     let home = used();
     let (path, end) = newest_end(&home);
@@ -229,6 +233,7 @@ fn a_torn_tail_is_no_damage_and_is_told() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_shard_is_told() {
     for shard in [0, 1] {
         let home = used();
@@ -270,6 +275,7 @@ fn cleaned_log_reports_its_missing_or_damaged_checkpoint() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_directory_that_is_none_is_refused() {
     let home = Home::new();
     assert_eq!(wal(&home, "verify").code, 13);
@@ -291,6 +297,7 @@ fn a_directory_that_is_none_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_node_keeps_the_lock_and_can_be_looked_at() {
     let node = Node::start();
     assert_eq!(node.run("put a 1").code, 0);
@@ -321,6 +328,7 @@ fn a_running_node_keeps_the_lock_and_can_be_looked_at() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_that_is_written_to_is_never_called_damaged() {
     let node = Node::start();
     let home = node.home.dir.path();

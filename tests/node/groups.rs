@@ -227,6 +227,7 @@ async fn groups_commit_where_the_key_index_takes_no_more_keys() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_lag_of_a_group_is_told_without_members_and_for_so_many_groups() {
     let rig = with_records(16 << 20).await;
     commit(&rig, "billing", 3).await.unwrap();

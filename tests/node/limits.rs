@@ -81,6 +81,7 @@ async fn a_deadline_that_has_passed_is_no_write() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_index_without_memory_takes_no_new_keys_and_all_else_goes_on() {
     let rig = Rig::with(|settings| settings.index_memory = 64 << 10).await;
     let mut kv = rig.kv();

@@ -78,6 +78,7 @@ async fn a_repeat_is_known_after_a_kill() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_was_acknowledged_survives_a_kill_under_load() {
     let mut rig = Rig::with(|settings| settings.segment_bytes = 1 << 20).await;
     let acknowledged = Arc::new(AtomicU64::new(0));

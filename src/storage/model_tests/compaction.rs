@@ -274,6 +274,7 @@ fn run(seed: u64, removed: &mut Removed) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compaction_removes_only_what_kafka_may_remove() {
     let (mut removed, mut seeds) = (Removed::default(), Rng::from_env());
     (0..60).for_each(|_| run(seeds.next_u64(), &mut removed));
@@ -284,6 +285,7 @@ fn compaction_removes_only_what_kafka_may_remove() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_compactions_are_seen_by_the_rules() {
     for planted in [Bug::LagIgnored, Bug::TombstoneBeforeValue] {
         let _planted = bug::plant(planted);

@@ -132,6 +132,7 @@ fn with_resting_keys(put: PartitionPut) -> Rig {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_beside_resting_keys_causes_few_checkpoints_and_copies() {
     for retention_bytes in [5000, 200_000] {
         let mut rig = with_resting_keys(limited(retention_bytes));

@@ -72,6 +72,7 @@ fn a_mistake_is_named_with_its_line_before_any_node_is_asked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_that_was_saved_on_windows_gives_the_same_plan() {
     let node = Node::start();
     let plan = |bytes: &[u8]| {

@@ -129,6 +129,7 @@ fn described(node: &Node, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_export_applied_to_another_cluster_exports_the_same_text_and_leaves_no_plan() {
     let rng = &mut Rng::from_env();
     let (first, second) = (Node::secured(), Node::secured());

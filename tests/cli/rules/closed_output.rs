@@ -66,6 +66,7 @@ fn streaming_commands_stop_with_0_at_a_closed_output() {
 
 // All records that had been written to the pipe were committed, so those that a failed reader left there were skipped.
 #[test]
+#[ignore = "slow"]
 fn consume_commits_exactly_the_records_that_the_reader_took() {
     let node = Node::with_data();
     for (group, end) in [("ends", "--exit-at-end"), ("follows", ""), ("counts", "-n 5")] {

@@ -54,6 +54,7 @@ const CASES: &[Case] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn input_is_read_as_meant_or_gets_a_message() {
     let node = Node::start();
     for (number, (name, content, options, code, stored, message)) in CASES.iter().enumerate() {

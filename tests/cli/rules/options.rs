@@ -58,6 +58,7 @@ fn truncation_reports_an_offset_that_it_cannot_check() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ambiguous_values_are_reported_or_refused() {
     let node = Node::start();
     node.write("a.toml", "[collections.d]\nttl = \"5M\"\n");

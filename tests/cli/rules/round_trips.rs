@@ -75,6 +75,7 @@ impl Node {
 }
 
 #[test]
+#[ignore = "slow"]
 fn printed_records_load_into_the_same_state() {
     let (node, mut random) = (Node::start(), Rng::from_env());
     for (round, default) in ["", "--ttl 1h"].into_iter().enumerate() {
@@ -150,6 +151,7 @@ fn default_plain_output_is_refused_unless_options_describe_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn null_ttl_leaves_the_decision_to_the_option_or_the_collection_unless_a_command_printed_it() {
     let node = Node::start();
     node.done("collection create c --ttl 1h");

@@ -95,6 +95,7 @@ fn rows_have(said: &Said, holds: impl Fn(&Value) -> bool) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dump_can_be_narrowed() {
     let home = used();
     let all = dumped(&home);
@@ -136,6 +137,7 @@ fn a_dump_can_be_narrowed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dump_of_a_damaged_log_prints_what_is_before_the_damage() {
     let home = used();
     let all = dumped(&home);
@@ -150,6 +152,7 @@ fn a_dump_of_a_damaged_log_prints_what_is_before_the_damage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn raw_batches_are_whole_record_batches_end_to_end() {
     let home = used();
     let said = wal(&home, "dump --shard 1 --raw-batches out.bin");

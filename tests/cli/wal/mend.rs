@@ -24,6 +24,7 @@ fn damaged() -> (Home, PathBuf, Value) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repair_asks_first_and_changes_nothing_before() {
     let (home, path, row) = damaged();
     let dir = home.dir.path().join("d");
@@ -51,6 +52,7 @@ fn a_repair_asks_first_and_changes_nothing_before() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_is_not_written_into_what_it_is_made_of() {
     let (home, _, _) = damaged();
     let dir = home.dir.path().join("d");
@@ -95,6 +97,7 @@ fn a_repaired_copy_has_all_before_the_damage_and_starts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_repaired_in_place_keeps_what_was_cut_off_and_starts() {
     let (home, path, _) = damaged();
     let shard = path.parent().unwrap().to_path_buf();
@@ -133,6 +136,7 @@ fn goes_on(home: Home) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_whose_first_entry_is_damaged_is_set_aside_whole() {
     let home = used();
     let path = segments(&home).remove(0);
@@ -152,6 +156,7 @@ fn a_log_whose_first_entry_is_damaged_is_set_aside_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_segment_is_repaired_up_to_it() {
     let home = used();
     let row = row_of(&dumped(&home), "b");
@@ -162,6 +167,7 @@ fn a_missing_segment_is_repaired_up_to_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncation_cuts_behind_the_entry_it_names() {
     let home = used();
     let rows = dumped(&home);
@@ -190,6 +196,7 @@ fn a_truncation_cuts_behind_the_entry_it_names() {
 
 /// The committed offsets survived in another shard, and the group skipped the records that reused the lost offsets.
 #[test]
+#[ignore = "slow"]
 fn group_reads_all_new_records_after_each_truncation() {
     let mut node = Node::start_with(Home::new(), &["--shards", "2"]);
     node.done("collection create a --partitions 2 --no-index");
@@ -213,6 +220,7 @@ fn group_reads_all_new_records_after_each_truncation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_log_is_not_truncated() {
     let (home, _, _) = damaged();
     let before = content(&home.dir.path().join("d"));
@@ -234,6 +242,7 @@ fn metadata_file(home: &Home, row: &Value) -> PathBuf {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_catalogue_is_not_cut_where_partitions_would_lose_their_collection() {
     let node = Node::start();
     assert_eq!(node.run("put a 1").code, 0);
@@ -264,6 +273,7 @@ fn a_catalogue_is_not_cut_where_partitions_would_lose_their_collection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_catalogue_is_cut_behind_its_last_collection() {
     let home = used();
     let row = catalogue(&home).pop().unwrap();

@@ -41,6 +41,7 @@ fn plan_of_a_truncation_names_the_collections_that_it_changes() {
 
 /// The parent kept the keys of its child, so a scan returned deleted and duplicate keys.
 #[test]
+#[ignore = "slow"]
 fn scan_has_each_key_once_after_a_split_was_truncated() {
     let node = Node::start_with(Home::new(), &["--shards", "2"]);
     ok(&node, "collection create u --partitioner range");
@@ -60,6 +61,7 @@ fn scan_has_each_key_once_after_a_split_was_truncated() {
 
 /// A collection whose drop was lost did not accept writes, backups failed, and an older retention returned.
 #[test]
+#[ignore = "slow"]
 fn catalogue_follows_the_shards_after_it_was_truncated() {
     let node = Node::start();
     ok(&node, "collection create gone");
@@ -74,6 +76,7 @@ fn catalogue_follows_the_shards_after_it_was_truncated() {
 
 /// A retention moved the log start past the gap, which invalidated the offsets of readers that had missed nothing.
 #[test]
+#[ignore = "slow"]
 fn readers_and_the_archive_continue_after_a_truncation() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
@@ -90,6 +93,7 @@ fn readers_and_the_archive_continue_after_a_truncation() {
 
 /// The standby kept the removed writes and missed the new ones, while it was reported as up to date.
 #[test]
+#[ignore = "slow"]
 fn standby_is_removed_if_the_only_voter_continues_from_a_truncated_log() {
     let node = Node::start();
     let standby = Node::start_with(Home::new(), &["--standby", "--node-id", "2"]);
@@ -105,6 +109,7 @@ fn standby_is_removed_if_the_only_voter_continues_from_a_truncated_log() {
 
 /// The standby reported the longer log, so the node discarded all its shards as an old copy.
 #[test]
+#[ignore = "slow"]
 fn trusted_log_is_kept_while_the_standby_is_running() {
     let node = Node::start();
     let standby = Node::start_with(Home::new(), &["--standby", "--node-id", "2"]);

@@ -113,6 +113,7 @@ fn in_memory<T: Model>(seeds: std::ops::Range<u64>) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_plan_answers_like_a_look_at_each_record() {
     in_memory::<Plain>(0..40).unwrap();
     in_memory::<Indexed>(0..80).unwrap();

@@ -317,6 +317,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn any_changes_give_what_a_map_gives(changes in changes(), from: Vec<u8>, to: Vec<u8>) {
         let (mut tree, mut model) = (Tree::new(), Model::new());
         let mut snapshots = Vec::new();

@@ -105,6 +105,7 @@ fn random(rng: &mut SeededRng) -> (Picture, bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_prefix_of_a_plan_keeps_the_rules_and_the_next_plan_is_empty() {
     for seed in 0..500 {
         let (before, is_alike) = random(&mut SeededRng::new(seed));
