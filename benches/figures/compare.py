@@ -42,7 +42,7 @@ def arguments() -> argparse.Namespace:
     epilog = f"comparisons, and their sides:{listed}\n\ngoals:{aims}"
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
-    add("names", nargs="*", metavar="COMPARISON[=SCALE]", help="comparisons to run [default: all]")
+    add("names", nargs="*", metavar="COMPARISON", help="comparisons to run [default: all]")
     add("--goals", nargs="*", metavar="GOAL", help="measure only these goals of speed, and print their table [default: all]")
     add("--binary", type=Path, metavar="FILE", help="build of PrkDB [default: build one]")
     add("--profile", choices=["dist", "release"], default="dist", help="profile to build without --binary [default: dist]")
@@ -60,15 +60,9 @@ def arguments() -> argparse.Namespace:
         type=Path,
         nargs="+",
         metavar="FILE",
-        help="write the docs from saved results; a later file's comparisons win",
+        help="write the docs from saved results; later files repeat comparisons with the same binary and machine",
     )
     args = parser.parse_args()
-    named = [word.partition("=") for word in args.names]
-    args.names = [name for name, _, _ in named]
-    try:
-        args.scales = {name: float(scale) for name, equals, scale in named if equals}
-    except ValueError:
-        parser.error("the scale of a comparison must be a number, as in put=0.5")
     if args.goals is not None:
         if args.names or args.sides or args.publish:
             parser.error("--goals chooses its own comparisons and sides, and publishes nothing")
@@ -80,8 +74,8 @@ def arguments() -> argparse.Namespace:
     sides = dict.fromkeys(side for name in args.names or COMPARISONS for side in COMPARISONS[name].sides)
     if unknown := [side for side in args.sides if side not in sides]:
         parser.error(f"these comparisons have no side {unknown[0]}: choose from {', '.join(sides)}")
-    if args.rounds < 1 or not all(SCALE_MIN <= scale <= SCALE_MAX for scale in [args.scale, *args.scales.values()]):
-        parser.error(f"--rounds must be at least 1, and each scale from {SCALE_MIN} to {SCALE_MAX}")
+    if args.rounds < 1 or not SCALE_MIN <= args.scale <= SCALE_MAX:
+        parser.error(f"--rounds must be at least 1, and --scale from {SCALE_MIN} to {SCALE_MAX}")
     for binary in args.binary, args.other, args.stores, args.other_stores:
         if binary and not binary.is_file():
             parser.error(f"there is no file {binary}: specify a program that you have built")
@@ -92,7 +86,7 @@ def publish(files: list[Path]) -> None:
     """Writes the docs from saved results."""
     results, *later = map(Results.read, files)
     for each in later:
-        results = results.joined(each)
+        results = results.completed_by(each)
     print(pages.report(results))
     pages.publish(results, PROJECT)
     say(f"wrote {', '.join([*pages.PAGES, pages.CHART_FILE, pages.RESULTS_FILE])}")
@@ -110,28 +104,27 @@ def measure(args: argparse.Namespace) -> None:
     file = args.results or args.dir / f"{datetime.datetime.now():%Y-%m-%d-%H%M%S}.json"
     other = args.other and args.other.resolve()
     other_stores = args.other_stores and args.other_stores.resolve()
-    plan = rounds.Plan(names, args.sides, args.rounds, setup, other, file, needed, args.scales, other_stores)
+    plan = rounds.Plan(names, args.sides, args.rounds, setup, other, file, needed, other_stores)
     programs.prepare(plan.needs("etcd"))
     args.dir.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=args.dir.resolve()) as folder:
         # All servers keep their data there.
         tempfile.tempdir = folder
         results, began = rounds.new_results(setup, is_built=not args.binary), time.monotonic()
-        results.scales = args.scales
         results.build = args.label or results.build
         say(f"the raw results go to {file}")
         failed = rounds.measure(plan, results)
     say(f"== all: {time.monotonic() - began:.0f} s")
     if args.goals:
         print(goals.table(results, args.goals))
-    elif args.names or args.sides or args.scale != 1 or failed:
+    elif args.names or args.sides or args.scale != 1 or pages.incomplete(results) or failed:
         print(pages.report(results))
     else:
         publish([file])
     if failed and args.goals:
         raise Failure(f"{' '.join(failed)} failed, see above")
     if failed:
-        raise Failure(f"{' '.join(failed)} failed, see above. Run them again; `--publish {file} NEW-FILE` joins both runs")
+        raise Failure(f"{' '.join(failed)} failed, see above. Repeat them with the same binary, then `--publish {file} NEW`")
 
 
 def main() -> int:

@@ -23,6 +23,14 @@ def results_of(sides: dict[str, list[float | None]]) -> Results:
     return Results("2026-01-02", "a machine", "a build", "abc", {"Valkey": "9.1.0"}, 1, {"get": get})
 
 
+def whole_run() -> Results:
+    """Returns a complete run in which every published figure is 1."""
+    cells = [cell for table in layout.TABLES.values() for row in table.rows for cell in row[1:] if cell]
+    figures = {figure: 1.0 for cell in cells for _, _, figure in tables.terms(cell)}
+    comparisons = {name: {side: [figures] * 3 for side in each.sides} for name, each in COMPARISONS.items()}
+    return dataclasses.replace(results_of({}), comparisons=comparisons)
+
+
 class Cells(unittest.TestCase):
     """The figures in tables and in the chart."""
 
@@ -128,7 +136,7 @@ class DirectWrites(unittest.TestCase):
             with mock.patch.multiple(rounds, attempt=attempt, say=mock.DEFAULT):
                 rounds.compare(name, plan, plan.setup, mock.MagicMock())
             self.assertCountEqual(started, first + second + more, name)
-        self.assertNotIn("direct", f"{layout.TABLES['headline']} {layout.TABLES['readme-headline']} {layout.CHART}")
+        self.assertNotIn("direct", f"{layout.TABLES['readme-headline']} {layout.CHART}")
 
 
 class Pages(unittest.TestCase):
@@ -147,10 +155,11 @@ class Pages(unittest.TestCase):
 
     def test_only_the_tables_change(self) -> None:
         """The second build is printed but not published, and the saved results give the same pages again."""
-        results, before = results_of({"prkdb": [12345], "prkdb" + OTHER: [7654321]}), self.files()
+        results, before = whole_run(), self.files()
+        results.comparisons["get"] |= {"prkdb": [{"rate": 12345}] * 3, "prkdb" + OTHER: [{"rate": 7654321}] * 3}
         pages.publish(results, self.project)
         after = self.files()
-        self.assertIn("| one client, gets/s | 12,300 |", after[self.project / "docs/benchmarks.md"])
+        self.assertIn("| one client, gets/s | 12,300 (", after[self.project / "docs/benchmarks/keys.md"])
         for path, text in before.items():
             self.assertEqual(pages.MARKED.sub("", text), pages.MARKED.sub("", after[path]))
         self.assertIn("7,650,000", pages.report(results))
@@ -169,50 +178,45 @@ class Pages(unittest.TestCase):
         for name, text in pages.blocks(Results.read(PROJECT / pages.RESULTS_FILE)).items():
             self.assertNotIn(tables.NOT_MEASURED, text, name)
 
-    def test_the_readme_refuses_mixed_runs_and_shortened_loads(self) -> None:
-        """Its labels do not state a run or a scale."""
-        saved = Results.read(PROJECT / pages.RESULTS_FILE)
-        later = dataclasses.replace(results_of({}), comparisons={"waiting": {"prkdb": [{"rate": 1}]}})
-        for results in saved.joined(later), dataclasses.replace(later, scale=0.5):
-            with self.assertRaisesRegex(ValueError, "needs one run"):
-                pages.publish(results, self.project)
+    def test_the_pages_are_within_their_word_limit(self) -> None:
+        """Words are counted as by `wc -w`."""
+        pages.publish(whole_run(), self.project)
+        words = sum(len((self.project / page).read_text().split()) for page in pages.PAGES if page != "README.md")
+        self.assertLessEqual(words, 5500)
 
-    def test_the_overview_compares_like_with_like(self) -> None:
-        """It sets no stream beside 64 connections."""
-        rates = {"prkdb": 111, "connections": 222, "valkey": 333, "pipeline": 444}
-        results = dataclasses.replace(results_of({}), comparisons={"put-64": {side: [{"rate": rates[side]}] for side in rates}})
-        pages.publish(results, self.project)
-        overview = (self.project / "docs/benchmarks.md").read_text()
-        self.assertRegex(overview, r"\| 222 \| \| \| 333 \| \|\n.*\| 111 \| \| \| 444 \|")
-        self.assertNotIn(">111<", (self.project / pages.CHART_FILE).read_text())
+    def test_the_readme_shows_a_loss_below_one_for_rates_and_times(self) -> None:
+        """The ratio of the two medians would be 0.94 here. A stream is compared with a pipeline, not with 64 connections."""
+        results = whole_run()
+        results.comparisons["put-64"] |= results_of({"prkdb": [742, 410, 750], "pipeline": [1200, 786, 723]}).comparisons["get"]
+        results.comparisons["many-keys"]["prkdb"] = [{"scan_s": seconds} for seconds in (2, 4, 5)]
+        table = pages.blocks(results)["readme-headline"]
+        self.assertIn("Valkey | 742 | 0.62 (0.52-1.04) |", table)
+        self.assertIn("SQLite | 4.00 | 0.25 (0.20-0.50) |", table)
 
     def test_a_refusal_changes_nothing(self) -> None:
-        """Very short loads are refused, and so is a table whose end marker is lost."""
+        """Shortened loads are refused, and so is a table whose end marker is lost."""
         keys = self.project / "docs/benchmarks/keys.md"
         keys.write_text(keys.read_text().replace("<!-- end -->", "", 1))
-        results, before = results_of({"prkdb": [1]}), self.files()
-        with self.assertRaisesRegex(ValueError, "--scale 0.05"):
-            pages.publish(dataclasses.replace(results, scale=0.05), self.project)
-        with self.assertRaisesRegex(ValueError, "check keys$"):
+        results, before = whole_run(), self.files()
+        with self.assertRaisesRegex(ValueError, "--scale 0.9"):
+            pages.publish(dataclasses.replace(results, scale=0.9), self.project)
+        with self.assertRaisesRegex(ValueError, "check puts$"):
             pages.publish(results, self.project)
         self.assertEqual(self.files(), before)
 
-    def test_joined_runs_keep_their_machines_and_scales(self) -> None:
-        """A later run replaces all sides of its comparisons, and each row says which run it is from."""
-        first = results_of({"prkdb": [111], "valkey": [222]})
-        first.comparisons["produce"] = {"prkdb": [{"mb_s": 333}], "prkdb" + OTHER: [{"mb_s": 7654321}]}
-        later = dataclasses.replace(results_of({"prkdb": [444]}), machine="another machine", scales={"get": 0.5})
-        pages.publish(first.joined(later), self.project)
-        files = self.files()
-        overview = files[self.project / "docs/benchmarks.md"]
-        self.assertIn("produce, MB/s (run 1) | 333 |", overview)
-        self.assertIn("gets/s (run 2, scale 0.5) | 444 | | | not measured |", overview)
-        self.assertIn("| machine | a machine | another machine |", overview)
-        self.assertNotIn("7654321", "".join(files.values()))
-        saved = Results.read(self.project / pages.RESULTS_FILE)
-        pages.publish(saved, self.project)
-        self.assertEqual(self.files(), files)
-        self.assertEqual(saved.joined(first), first)
+    def test_an_incomplete_run_is_completed_only_under_the_same_conditions(self) -> None:
+        """One comparison has failed, one was interrupted, and one has not started."""
+        first, later = whole_run(), whole_run()
+        first.comparisons["put"]["etcd"][1] = {}
+        first.comparisons["get"]["prkdb"].pop()
+        del first.comparisons["pipes"]
+        with self.assertRaisesRegex(ValueError, "`put get pipes --rounds 3`"):
+            pages.publish(first, self.project)
+        later.comparisons = {name: later.comparisons[name] for name in ("put", "get", "pipes")}
+        self.assertEqual(first.completed_by(later), whole_run())
+        for field in "machine", "binary_sha256", "versions", "scale":
+            with mock.patch.object(later, field, "other"), self.assertRaisesRegex(ValueError, f"differ in {field}"):
+                first.completed_by(later)
 
     def test_a_failed_load_loses_no_other(self) -> None:
         """The sides alternate, and the file has every round that succeeded."""

@@ -171,7 +171,7 @@ COMPARISONS = {
     "consume": also_direct(CONSUME, "prkdb"),
     "backlog": BACKLOG,
     "neighbour": NEIGHBOUR,
-    "delay": Comparison("from due to consumed at 125 MB/s", {"prkdb": loads.delay, "loop": paced_loop}, has_one_round=True),
+    "delay": Comparison("from due to consumed at 125 MB/s", {"prkdb": loads.delay, "loop": paced_loop}),
     "start": Comparison("time to start, and idle memory", beside_kafka(loads.start)),
     "waiting-64": franz_go("64 Kafka producers that wait for each answer", 16, HEADLINE_SECONDS, WAITING),
     "waiting": franz_go("one Kafka producer that waits for each answer", 1, 1.5, "-one-by-one -linger 0s"),

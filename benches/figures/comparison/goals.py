@@ -119,6 +119,5 @@ def table(results: Results, names: list[str] | None = None) -> str:
             limit = f"{'at most' if ratio.is_upper_limit else 'at least'} {float(ratio.limit)}"
             rows.append([*row, limit, "" if number else verdict(goal, results)])
     header = ["", "work", "this build", "ratio", *["the other", "its ratio"] * has_other, "goal", "verdict"]
-    short = [f"{name}={results.scale_of(name):g}" for name in results.comparisons if results.scale_of(name) != 1]
-    note = f"\nThe goals are for the full loads, but these loads were scaled: {' '.join(short)}\n" if short else ""
+    note = f"\nThe goals are for the full loads, but this run had --scale {results.scale:g}\n" if results.scale != 1 else ""
     return markdown(header, rows) + note if rows else ""

@@ -3,14 +3,16 @@
 from .chart import Bar, Panel
 from .tables import Table
 
-CLIENTS = [("put", "put, 1 client"), ("put-64", "put, 64 clients"), ("get", "get, 1 client"), ("get-64", "get, 64 clients")]
-MANY_CLIENTS = CLIENTS[1::2]
-KAFKA_HEADER = ["", "PrkDB", "Kafka, synced", "Kafka, not synced", "PrkDB / Kafka, synced"]
-KAFKA_SIDES = "prkdb kafka kafka-cache prkdb/kafka"
-LOOP_SIDES = "prkdb prkdb-direct loop direct prkdb/loop prkdb-direct/loop"
-STORE_HEADER = ["", "PrkDB", "fjall", "LMDB", "redb", "SQLite"]
-STORE_SIDES = "engine fjall lmdb redb sqlite"
-THREE_SIDES = "three three-direct three/prkdb three-direct/prkdb-direct"
+# More is better for these figures. All other figures are costs, such as times.
+RATES = {"rate", "mb_s", "disk_mb_s", "read_mb_s", "read_disk_mb_s", "puts_s", "gets_s_1", "gets_s_2", "lookups_s"}
+KAFKAS = ["Kafka, synced", "Kafka, not synced"]
+KAFKA_SIDES = "prkdb kafka kafka-cache"
+SHORT_HEADER = ["load and peer", "PrkDB", "ratio"]
+
+
+def header(corner: str, *peers: str, own: str = "PrkDB") -> list[str]:
+    """Returns the header for the rows of `beside`."""
+    return [corner, own, *(text for peer in peers for text in (peer, "ratio"))]
 
 
 def row(label: str, comparison: str, sides: str, figure: str) -> list[str]:
@@ -18,209 +20,215 @@ def row(label: str, comparison: str, sides: str, figure: str) -> list[str]:
     return [label, *("" if side == "-" else f"{comparison} {side} {figure}" for side in sides.split())]
 
 
-def waiting(comparison: str, who: str) -> list[list[str]]:
-    """Returns the rows of producers that wait for each answer."""
-    return [
-        row(f"{who}, records/s", comparison, KAFKA_SIDES, "rate"),
-        row(f"{who}, p99, ms", comparison, KAFKA_SIDES, "p99_ms"),
-    ]
+def beside(label: str, comparison: str, sides: str, figure: str) -> list[str]:
+    """Returns a row with the first side, and then each peer with a ratio that is above 1 if the first side is better."""
+    own, *peers = sides.split()
+    columns = [own]
+    for peer in peers:
+        ratio = f"{own}/{peer}" if figure in RATES else f"{peer}/{own}"
+        columns += [peer, "-" if peer == "-" else ratio]
+    return row(label, comparison, " ".join(columns), figure)
 
 
-def stream(comparison: str, sides: str) -> list[list[str]]:
+def short(label: str, comparison: str, sides: str, figure: str) -> list[str]:
+    """Returns the row of `beside` without the peers' own figures."""
+    return [label, *beside(label, comparison, sides, figure)[1::2]]
+
+
+def two_costs(label: str, comparison: str, own: str, base: str) -> list[str]:
+    """Returns a row like that of `beside`, for two costs that the side `prkdb` measures."""
+    return [label, *(f"{comparison} prkdb {figure}" for figure in (own, base, f"{base}/{own}"))]
+
+
+def rate_and_delay(label: str, comparison: str, sides: str, unit: str) -> list[list[str]]:
+    """Returns the rows of clients that wait for each response."""
+    return [beside(f"{label}, {unit}/s", comparison, sides, "rate"), beside(f"{label}, p99, ms", comparison, sides, "p99_ms")]
+
+
+def stream(comparison: str, sides: str, prefix: str = "") -> list[list[str]]:
     """Returns the rows of a load that produces, and then consumes."""
     return [
-        row("produce, MB/s", comparison, sides, "mb_s"),
-        row("produce, server CPU, s/GB", comparison, sides, "cpu_s_gb"),
-        row("consume, MB/s", comparison, sides, "read_mb_s"),
-        row("consume, server CPU, s/GB", comparison, sides, "read_cpu_s_gb"),
+        beside(f"{prefix}produce, MB/s", comparison, sides, "mb_s"),
+        beside(f"{prefix}produce, CPU s/GB", comparison, sides, "cpu_s_gb"),
+        beside(f"{prefix}consume, MB/s", comparison, sides, "read_mb_s"),
+        beside(f"{prefix}consume, CPU s/GB", comparison, sides, "read_cpu_s_gb"),
     ]
 
+
+def keys(operation: str) -> Table:
+    """Returns the table of an operation. Each row has only the peers whose clients connect in the same way."""
+    many, unit = f"{operation}-64", f"{operation}s"
+    rows = [
+        *rate_and_delay("one client", operation, "prkdb valkey etcd", unit),
+        beside(f"one call, {unit}/s", operation, "calls valkey etcd", "rate"),
+        *rate_and_delay("64 connections", many, "connections valkey -", unit),
+        beside(f"64 pipelined, {unit}/s", many, "prkdb pipeline -", "rate"),
+        *rate_and_delay("64 calls", many, "calls - etcd", unit),
+    ]
+    return Table(header("", "Valkey", "etcd"), rows)
+
+
+def commands(comparison: str, peer: str, labels: dict[str, str]) -> list[list[str]]:
+    """Returns the rows with the elapsed time and the clients' CPU time of commands."""
+    return [
+        beside(f"{label}, {kind}", comparison, f"prkdb {peer}", f"{name}_{unit}")
+        for name, label in labels.items()
+        for kind, unit in (("elapsed", "s"), ("CPU", "cpu_s"))
+    ]
+
+
+STORE_SIDES = "engine fjall lmdb redb sqlite"
 
 # The name of a table is that of its markers in the docs.
 TABLES = {
     "readme-headline": Table(
-        KAFKA_HEADER[:-1],
+        SHORT_HEADER,
         [
-            row("64 producers that await each write, records/s", "waiting-64", "prkdb kafka kafka-cache", "rate"),
-            row("one such producer, records/s", "waiting", "prkdb kafka kafka-cache", "rate"),
-            row("100 partitions, p99 until consumed, ms", "partitions", "prkdb kafka kafka-cache", "p99_ms"),
-            row("produce small records, MB/s", "librdkafka", "prkdb kafka -", "mb_s"),
-            row("consume small records, MB/s", "librdkafka", "prkdb kafka -", "read_mb_s"),
+            short("64 producers, records/s; synced Kafka", "waiting-64", "prkdb kafka", "rate"),
+            short("one producer, records/s; unsynced Kafka", "waiting", "prkdb kafka-cache", "rate"),
+            short("large batches, MB/s; unsynced Kafka", "batches", "prkdb kafka-cache", "mb_s"),
+            short("three nodes, puts/s; etcd", "put-64", "three etcd-three", "rate"),
+            short("pipelined puts/s; synced Valkey", "put-64", "prkdb pipeline", "rate"),
+            short("pipelined gets/s; Valkey", "get-64", "prkdb pipeline", "rate"),
+            short("load a CSV file, s; SQLite", "load-csv", "prkdb sqlite", "load_s"),
+            short("scan 3 million keys, s; SQLite", "many-keys", "prkdb sqlite", "scan_s"),
         ],
         has_ranges=False,
     ),
-    "headline": Table(
-        ["", "PrkDB", "Kafka", "Kafka, not synced", "Valkey", "etcd"],
+    "operations": Table(
+        header("seconds", "peer"),
         [
-            row("own client: produce, MB/s", "produce", "prkdb - - - -", "mb_s"),
-            row("own client: consume, MB/s", "consume", "prkdb - - - -", "read_mb_s"),
-            row("Kafka clients: produce large batches, MB/s", "batches", "prkdb kafka kafka-cache - -", "mb_s"),
-            row("Kafka clients: the same while a consumer reads, MB/s", "followed", "prkdb - kafka-cache - -", "mb_s"),
-            row("Kafka clients: 64 that wait for each answer, records/s", "waiting-64", "prkdb kafka kafka-cache - -", "rate"),
-            row("Kafka clients: small batches in 100 partitions, p99, ms", "partitions", "prkdb kafka kafka-cache - -", "p99_ms"),
-            row("64 connections, puts/s", "put-64", "connections - - valkey -", "rate"),
-            row("64 puts in flight on one stream or pipeline, puts/s", "put-64", "prkdb - - pipeline -", "rate"),
-            row("64 clients with a gRPC call for each put, puts/s", "put-64", "calls - - - etcd", "rate"),
-            row("64 clients on three nodes, puts/s", "put-64", "three - - - etcd-three", "rate"),
-            row("one client, gets/s", "get", "prkdb - - valkey etcd", "rate"),
+            beside("load a CSV file; SQLite", "load-csv", "prkdb sqlite", "load_s"),
+            beside("load keys; Valkey", "many-keys", "prkdb valkey", "load_s"),
+            beside("start; Valkey", "many-keys", "prkdb valkey", "start_s"),
+            beside("scan; SQLite", "many-keys", "prkdb sqlite", "scan_s"),
+            beside("scan as CSV; SQLite", "many-keys", "prkdb sqlite", "scan_csv_s"),
+            two_costs("back up; `cp`", "many-keys", "backup_s", "copy_s"),
+            two_costs("restore; `cp`", "many-keys", "restore_s", "copy_s"),
+            beside("add a standby; Valkey", "many-keys", "prkdb valkey", "standby_s"),
         ],
-        has_ranges=False,
+    ),
+    "commands": Table(header("seconds", "valkey-cli"), commands("commands", "valkey", {"put": "100 puts", "get": "100 gets"})),
+    "pipes": Table(
+        header("seconds", "kcat"),
+        commands("pipes", "kcat", {"produce": "produce", "consume": "consume values", "json": "consume as JSON"}),
     ),
     "embedded": Table(
-        STORE_HEADER,
+        ["", "PrkDB", *(f"ratio to {name}" for name in ("fjall", "LMDB", "redb", "SQLite"))],
         [
-            row("synced puts/s, one at a time", "embedded-puts", STORE_SIDES, "puts_s"),
-            row("their p99, µs", "embedded-puts", STORE_SIDES, "p99_us"),
-            row("synced puts/s, 256 in flight", "embedded-puts", "in-flight - - - -", "puts_s"),
-            row("puts/s in batches, not synced", "embedded", STORE_SIDES, "puts_s"),
-            row("gets/s, one thread", "embedded", STORE_SIDES, "gets_s_1"),
-            row("gets/s, two threads", "embedded", STORE_SIDES, "gets_s_2"),
-            row("lookups/s by a unique field", "embedded", "engine fjall - redb sqlite", "lookups_s"),
+            short("synced puts/s, one at a time", "embedded-puts", STORE_SIDES, "puts_s"),
+            short("their p99, µs", "embedded-puts", STORE_SIDES, "p99_us"),
+            short("synced puts/s, 256 in flight", "embedded-puts", "in-flight - - - -", "puts_s"),
+            short("puts/s in batches, not synced", "embedded", STORE_SIDES, "puts_s"),
+            short("gets/s, one thread", "embedded", STORE_SIDES, "gets_s_1"),
+            short("gets/s, two threads", "embedded", STORE_SIDES, "gets_s_2"),
+            short("lookups/s by a unique field", "embedded", "engine fjall - redb sqlite", "lookups_s"),
         ],
     ),
-    "keys": Table(
-        ["operations/s", "PrkDB", "PrkDB, calls", "Valkey", "etcd", "PrkDB / Valkey"],
-        [row(label, name, "prkdb calls valkey etcd prkdb/valkey", "rate") for name, label in CLIENTS],
-    ),
-    "key-latencies": Table(
-        ["ms", "PrkDB", "PrkDB, calls", "Valkey", "etcd"],
-        [row(f"{label}, {p}", name, "prkdb calls valkey etcd", f"{p}_ms") for name, label in CLIENTS for p in ("p50", "p99")],
-    ),
-    "pairs": Table(
-        ["operations/s", "PrkDB", "Valkey", "PrkDB / Valkey"],
-        [
-            row(f"{name.removesuffix('-64')}, {label}", name, f"{own} {peer} {own}/{peer}", "rate")
-            for name, _ in MANY_CLIENTS
-            for label, own, peer in (("64 connections", "connections", "valkey"), ("one stream or pipeline", "prkdb", "pipeline"))
-        ],
-    ),
+    "puts": keys("put"),
+    "gets": keys("get"),
     "sustained": Table(
-        ["", "first ten seconds", "fifth minute", "ratio"],
-        [
-            row(f"{label}, {what}", name, "early late late/early", figure)
-            for name, label in (("sustained", "kept"), ("compacted", "compacted"))
-            for what, figure in (("puts/s", "rate"), ("p99, ms", "p99_ms"))
-        ],
+        header("", "first ten seconds", own="fifth minute"),
+        rate_and_delay("kept", "sustained", "late early", "puts")
+        + rate_and_delay("compacted", "compacted", "late early", "puts"),
     ),
     "backlog": Table(
-        ["", "from memory", "from the disk", "loop", "disk / memory", "disk / loop"],
+        header("", "from memory", "loop", own="from the disk"),
         [
-            row("consume, MB/s", "backlog", "cached cold - cold/cached -", "read_mb_s"),
-            row("consume, MB/s with the records' framing", "backlog", "cached cold loop - cold/loop", "read_disk_mb_s"),
-            row("server CPU, s/GB", "backlog", "cached cold - cold/cached -", "read_cpu_s_gb"),
-            row("bytes read from the disk for each byte sent", "backlog", "cached cold - - -", "from_disk"),
+            beside("MB/s with framing", "backlog", "cold cached loop", "read_disk_mb_s"),
+            beside("CPU s/GB", "backlog", "cold cached -", "read_cpu_s_gb"),
         ],
     ),
     "neighbour": Table(
-        ["", "alone", "beside the consumer", "ratio"],
-        [["producer's p99, ms", *(f"neighbour prkdb {each}" for each in ("alone_p99_ms", "p99_ms", "p99_ms/alone_p99_ms"))]],
+        header("", "alone", own="beside the consumer"), [two_costs("producer's p99, ms", "neighbour", "p99_ms", "alone_p99_ms")]
     ),
-    "own-client": Table(
-        ["", "PrkDB", "PrkDB, direct", "loop", "loop with `O_DIRECT`", "PrkDB / loop", "PrkDB, direct / loop"],
+    "own-producer": Table(
+        header("produce", "loop", "loop with `O_DIRECT`"),
         [
-            row("produce, MB/s", "produce", "prkdb prkdb-direct - - - -", "mb_s"),
-            row("produce, MB/s with the records' framing", "produce", LOOP_SIDES, "disk_mb_s"),
-            row("produce, server CPU, s/GB", "produce", LOOP_SIDES, "cpu_s_gb"),
-            row("consume, MB/s", "consume", "prkdb prkdb-direct - - - -", "read_mb_s"),
-            row("consume, server CPU, s/GB", "consume", "prkdb prkdb-direct - - - -", "read_cpu_s_gb"),
+            beside(f"{prefix}{label}", "produce", f"{side} loop direct", figure)
+            for prefix, side in (("", "prkdb"), ("direct: ", "prkdb-direct"))
+            for label, figure in (("MB/s with framing", "disk_mb_s"), ("CPU s/GB", "cpu_s_gb"))
+        ],
+    ),
+    "own-consumer": Table(
+        header("consume", "PrkDB, direct"),
+        [
+            beside("MB/s", "consume", "prkdb prkdb-direct", "read_mb_s"),
+            beside("CPU s/GB", "consume", "prkdb prkdb-direct", "read_cpu_s_gb"),
         ],
     ),
     "delay": Table(
-        ["ms", "PrkDB, until consumed", "loop, until synced", "PrkDB / loop"],
-        [
-            row(label, "delay", "prkdb loop prkdb/loop", f"{p}_ms")
-            for label, p in (("p50",) * 2, ("p99",) * 2, ("longest", "max"))
-        ],
+        header("ms", "loop, until synced", own="PrkDB, until consumed"),
+        [beside(name, "delay", "prkdb loop", f"{name}_ms") for name in ("p50", "p99", "max")],
     ),
     "batches": Table(
-        ["", "PrkDB", "PrkDB, direct", *KAFKA_HEADER[2:], "PrkDB, direct / Kafka, synced"],
-        stream("batches", "prkdb prkdb-direct kafka kafka-cache prkdb/kafka prkdb-direct/kafka"),
+        header("", *KAFKAS), stream("batches", KAFKA_SIDES) + stream("batches", "prkdb-direct kafka kafka-cache", "direct: ")
     ),
     "followed": Table(
-        ["", "PrkDB", "Kafka, not synced", "PrkDB / Kafka"],
+        header("", "Kafka, not synced"),
         [
-            row("produced and consumed, MB/s", "followed", "prkdb kafka-cache prkdb/kafka-cache", "mb_s"),
-            row("server CPU, s/GB", "followed", "prkdb kafka-cache prkdb/kafka-cache", "cpu_s_gb"),
+            beside("MB/s", "followed", "prkdb kafka-cache", "mb_s"),
+            beside("CPU s/GB", "followed", "prkdb kafka-cache", "cpu_s_gb"),
         ],
     ),
     "partitions": Table(
-        KAFKA_HEADER,
+        header("", *KAFKAS),
         [
-            row("rate reached, MB/s", "partitions", KAFKA_SIDES, "mb_s"),
-            row("due to consumed, p50, ms", "partitions", KAFKA_SIDES, "p50_ms"),
-            row("due to consumed, p99, ms", "partitions", KAFKA_SIDES, "p99_ms"),
+            beside("rate reached, MB/s", "partitions", KAFKA_SIDES, "mb_s"),
+            beside("until consumed, p50, ms", "partitions", KAFKA_SIDES, "p50_ms"),
+            beside("until consumed, p99, ms", "partitions", KAFKA_SIDES, "p99_ms"),
         ],
     ),
-    "waiting": Table(KAFKA_HEADER, waiting("waiting", "1 producer") + waiting("waiting-64", "64 producers")),
+    "waiting": Table(
+        header("", *KAFKAS),
+        rate_and_delay("1 producer", "waiting", KAFKA_SIDES, "records")
+        + rate_and_delay("64 producers", "waiting-64", KAFKA_SIDES, "records"),
+    ),
     "librdkafka": Table(
-        ["", "PrkDB", "Kafka, synced", "PrkDB / Kafka"],
+        header("", "Kafka, synced"),
         [
-            *stream("librdkafka", "prkdb kafka prkdb/kafka"),
-            row("produce, client CPU, s/GB", "librdkafka", "prkdb kafka prkdb/kafka", "client_cpu_s_gb"),
-            row("consume, client CPU, s/GB", "librdkafka", "prkdb kafka prkdb/kafka", "read_client_cpu_s_gb"),
+            *stream("librdkafka", "prkdb kafka"),
+            beside("produce, client's CPU s/GB", "librdkafka", "prkdb kafka", "client_cpu_s_gb"),
+            beside("consume, client's CPU s/GB", "librdkafka", "prkdb kafka", "read_client_cpu_s_gb"),
         ],
     ),
     "transactions": Table(
-        ["", "PrkDB, librdkafka", "Kafka, librdkafka", "PrkDB / Kafka", "PrkDB, native"],
+        [*header("", "Kafka, synced"), "PrkDB, native"],
         [
-            row(f"{who}, {what}", name, "prkdb kafka prkdb/kafka native", figure)
+            [*beside(f"{who}, {what}", name, "prkdb kafka", figure), f"{name} native {figure}"]
             for name, who in (("commit", "1 client"), ("commit-8", "8 clients"))
             for what, figure in (("transactions/s", "rate"), ("commit p50, ms", "p50_ms"))
         ],
     ),
     "start": Table(
-        ["", "PrkDB", "Kafka"],
-        [row("ready after, s", "start", "prkdb kafka", "start_s"), row("memory, MiB", "start", "prkdb kafka", "memory_mib")],
+        header("", "Kafka"),
+        [
+            beside("ready after, s", "start", "prkdb kafka", "start_s"),
+            beside("memory, MiB", "start", "prkdb kafka", "memory_mib"),
+        ],
     ),
     "cluster-keys": Table(
-        ["operations/s", "three nodes", "etcd, three members", "three nodes / etcd", "three nodes / one"],
-        [row(label, name, "three etcd-three three/etcd-three three/prkdb", "rate") for name, label in MANY_CLIENTS],
+        header("", "etcd, three members", "one node", own="three nodes"),
+        [beside(f"{name}s/s", f"{name}-64", "three etcd-three prkdb", "rate") for name in ("put", "get")],
     ),
     "cluster-get": Table(
         ["", "three nodes"],
         [row("gets/s", "get-three", "three", "rate"), row("CPU of all nodes for one get, µs", "get-three", "three", "cpu_us")],
     ),
     "cluster-leaders": Table(
-        ["operations/s", "all lead", "all lead / one leads"],
-        [row(label, name, "leaders leaders/three", "rate") for name, label in MANY_CLIENTS],
+        header("", "one leader", own="three leaders"),
+        [beside(f"{name}s/s", f"{name}-64", "leaders three", "rate") for name in ("put", "get")],
     ),
     "cluster-produce": Table(
-        ["", "three nodes", "three nodes, direct", "three nodes / one", "three nodes / one, both direct"],
+        header("", "one node", own="three nodes"),
         [
-            row("produce, MB/s", "produce", THREE_SIDES, "mb_s"),
-            row("CPU of all nodes, s/GB", "produce", THREE_SIDES, "cpu_s_gb"),
+            beside(f"{prefix}{label}", "produce", sides, figure)
+            for prefix, sides in (("", "three prkdb"), ("direct: ", "three-direct prkdb-direct"))
+            for label, figure in (("MB/s", "mb_s"), ("CPU s/GB", "cpu_s_gb"))
         ],
     ),
-    "cluster-waiting": Table(KAFKA_HEADER, waiting("waiting-three", "64 producers")),
+    "cluster-waiting": Table(header("", *KAFKAS), rate_and_delay("64 producers", "waiting-three", KAFKA_SIDES, "records")),
 }
-
-
-def task(label: str, comparison: str, peer: str, name: str) -> list[str]:
-    """Returns a row with the elapsed times of a task."""
-    return row(f"{label}, beside {peer}", comparison, f"prkdb {peer.lower()} {peer.lower()}/prkdb", f"{name}_s")
-
-
-# A run prints this table, but no page contains it.
-TASKS = Table(
-    ["seconds", "PrkDB", "peer", "peer / PrkDB"],
-    [
-        task("single puts", "commands", "Valkey", "put"),
-        task("single gets", "commands", "Valkey", "get"),
-        task("produce lines", "pipes", "kcat", "produce"),
-        task("consume values", "pipes", "kcat", "consume"),
-        task("consume as JSON", "pipes", "kcat", "json"),
-        task("load a CSV file", "load-csv", "SQLite", "load"),
-        task("load keys", "many-keys", "Valkey", "load"),
-        task("start", "many-keys", "Valkey", "start"),
-        task("scan", "many-keys", "SQLite", "scan"),
-        task("scan as CSV", "many-keys", "SQLite", "scan_csv"),
-        task("new standby", "many-keys", "Valkey", "standby"),
-        *(
-            [f"{name}, beside cp", *(f"many-keys prkdb {each}" for each in (f"{name}_s", "copy_s", f"copy_s/{name}_s"))]
-            for name in ("backup", "restore")
-        ),
-    ],
-)
 
 
 def kafka_bars(comparison: str, figure: str) -> list[Bar]:

@@ -2,7 +2,6 @@
 
 import dataclasses
 import json
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
@@ -25,18 +24,12 @@ class Results:
     scale: float
     # Comparison, then side, then the figures of each round; a round that failed has none.
     comparisons: dict[str, dict[str, list[Figures]]] = dataclasses.field(default_factory=dict)
-    # Scales of single comparisons, in place of `scale`.
-    scales: dict[str, float] = dataclasses.field(default_factory=dict)
-    # Earlier runs, oldest first, with the comparisons that no later run has repeated.
-    earlier: Sequence[Self] = dataclasses.field(default_factory=list)
 
     @classmethod
     def read(cls, path: Path) -> Self:
         """Reads a file. Raises ValueError if it has no results."""
         try:
-            fields = dict(json.loads(path.read_text()))
-            earlier = [cls(**run) for run in fields.pop("earlier", [])]
-            return cls(**fields, earlier=earlier)
+            return cls(**json.loads(path.read_text()))
         except (OSError, TypeError, ValueError) as error:
             raise ValueError(f"cannot read results from {path}: {error}") from error
 
@@ -47,27 +40,12 @@ class Results:
         new.write_text(json.dumps(dataclasses.asdict(self), indent=1) + "\n")
         new.replace(path)
 
-    def runs(self) -> list[Self]:
-        """Returns the earlier runs, and then this run."""
-        return [*self.earlier, self]
-
-    def run_of(self, comparison: str) -> Self:
-        """Returns the run that measured a comparison, or this run if none did."""
-        return next((run for run in self.earlier if comparison in run.comparisons), self)
-
-    def scale_of(self, comparison: str) -> float:
-        """Returns the factor of a comparison's times and sizes."""
-        run = self.run_of(comparison)
-        return run.scales.get(comparison, run.scale)
-
-    def joined(self, later: Self) -> Self:
-        """Adds a later run. It replaces whole comparisons, so that no ratio mixes two machines or builds."""
-        repeated = {name for run in later.runs() for name in run.comparisons}
-        earlier = []
-        for run in self.runs():
-            if kept := {name: sides for name, sides in run.comparisons.items() if name not in repeated}:
-                earlier.append(dataclasses.replace(run, comparisons=kept, earlier=[]))
-        return dataclasses.replace(later, earlier=[*earlier, *later.earlier])
+    def completed_by(self, later: Self) -> Self:
+        """Replaces whole comparisons by their repetitions. Raises ValueError if those ran under other conditions."""
+        for field in "machine", "binary_sha256", "versions", "scale":
+            if (own := getattr(self, field)) != (other := getattr(later, field)):
+                raise ValueError(f"the results differ in {field} ({own} and {other}): measure all comparisons in one run")
+        return dataclasses.replace(self, comparisons=self.comparisons | later.comparisons)
 
     def without_other(self) -> Self:
         """Returns the results of the first build and of the peers."""
@@ -75,8 +53,8 @@ class Results:
             name: {side: rounds for side, rounds in sides.items() if not side.endswith(OTHER)}
             for name, sides in self.comparisons.items()
         }
-        return dataclasses.replace(self, comparisons=kept, earlier=[run.without_other() for run in self.earlier])
+        return dataclasses.replace(self, comparisons=kept)
 
     def rounds(self, comparison: str, side: str, figure: str) -> list[float | None]:
         """Returns one figure of each round."""
-        return [figures.get(figure) for figures in self.run_of(comparison).comparisons.get(comparison, {}).get(side, [])]
+        return [figures.get(figure) for figures in self.comparisons.get(comparison, {}).get(side, [])]

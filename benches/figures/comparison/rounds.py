@@ -37,8 +37,6 @@ class Plan:
     file: Path
     # Sides of single comparisons, in place of `sides`.
     sides_of: dict[str, set[str]] = dataclasses.field(default_factory=dict)
-    # Scales of single comparisons, in place of the scale of `setup`.
-    scales: dict[str, float] = dataclasses.field(default_factory=dict)
     other_stores: Path | None = None
 
     def comparisons(self) -> dict[str, list[str]]:
@@ -109,7 +107,6 @@ def attempt(label: str, load: Load, setup: Setup) -> Figures:
 def compare(name: str, plan: Plan, setup: Setup, results: Results) -> None:
     """Runs all rounds of one comparison, every second one in reverse order, and saves the results after each load."""
     comparison, began = COMPARISONS[name], time.monotonic()
-    setup = dataclasses.replace(setup, scale=plan.scales.get(name, setup.scale))
     turns = []
     for side in plan.comparisons()[name]:
         turns.append((side, comparison.sides[side], setup))

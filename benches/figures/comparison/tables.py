@@ -18,6 +18,7 @@ class Table:
 
     header: list[str]
     rows: list[list[str]]
+    # A ratio always has its range.
     has_ranges: bool = True
 
 
@@ -63,7 +64,8 @@ def markdown(header: list[str], rows: list[list[str]]) -> str:
 def render(table: Table, results: Results, only_measured: bool = False) -> str:
     """Fills in a table. With `only_measured`, it leaves out the rows without any figure, and a table without rows."""
     rows = [
-        [label, *(cell and spread(values(results, cell), table.has_ranges) for cell in cells)] for label, *cells in table.rows
+        [label, *(cell and spread(values(results, cell), table.has_ranges or "/" in cell) for cell in cells)]
+        for label, *cells in table.rows
     ]
     if only_measured:
         rows = [row for row in rows if set(row[1:]) - {"", NOT_MEASURED}]
