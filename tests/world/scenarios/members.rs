@@ -283,6 +283,14 @@ pub(super) async fn late_members(run: &Run) {
     assert!(refused.to_string().contains("expects a member of its cluster"), "{refused}");
     client.get(Get::new("default", "key")).await.unwrap_err();
 
+    run.hosts.kill(1, None);
+    run.hosts.start(1, false);
+    sleep(Duration::from_secs(5)).await;
+    let client = client_without_retries(1).await;
+    let put = async || client.put(Put::new("default", "key", "value")).await;
+    let refused = put().await.unwrap_err();
+    assert!(refused.to_string().contains("expects a member of its cluster"), "{refused}");
+
     // Without a leader, the old cluster cannot stop one that is in use.
     run.hosts.kill(2, None);
     sleep(Duration::from_secs(20)).await;

@@ -41,7 +41,7 @@ pub(in crate::cluster) struct Callers {
     /// This process has bootstrapped its cluster.
     has_bootstrapped: AtomicBool,
     has_client_writes: AtomicBool,
-    /// Another cluster has claimed the address since the bootstrap. This keeps the lock out of the path of requests.
+    /// Another cluster has claimed the address since the start. This keeps the lock out of the path of requests.
     was_claimed: AtomicBool,
 }
 
@@ -58,8 +58,21 @@ impl Cluster<'_> {
 
     /// Notes that this process bootstraps a cluster.
     pub(crate) fn note_bootstrap(self) {
+        self.callers.has_bootstrapped.store(true, Relaxed);
+    }
+
+    /// Returns whether a call from another cluster for this address makes the node refuse clients.
+    fn can_be_claimed(self, by_leader: bool) -> bool {
+        let is_new = self.callers.has_bootstrapped.load(Relaxed);
+        let is_lone = if self.node.shards().is_open() {
+            lone::origin(self.node) == Some(lone::Origin::Bootstrap)
+        } else {
+            is_new
+        };
+        // Only a leader can stop a cluster that may be in use, so a forgotten standby cannot.
+        let is_unused = is_new && !self.callers.has_client_writes.load(Relaxed);
         // No cluster knows a port that the system has just chosen.
-        self.callers.has_bootstrapped.store(self.node.config().listen.port() != 0, Relaxed);
+        self.node.config().listen.port() != 0 && is_lone && (by_leader || is_unused)
     }
 
     /// Notes the request of a node that introduces itself.
@@ -71,12 +84,8 @@ impl Cluster<'_> {
         if is_expected && is_own_cluster {
             self.resume_join(&peer.address);
         }
-        // Only a leader can stop a cluster that is in use, so a forgotten standby cannot.
-        let is_claim = is_expected
-            && !is_own_cluster
-            && self.callers.has_bootstrapped.load(Relaxed)
-            && (request.is_from_leader || !self.callers.has_client_writes.load(Relaxed))
-            && (!self.node.shards().is_open() || lone::origin(self.node).is_some());
+        let is_claim =
+            is_expected && !is_own_cluster && self.can_be_claimed(request.is_from_leader);
         if is_claim || !self.node.shards().is_open() {
             *lock(&self.callers.last) = Some((peer.node_id, peer.address.clone(), Instant::now()));
         }
