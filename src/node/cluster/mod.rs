@@ -40,7 +40,7 @@ pub(super) use join::{
     duplicates::removal_command,
     intake::admit_candidates,
     joining::stay_member,
-    lone::{check_lone, warn_of_restored_standby},
+    lone::{check_lone, warn_of_ignored_option},
 };
 pub(super) use lead::leaders::{hand_over, keep_leaderships, leave};
 pub(super) use levels::{check_stored_level, keep_level};

@@ -264,7 +264,7 @@ pub(crate) async fn boot(
     }
     readiness::serves(node).await;
     Box::pin(cluster::check_lone(node)).await?;
-    cluster::warn_of_restored_standby(node);
+    Box::pin(cluster::warn_of_ignored_option(node)).await;
     readiness::catches_up(node).await;
     if is_restored
         && let Err(failure) =

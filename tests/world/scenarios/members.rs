@@ -257,6 +257,19 @@ pub(super) async fn lone_node(run: &Run) {
     sleep(Duration::from_secs(5)).await;
     assert!(run.hosts.end_of(lone).unwrap().contains("cannot join the cluster"));
     assert_eq!(restart(None, false).await, None);
+
+    // After a change of its membership, the options may be the node's usual ones.
+    let (client, standby) =
+        (client_without_retries(lone).await, hosts::address(run.hosts.add_standby()));
+    sleep(Duration::from_secs(1)).await;
+    client.start_replication(&standby, false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    client.stop_replication(&standby).await.unwrap();
+    let mut tail = log::Tail::new();
+    assert_eq!(restart(None, true).await, None);
+    assert_eq!(tail.next(&["--standby has no effect"]).await.0, lone);
+    assert_eq!(restart(Some(hosts::address(1)), false).await, None);
+    assert_eq!(tail.next(&["--join has no effect"]).await.0, lone);
 }
 
 /// Node 1 starts alone, and the others join it.

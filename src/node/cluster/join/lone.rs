@@ -54,15 +54,22 @@ pub(crate) async fn check_lone(node: &Node) -> Result<(), NodeError> {
     Err(refuse(ErrorCode::IdentityMismatch, reason, hint))
 }
 
-/// Warns that `--standby` has no effect on a restored directory. It is not an error, because the machine of a standby may
-/// restore its lost cluster with its usual options.
-pub(crate) fn warn_of_restored_standby(node: &Node) {
-    if node.config().is_standby && origin(node) == Some(Origin::Restore) {
-        tracing::warn!(
-            hint = "to add a standby, start it with an empty data directory",
-            "--standby has no effect: a restored data directory is a cluster of its own"
-        );
+/// Warns that the only member of a cluster ignores an option that [`check_lone`] has accepted. It is not an error, because a
+/// node keeps its usual options when it restores or recovers its cluster, or when the other members are removed.
+pub(crate) async fn warn_of_ignored_option(node: &Node) {
+    let config = node.config();
+    if !node.is_alone() || !node.other_replicas().is_empty() {
+        return;
     }
+    let option = match &config.join {
+        _ if config.is_standby => "--standby",
+        Some(address) if has_separate_cluster(node, address).await => "--join",
+        _ => return,
+    };
+    tracing::warn!(
+        hint = "to continue with this data, remove the option; to join another cluster, use an empty data directory",
+        "{option} has no effect: this data directory is a cluster of its own"
+    );
 }
 
 /// Returns whether an address belongs to another cluster, or to the node from which this data directory was copied.
