@@ -39,6 +39,7 @@ mod moved;
 mod moves;
 mod names;
 mod nodes;
+mod old_version;
 mod once;
 mod outage;
 mod quotas;

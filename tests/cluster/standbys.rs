@@ -58,3 +58,20 @@ fn removing_an_unknown_address_lists_the_standbys() {
     let printed = done(&cluster, 0, "replication remove 127.0.0.1:1 --if-exists");
     assert!(printed.contains(&cluster.addresses[1].to_string()), "{printed}");
 }
+
+/// The node became a voter, so writes failed while it was down.
+#[test]
+fn a_replaced_standby_stays_a_standby_if_it_returns_with_join() {
+    let mut cluster = node_with_standby();
+    wait_until("the feature level has risen", || {
+        cluster.has_logged(0, "the level of the cluster is raised")
+    });
+    cluster.kill(&[1]);
+    cluster.insist(0, "member replace 2 --yes");
+    std::fs::remove_dir_all(cluster.data(1)).unwrap();
+    let voter = cluster.addresses[0].to_string();
+    cluster.start_alone(1, &["--join", &voter]);
+    done(&cluster, 0, "replication wait 2");
+    cluster.kill(&[1]);
+    done(&cluster, 0, "put k v");
+}

@@ -344,6 +344,17 @@ mod tests {
     }
 
     #[test]
+    fn idle_producer_of_version_0_1_5_is_fenced_only_after_a_recovery() {
+        let idle = Row::new(7).init(None, 1000, 8).unwrap();
+        assert!(!idle.is_from_other_history(1, 2, false));
+        assert!(idle.is_from_other_history(1, 2, true));
+        let producer = idle.current;
+        let restored = idle.restored(8, 2);
+        assert!(restored.check_producer(producer).is_err());
+        assert!(!restored.is_from_other_history(1, 2, true));
+    }
+
+    #[test]
     fn limits_hold() {
         assert_eq!(open().init(None, TIMEOUT_MS_MAX + 1, 8), Err(Refusal::InvalidTimeout));
         let more: Vec<_> = (0..10_000).map(|number| Partition { collection: 2, number }).collect();

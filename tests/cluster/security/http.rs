@@ -123,6 +123,8 @@ fn stopping_node_acknowledges_every_upload_and_does_not_wait_for_idle_clients() 
     cluster.signal(0, "TERM");
     wait_until("the listener is closed", || TcpStream::connect(address(&cluster)).is_err());
     assert!(stream.rest().ends_with("0\r\n\r\n"));
+    // Uploads used to be interrupted after one second.
+    std::thread::sleep(std::time::Duration::from_millis(1500));
     uploads.into_iter().for_each(Request::finish_upload);
     assert_eq!(cluster.ended(0), Some(0));
     cluster.start_again(&[0]);

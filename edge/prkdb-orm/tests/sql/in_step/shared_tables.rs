@@ -62,6 +62,39 @@ async fn sink_notices_that_its_table_was_recreated_or_emptied() -> anyhow::Resul
     Ok(())
 }
 
+// The first sink did not fail if a second PostgreSQL schema had a table with the same name. It also left a table empty
+// that was created again with plain SQL.
+#[tokio::test]
+async fn embedded_sink_notices_a_new_table_and_a_second_sink_beside_another_schema()
+-> anyhow::Result<()> {
+    #[derive(prkdb::Collection, Table, serde::Serialize, serde::Deserialize)]
+    #[collection(name = "tags")]
+    struct Tag {
+        id: i64,
+    }
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    if place.is_postgres() {
+        place.run("CREATE SCHEMA archive; CREATE TABLE archive.tags (id TEXT)").await?;
+    }
+    let (_dir, db) = collections()?;
+    db.put(&Tag { id: 1 }).await?;
+    let mut first = Sink::new("first", &db, &sql).table::<Tag>();
+    first.catch_up().await?;
+    let column = if place.is_sqlite() { "INTEGER" } else { "BIGINT" };
+    place.run("DROP TABLE tags").await?;
+    place.run(&format!("CREATE TABLE tags (id {column} NOT NULL PRIMARY KEY)")).await?;
+    first.catch_up().await?;
+    assert_eq!(place.number("SELECT COUNT(*) FROM tags").await?, 1);
+
+    let (_other_dir, other) = collections()?;
+    other.put(&Tag { id: 2 }).await?;
+    let mut second = Sink::new("second", &other, &sql).table::<Tag>();
+    second.catch_up().await?;
+    assert_eq!(first.catch_up().await.unwrap_err().code(), ErrorCode::ConflictDetected);
+    Ok(())
+}
+
 #[tokio::test]
 async fn sink_refuses_a_table_whose_deletions_cascade() -> anyhow::Result<()> {
     #[derive(Table)]
