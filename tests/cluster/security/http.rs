@@ -1,8 +1,9 @@
 //! The HTTP API of one node: cursors, the shares of its users, and a clean stop.
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
+    time::Duration,
 };
 
 use prkdb_testkit::{TIME_LIMIT, wait_until};
@@ -47,6 +48,15 @@ impl Request {
         let head: String = lines.take_while(|line| !line.is_empty()).collect();
         assert_eq!(head.split(' ').nth(1), Some(status), "{head}");
         self
+    }
+
+    /// Checks that the node neither responds nor closes the connection.
+    fn expect_open_for(&self, time: Duration) {
+        let socket = self.0.get_ref();
+        socket.set_read_timeout(Some(time)).unwrap();
+        let error = socket.peek(&mut [0]).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted), "{error}");
+        socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
     }
 
     fn finish_upload(mut self) {
@@ -124,7 +134,7 @@ fn stopping_node_acknowledges_every_upload_and_does_not_wait_for_idle_clients() 
     wait_until("the listener is closed", || TcpStream::connect(address(&cluster)).is_err());
     assert!(stream.rest().ends_with("0\r\n\r\n"));
     // Uploads used to be interrupted after one second.
-    std::thread::sleep(std::time::Duration::from_millis(1500));
+    uploads[0].expect_open_for(Duration::from_millis(1500));
     uploads.into_iter().for_each(Request::finish_upload);
     assert_eq!(cluster.ended(0), Some(0));
     cluster.start_again(&[0]);
