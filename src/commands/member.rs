@@ -276,11 +276,14 @@ async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
             .confirmation
             .destructive(&format!("remove the replicas of node {node} and all their data"))?;
     }
+    let members = client.latest().list_members().await.map_err(|error| session::failure(&error))?;
+    let next = match members.members.iter().find(|it| it.node == node && it.is_standby) {
+        Some(standby) => format!("--standby, and run: prkdb replication add {}", standby.address),
+        None => "--peers or --join".to_owned(),
+    };
     let replaced = session.writing(client.replace_member(node, dry_run)).await;
     let voters = replaced.map_err(|error| session::failure(&error))?;
-    let text = format!(
-        "node {node} is removed: start it with an empty data directory, and it joins again"
-    );
+    let text = format!("node {node} is removed: start it with an empty data directory and {next}");
     print(session, &Change { node, is_changed: !dry_run, voters }, dry_run, &text)?;
     wait_for_vote(session, &client, node, wait.filter(|_| !dry_run)).await
 }

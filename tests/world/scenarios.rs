@@ -93,6 +93,7 @@ scenarios! {
     a_full_follower_of_two_voters_allows_reads_and_a_drop: 25, 2, members::full_quorum;
     a_node_that_ran_alone_refuses_join_and_standby: 26, 1, members::lone_node;
     a_first_node_with_a_new_disk_refuses_clients_when_its_members_reach_it: 27, 3, members::late_members;
+    a_replaced_first_node_does_not_bootstrap_a_second_cluster: 32, 3, members::replaced_first_node;
     the_id_of_a_removed_node_is_not_assigned_to_another_address: 28, 3, members::former_ids;
     a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;
     the_plan_of_a_removal_includes_the_learner_that_takes_the_vote: 30, 6, members::removal_among_six;

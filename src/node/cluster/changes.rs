@@ -110,7 +110,7 @@ impl<'a> Cluster<'a> {
         Ok(turn)
     }
 
-    fn voters(self) -> Vec<u64> {
+    pub(super) fn voters(self) -> Vec<u64> {
         self.node.voters_of_shard(0).into_iter().collect()
     }
 
@@ -237,9 +237,9 @@ impl<'a> Cluster<'a> {
         if let Some((catalog_turn, Replica { member, .. })) =
             catalog_turn.zip(known.into_iter().next())
         {
-            let returns_as_standby = member.is_standby && removal == Removal::ToComeBack;
+            let members = self.members().len();
             Former::change(self.node, catalog_turn, |it| {
-                it.add(node_id, member.address, returns_as_standby);
+                it.note_removal(member, removal == Removal::ToComeBack, members);
             })
             .await?;
         }

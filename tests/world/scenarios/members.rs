@@ -310,6 +310,28 @@ pub(super) async fn late_members(run: &Run) {
     put().await.unwrap();
 }
 
+/// The first node, whose options do not name another node, returns with an empty disk after `member replace`.
+pub(super) async fn replaced_first_node(run: &Run) {
+    let client = start_with_joins(run).await;
+    run.hosts.kill(1, None);
+    sleep(Duration::from_secs(5)).await;
+    client.replace_member(1, false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    let accepts_put = async || {
+        let Some(apart) = hosts::Hosts::hasty_client_of(1, Duration::from_secs(5)).await else {
+            return false;
+        };
+        apart.put(Put::new("default", "key", "value")).await.is_ok()
+    };
+    run.hosts.wipe(1);
+    sleep(Duration::from_secs(20)).await;
+    assert!(!accepts_put().await, "a second cluster has acknowledged a write");
+
+    client.remove_member(1, false).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    assert!(accepts_put().await, "the address is free for a separate cluster");
+}
+
 pub(super) async fn former_ids(run: &Run) {
     let client = start_with_joins(run).await;
     run.hosts.kill(3, None);

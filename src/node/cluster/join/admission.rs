@@ -289,7 +289,7 @@ fn decide(
             format!(
                 "node {id} was removed from the cluster or replaced, and a node at another address has its ID"
             ),
-            "to join again, start it with an empty data directory and an unused --node-id"
+            "to join again, start it with an empty data directory, --join and an unused --node-id"
                 .to_owned(),
         )
     } else if !own_ids.is_empty() {
@@ -304,7 +304,7 @@ fn decide(
     } else if asks.was_member {
         (
             format!("node {id} was removed from the cluster"),
-            "to join again, start it with an empty data directory".to_owned(),
+            "to join again, start it with an empty data directory and --join".to_owned(),
         )
     } else if let Some(member) = duplicates::holder(members, &from.address, id) {
         duplicates::taken_address(member)

@@ -20,7 +20,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use crate::{
-    cluster::{Cluster, join::lone},
+    cluster::{
+        Cluster,
+        join::{former::Former, lone},
+    },
     outcome::Failure,
 };
 
@@ -125,20 +128,20 @@ impl Cluster<'_> {
         let last = lock(&self.callers.last).clone();
         let (id, address, _) = last.filter(|(.., at)| at.elapsed() < SILENCE_TIME)?;
         Some(format!(
-            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node with --offset-gap; to run a separate cluster here, stop that node"
+            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node with --offset-gap; to run a separate cluster here, remove that member there, or stop that node"
         ))
     }
 
-    /// Calls the members that are down again and again. Never returns.
+    /// Calls the members that are down, and the replaced voters, again and again. Never returns.
     pub(in crate::cluster) async fn call_absent(self) {
         let members = self.node.member_replicas().into_iter().map(|it| it.member);
-        let calls =
-            members.filter(|it| self.node.peers().is_down(it.node_id)).map(async |member| {
+        let down = members.filter(|it| self.node.peers().is_down(it.node_id));
+        let calls = down.chain(Former::expected(self.node)).map(async |member| {
+            sleep(CALL_INTERVAL).await;
+            while self.probe(&member).await.is_err() {
                 sleep(CALL_INTERVAL).await;
-                while self.probe(&member).await.is_err() {
-                    sleep(CALL_INTERVAL).await;
-                }
-            });
+            }
+        });
         join_all(calls).await;
         std::future::pending::<()>().await;
     }

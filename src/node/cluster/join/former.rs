@@ -1,5 +1,5 @@
 //! Remembers removed members, so that the cluster does not assign their IDs to other machines, and so that a replaced
-//! standby returns as a standby. An entry has no effect while its ID is a member.
+//! node returns in its role instead of bootstrapping a second cluster. An entry has no effect while its ID is a member.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use crate::{
     Node,
     catalog::{Turn, levels::LEVEL_OF_FORMER_MEMBERS},
     outcome::Failure,
+    raft::Member,
     rows::{cluster_property, cluster_record},
 };
 
@@ -28,6 +29,9 @@ pub(in crate::cluster) struct Former {
 struct Entry {
     address: String,
     returns_as_standby: bool,
+    /// A replaced voter is expected at its address while the cluster has fewer members than this. It is 0 for other nodes.
+    #[serde(default)]
+    expected_below: usize,
 }
 
 impl Former {
@@ -77,10 +81,48 @@ impl Former {
     }
 
     pub(in crate::cluster) fn add(&mut self, id: u64, address: String, returns_as_standby: bool) {
-        self.nodes.insert(id, Entry { address, returns_as_standby });
+        self.nodes.insert(id, Entry { address, returns_as_standby, expected_below: 0 });
         if self.nodes.len() > ENTRIES_MAX {
             self.nodes.pop_first();
         }
+    }
+
+    /// Records a removal from a cluster that has so many members before it.
+    pub(in crate::cluster) fn note_removal(
+        &mut self,
+        member: Member,
+        is_replaced: bool,
+        members: usize,
+    ) {
+        // These have a successor, and are not expected again when the cluster shrinks.
+        for entry in self.nodes.values_mut().filter(|entry| entry.expected_below <= members) {
+            entry.expected_below = 0;
+        }
+        self.add(member.node_id, member.address, is_replaced && member.is_standby);
+        if is_replaced && !member.is_standby {
+            let size = self.nodes.values().map(|it| it.expected_below).fold(members, usize::max);
+            self.nodes.entry(member.node_id).and_modify(|entry| entry.expected_below = size);
+        }
+    }
+
+    /// Returns the replaced voters that have neither returned nor got a successor.
+    pub(in crate::cluster) fn expected(node: &Node) -> Vec<Member> {
+        let members = node.cluster().members();
+        let expected = Self::read(node).nodes.into_iter().filter(|(id, entry)| {
+            members.len() < entry.expected_below
+                && members.iter().all(|it| it.node_id != *id && it.address != entry.address)
+        });
+        expected
+            .map(|(node_id, entry)| Member { address: entry.address, node_id, is_standby: false })
+            .collect()
+    }
+
+    /// Stops expecting a replaced voter. The caller must not hold `member_changes`.
+    pub(in crate::cluster) async fn stop_expecting(node: &Node, id: u64) -> Result<(), Failure> {
+        let clear = |former: &mut Self| {
+            former.nodes.entry(id).and_modify(|entry| entry.expected_below = 0);
+        };
+        Self::change(node, Turn::take(node).await?, clear).await
     }
 
     pub(in crate::cluster) fn returns_as_standby(&self, id: u64) -> bool {

@@ -11,6 +11,7 @@ use crate::{
     cluster::{
         Cluster, Removal, VOTERS_MAX, Voters,
         changes::refused,
+        join::former::Former,
         place::plan::{Host, Movable, Part, PartitionMove, Picture, Placed, ReplicaMove},
         spare::Absence,
     },
@@ -292,6 +293,13 @@ impl<'a> Cluster<'a> {
         is_dry_run: bool,
     ) -> Result<Retirement, Failure> {
         self.node.check_leads(0)?;
+        if Former::expected(self.node).iter().any(|it| it.node_id == node_id) {
+            if !is_dry_run {
+                Former::stop_expecting(self.node, node_id).await?;
+            }
+            let voters = Voters { before: self.voters(), after: self.voters() };
+            return Ok(Retirement { voters, is_pending: false, warnings: Vec::new() });
+        }
         self.replicas_of(node_id)?;
         let is_standby = self.is_standby(node_id);
         if is_standby || !self.node.shards().is_placed() {
