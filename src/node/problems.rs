@@ -69,7 +69,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("under_replicated", "Start the node that is down, or restart the node that has stopped replicating. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
     degraded("rack_majority", "The loss of one rack would stop a shard. [Spread the voters](../guide/grow.md#racks) over three racks."),
     degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck). `prkdb status` reports why, and what to do."),
-    degraded("cut_tail", "This node truncated an incomplete log entry, and [does not vote](../guide/repair.md#after-a-power-cut) until other voters respond. Start the nodes that are down."),
+    degraded("cut_tail", "This node's log was truncated after a power cut or by `prkdb wal`, so it [does not vote](../guide/repair.md#after-a-power-cut) until other voters respond. Start the nodes that are down."),
     degraded("disk_low", "Free disk space is below `serve --disk-low-percent`, which is 10 % by default. Free disk space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that cannot reach the node report this reason."),
     degraded("duplicate_address", "Two members have the same address. [Remove the member](../guide/runbooks.md#two-members-have-the-same-address) that `prkdb status` reports."),
@@ -298,7 +298,11 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
             }
             if up < wanted && row.founder.is_none() {
                 let message = format!("shard {shard} has {up} of its {wanted} replicas");
-                let hint = if up < row.nodes.len() {
+                let members = cluster.members();
+                let is_member = |id: &u64| members.iter().any(|it| it.node_id == *id);
+                let hint = if !row.nodes.iter().all(is_member) {
+                    "start the node that was replaced; if it does not return, run: prkdb rebalance"
+                } else if up < row.nodes.len() {
                     "start the nodes that are down, or wait until their replicas have been rebuilt on other nodes"
                 } else {
                     "add nodes, or keep fewer replicas: prkdb rebalance --replicas N"

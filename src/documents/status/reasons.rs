@@ -9,14 +9,42 @@ pub(super) const NO_QUORUM: &str = "no_quorum";
 /// Codes of problems that follow from others.
 pub(super) const SYMPTOMS: [&str; 2] = ["leaderless_shard", "leader_unreachable"];
 
-/// Returns what to do if a node has lost its data. That depends on its role, and on whether the other voters are a quorum.
-fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
+/// Returns the reply with the most reliable roles of the members.
+fn roles(asked: &[Asked]) -> Option<&wire::StatusReply> {
     let replies = asked.iter().filter_map(|it| it.answer.as_ref().ok());
     let leads = |reply: &&wire::StatusReply| {
         reply.node.as_ref().is_some_and(|it| it.role() == wire::Role::Leader)
     };
-    let down: Vec<u64> = asked.iter().filter(|it| it.answer.is_err()).map(|it| it.id).collect();
-    match replies.filter(|reply| !reply.voters.is_empty()).max_by_key(leads) {
+    replies.filter(|reply| !reply.voters.is_empty()).max_by_key(leads)
+}
+
+/// The voters of a cluster that has lost its majority. If no node reports the roles, all nodes count.
+pub(super) struct LostMajority<'a> {
+    pub(super) down: Vec<&'a Asked>,
+    /// How many respond, as in "1 of 3 nodes".
+    pub(super) share: String,
+}
+
+impl<'a> LostMajority<'a> {
+    pub(super) fn of(asked: &'a [Asked]) -> Option<Self> {
+        let roles = roles(asked);
+        let voters =
+            asked.iter().filter(|it| roles.is_none_or(|roles| roles.voters.contains(&it.id)));
+        let (up, down): (Vec<_>, Vec<_>) = voters.partition(|it| it.answer.is_ok());
+        let all = up.len() + down.len();
+        let kind = if all == asked.len() { "nodes" } else { "voters" };
+        let share = format!("{} of {all} {kind}", up.len());
+        (!down.is_empty() && up.len() <= down.len()).then_some(Self { down, share })
+    }
+}
+
+/// Returns what to do if a node has lost its data. That depends on its role, and on whether the other voters are a quorum.
+fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
+    let is_down = |it: &&Asked| {
+        it.answer.as_ref().is_err_and(|failure| failure.code() != ErrorCode::Replaying.name())
+    };
+    let down: Vec<u64> = asked.iter().filter(is_down).map(|it| it.id).collect();
+    match roles(asked) {
         Some(reply) if reply.standbys.contains(&node.id) => format!(
             "start it with --standby and an empty data directory, and run: prkdb replication add {}",
             node.address
@@ -27,6 +55,10 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
         {
             let lost: Vec<String> = down.iter().map(u64::to_string).collect();
             format!("run: prkdb recover --lost {} --dry-run", lost.join(","))
+        }
+        // `member replace` is refused while a shard needs the node.
+        Some(reply) if reply.reasons.iter().any(says_no_leader) => {
+            "follow the hint of the shard that has no leader".to_owned()
         }
         _ => format!("run: prkdb member replace {}", node.id),
     }
@@ -79,7 +111,6 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     let displaced = all.iter().filter(|reason| reason.code == "duplicate_address");
     let displaced: Vec<Option<u64>> = displaced.map(|reason| reason.node).collect();
     all.retain(|reason| reason.code != "node_down" || !displaced.contains(&reason.node));
-    let down = asked.iter().filter(|node| node.answer.is_err()).count();
     let is_reported = all.iter().any(|reason| reason.code == NO_QUORUM);
     // A leader proves that a majority of the voters runs; standbys do not count.
     let leads = |node: &Asked| {
@@ -87,18 +118,25 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
         status.is_some_and(|status| status.role() == wire::Role::Leader)
     };
     let has_leader = asked.iter().any(leads);
-    if down > 0 && 2 * (asked.len() - down) <= asked.len() && !is_reported && !has_leader {
-        let answer = asked.len() - down;
+    if let Some(lost) = LostMajority::of(asked).filter(|_| !is_reported && !has_leader) {
         all.push(wire::Reason {
             severity: wire::Severity::Critical.into(),
             code: NO_QUORUM.to_owned(),
-            message: format!("{answer} of {} nodes respond, which is not a majority", asked.len()),
+            message: format!("{} respond, which is not a majority", lost.share),
             hint: "start the nodes that are down".to_owned(),
             ..Default::default()
         });
     }
     if let Some(reason) = unled(asked).filter(|_| all.iter().all(|known| !says_no_leader(known))) {
         all.push(reason);
+    }
+    // A node with an intact log does not know why the other nodes do not vote.
+    let causes: Vec<_> = all.iter().filter(|reason| reason.code == "cut_tail").cloned().collect();
+    for symptom in all.iter_mut().filter(|reason| reason.hint.starts_with("wait for the election"))
+    {
+        if let Some(cause) = causes.iter().find(|cause| cause.shard == symptom.shard) {
+            symptom.hint.clone_from(&cause.hint);
+        }
     }
     all.extend(without_kafka(asked));
     all.sort_by_key(|reason| {
@@ -238,6 +276,44 @@ mod tests {
         assert!(hint(&[1], &[2, 3]).ends_with("prkdb replication add n2:9090"));
         assert!(hint(&[2], &[1, 3]).ends_with("prkdb recover --lost 2 --dry-run"));
         assert!(hint(&[1, 2, 3], &[]).ends_with("prkdb member replace 2"));
+    }
+
+    /// Node 1 reports the roles and some reasons. The nodes from 2 on fail with these codes.
+    fn cluster(voters: &[u64], reasons: Vec<wire::Reason>, others: &[ErrorCode]) -> Vec<Asked> {
+        let reply = wire::StatusReply { voters: voters.to_vec(), reasons, ..Default::default() };
+        let failures = others.iter().map(|code| Err(Failure::of(*code, "failed")));
+        let answers = (1..).zip([Ok(reply)].into_iter().chain(failures));
+        answers.map(|(id, answer)| Asked::new(id, format!("n{id}:9090"), answer)).collect()
+    }
+
+    #[test]
+    fn only_voters_count_for_the_majority() {
+        let first =
+            |voter| reasons(&cluster(&[voter], vec![], &[ErrorCode::Unreachable])).remove(0);
+        assert_eq!(first(1).code, "node_down");
+        assert_eq!(first(2).message, "0 of 1 voters respond, which is not a majority");
+    }
+
+    #[test]
+    fn hints_do_not_suggest_what_would_be_refused_or_never_happen() {
+        let others = [ErrorCode::Replaying, ErrorCode::Unreachable, ErrorCode::Unreachable];
+        let last = reasons(&cluster(&[2, 3, 4], vec![], &others)).pop().unwrap();
+        assert!(last.hint.ends_with("--lost 3,4 --dry-run"), "{last:?}");
+
+        let hinted = |code, hint: &str| wire::Reason {
+            shard: Some(1),
+            hint: hint.to_owned(),
+            ..reason(wire::Severity::Critical, code)
+        };
+        let found = vec![
+            hinted("leaderless_shard", "wait for the election"),
+            hinted("cut_tail", "recover"),
+        ];
+        let mut asked = cluster(&[1, 2, 3], found, &[ErrorCode::Unreachable]);
+        asked.push(node(3, vec![]));
+        let hints: Vec<_> = reasons(&asked).into_iter().map(|reason| reason.hint).collect();
+        assert_eq!(hints[..2], ["recover", "recover"]);
+        assert!(hints[2].ends_with("the shard that has no leader"), "{hints:?}");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use prkdb_client::latest::wire;
 
 use super::{
     Asked,
-    reasons::{NO_QUORUM, SYMPTOMS},
+    reasons::{LostMajority, NO_QUORUM, SYMPTOMS},
 };
 
 /// Shortens the result of [`super::reasons`], and keeps its order.
@@ -28,13 +28,12 @@ pub fn summary(asked: &[Asked], reasons: &[wire::Reason]) -> Vec<wire::Reason> {
 }
 
 fn lost_majority(asked: &[Asked]) -> Option<wire::Reason> {
-    let down = asked.iter().filter(|node| node.answer.is_err());
-    let down: Vec<_> = down.map(|node| format!("{} ({})", node.id, node.address)).collect();
-    let (all, up) = (asked.len(), asked.len() - down.len());
-    (2 * up <= all).then(|| wire::Reason {
+    let LostMajority { down, share } = LostMajority::of(asked)?;
+    let down: Vec<_> = down.iter().map(|node| format!("{} ({})", node.id, node.address)).collect();
+    Some(wire::Reason {
         severity: wire::Severity::Critical.into(),
         code: NO_QUORUM.to_owned(),
-        message: format!("no majority: {up} of {all} nodes answer. Down: {}", down.join(", ")),
+        message: format!("no majority: {share} answer. Down: {}", down.join(", ")),
         hint: "start the nodes that are down".to_owned(),
         ..Default::default()
     })
