@@ -193,6 +193,8 @@ fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
     fs::remove_file(marker.with_file_name("KEYED")).unwrap();
     fs::rename(&aside, &audit_log).unwrap();
     refused(&home, "--listen 127.0.0.1:0 --data-dir d", 2, &["--cluster-key", "--allow-insecure"]);
+    let checked = home.run("serve --check --data-dir d");
+    assert!(checked.stderr.contains("was used with a cluster key"), "{}", checked.stderr);
 
     // A restored backup has the users, but has never had a key.
     fs::remove_file(&audit_log).unwrap();

@@ -45,6 +45,14 @@ pub(crate) fn check_key_after_replay(node: &Node) -> Result<(), NodeError> {
     require_key_if_exists(node.disk(), node.config(), AUDIT_LOG)
 }
 
+/// Returns a warning if the node has no key although it had one. Only a replay of the log shows whether it needs that key.
+pub fn missing_key(disk: &dyn Disk, config: &Config) -> Option<&'static str> {
+    let had_key = |name: &&str| require_key_if_exists(disk, config, name).is_err();
+    [KEYED, AUDIT_LOG].iter().any(had_key).then_some(
+        "this data directory was used with a cluster key: if it has users or secured peers, pass --cluster-key",
+    )
+}
+
 fn require_key_if_exists(disk: &dyn Disk, config: &Config, name: &str) -> Result<(), NodeError> {
     if config.security.cluster_key.is_some() || config.security.allow_insecure {
         return Ok(());

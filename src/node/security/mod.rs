@@ -34,7 +34,7 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 pub use keys::Keys;
-pub use marker::check_key;
+pub use marker::{check_key, missing_key};
 pub(crate) use marker::{check_key_after_replay, record_key};
 pub use password::{Passwords, Verifier};
 pub use policy::{Action, AllowAll, DenyAll, MaySee, Policy, Resource};

@@ -7,7 +7,10 @@ use prkdb_commands::support::{
     output::{Format, Object, Output, OutputOptions, readable_size},
 };
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_node::{Checked, CheckedLog, Config, check, check_fence, security::check_key};
+use prkdb_node::{
+    Checked, CheckedLog, Config, check, check_fence,
+    security::{check_key, missing_key},
+};
 use prkdb_storage::disk::RealDisk;
 use prkdb_types::ErrorCode;
 
@@ -19,6 +22,9 @@ use super::config;
 /// Errors of a start; 12 if a log is damaged.
 pub(super) fn run(node: &Config, global: &Global) -> Result {
     check_key(&RealDisk, node).map_err(|error| config::failure(&error))?;
+    if let Some(warning) = missing_key(&RealDisk, node) {
+        tracing::warn!("{warning}");
+    }
     let dir = node.data_dir.display();
     let (state, text, logs) = match check(node).map_err(|error| config::failure(&error))? {
         Checked::New => ("new", format!("{dir}: no data yet\n"), Vec::new()),
