@@ -258,7 +258,7 @@ fn name_of(choice: &impl ValueEnum) -> String {
 }
 
 /// Returns a duration without rounding it, such as `1d12h`.
-fn duration_text(ms: u64) -> String {
+pub(crate) fn duration_text(ms: u64) -> String {
     let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
     let (mut rest, mut parts) = (ms, Vec::new());
     for (name, unit) in units {

@@ -1,6 +1,6 @@
 //! Compares the catalogue of a backup with its shards, and says what a restore will lack or lose.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use prkdb_storage::kv::{
     catalog::{Catalog, CollectionEntry},
@@ -10,6 +10,7 @@ use prkdb_storage::kv::{
 use prkdb_types::command::PartitionPlace;
 
 use super::archive::About;
+use crate::apply::settings::duration_text;
 
 /// Names in one message; the others are counted.
 const NAMES_MAX: usize = 20;
@@ -104,11 +105,7 @@ impl Contents {
             let limits =
                 [(row.settings.retention.ms, "retention"), (row.settings.ttl_ms, "time to live")];
             let (ms, kind) = limits.into_iter().filter_map(|(ms, kind)| Some((ms?, kind))).min()?;
-            Some(format!(
-                "{} ({kind} {})",
-                row.name,
-                humantime::format_duration(Duration::from_millis(ms))
-            ))
+            Some(format!("{} ({kind} {})", row.name, duration_text(ms)))
         }))
     }
 

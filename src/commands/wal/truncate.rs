@@ -77,8 +77,16 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     if report.last.is_none_or(|last| last.index <= args.after) {
         return print_result(session, args, &report, None);
     }
-    let Some(keep) = search.found.filter(|_| report.purged.is_none_or(|mark| mark < args.after))
-    else {
+    if let Some(mark) = report.purged.filter(|mark| *mark >= args.after) {
+        let message = format!(
+            "--after {}: the log of shard {} was cleaned up to index {mark}, and cannot be truncated there",
+            args.after, args.shard
+        );
+        return Err(Failure::usage(message)
+            .hint("choose a later index, or restore a backup")
+            .into());
+    }
+    let Some(keep) = search.found else {
         let message =
             format!("--after {}: the log of shard {} has no such entry", args.after, args.shard);
         return Err(Failure::usage(message)
