@@ -89,10 +89,28 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let unplanned = done.changes.iter().filter(|change| !plan.changes.contains(change));
     unplanned.for_each(|change| session.stderr.warning(change));
     session.stderr.notice(&format!("the cluster continues with {}", listed(&done.survivors)));
+    // The recovery has succeeded, whether or not the roles can be read.
+    if let Ok(standbys) = voting_standbys(&client).await
+        && !standbys.is_empty()
+    {
+        session.stderr.warning(&format!(
+            "writes depend on a standby until the voters have its entries: keep {} running while prkdb shard list shows it as a voter",
+            listed(&standbys)
+        ));
+    }
     if done.survivors.len() < 3 {
         session.stderr.hint("to tolerate another failure, add nodes that have an empty data directory: prkdb serve --join HOST:PORT");
     }
     Ok(())
+}
+
+/// Returns the standbys that vote in a shard, because the recovery has chosen their logs.
+async fn voting_standbys(client: &Client) -> std::result::Result<Vec<u64>, ClientError> {
+    let members = client.latest().list_members().await?.members;
+    let shards = client.list_shards().await?;
+    let replicas = || shards.iter().flat_map(|shard| &shard.replicas);
+    let standbys = members.iter().filter(|it| it.is_standby).map(|it| it.node);
+    Ok(standbys.filter(|node| replicas().any(|it| it.is_voter && it.node == *node)).collect())
 }
 
 /// Asks for the plan at all servers at once: any of them may be lost, frozen or empty. Returns a client of the one that has it.
