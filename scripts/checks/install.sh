@@ -49,6 +49,9 @@ need_batches() {
     'grpcio==1.86.*' 'grpcio-tools==1.86.*'
 }
 
+# CI does not have an older binary, so this is not in PARTS.
+need_upgrade() { pip_packages 'confluent-kafka==2.16.*' 'grpcio==1.86.*' 'grpcio-tools==1.86.*'; }
+
 need_http() {
   command -v chromium > /dev/null || debian chromium fonts-dejavu-core
   debian curl zstd

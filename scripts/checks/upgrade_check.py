@@ -3,10 +3,16 @@
 
 Nodes of the old binary start on this machine. As docs/guide/service.md says, the check creates a backup, and then restarts one
 node after the other with the new binary, each as soon as `prkdb status` ends with 0. Meanwhile clients of both binaries put,
-delete and read keys of their own, and produce events.
+delete and read keys of their own, and produce events. A consumer group with a member of each binary reads the events, a Kafka
+worker copies them in transactions, and two gRPC clients increment a counter in transactions. upgrade-check.sh installs their
+libraries.
 
-It fails if a read differs from what was acknowledged, an event is missing or doubled, a node ends by itself, a shard has
+Before the last node is upgraded, the check kills a leader that has the new binary. It also rolls that node back to the old
+binary, makes it the leader, and upgrades it again. Every client must make progress after each step.
+
+It fails if a read differs from what was acknowledged, anything is lost or repeated, a node or a client exits, a shard has
 other replicas than were asked for, or the cluster does not end healthy at the level of the new binary.
+Finally, it damages the data, and fails unless its comparisons report each kind of damage.
 """
 
 import argparse
@@ -16,7 +22,6 @@ import random
 import re
 import subprocess
 import sys
-import threading
 import time
 from collections import Counter
 from pathlib import Path
@@ -24,23 +29,25 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from lib.nodes import Cluster, Node, expect, free_addresses, wait_until
+from upgrade_clients import Client, Copier, Incrementer, Member, differences, judge_tickets, values, wait_for_commits
 
 KEYS_OF_WRITER = 20
 EVENTS_OF_CALL = 50
 # Written once, by the old binary, before the shards are spread.
 RESTING = {f"resting-{number}": f"value-{number}" for number in range(10_000)}
 PARTITIONS = 8
-BETWEEN_SECONDS = 5
+BETWEEN_SECONDS = 3
 NOT_FOUND = 3
+REFUSED = 7
 
 
-class Writer(threading.Thread):
+class Writer(Client):
     """A client with keys of its own, which it compares with what was acknowledged."""
 
     def __init__(self, name: str, binary: str, servers: str) -> None:
-        super().__init__()
-        self.name, self.binary, self.servers = name, binary, servers
-        self.is_over = False
+        super().__init__(name)
+        self.binary, self.servers = binary, servers
+        self.chance = random.Random(name)
         self.counts: Counter[str] = Counter()
         self.longest_seconds = 0.0
         self.failed: list[str] = []
@@ -96,17 +103,52 @@ class Writer(threading.Thread):
         if code == NOT_FOUND:
             self.wrong.append("produce: the collection is not found")
         (self.maybe_produced if code else self.produced).extend(events)
+        self.acknowledged += code == 0
 
-    def run(self) -> None:
-        """Writes and reads until told to end."""
-        chance = random.Random(self.name)
-        number = 0
-        while not self.is_over:
-            number += 1
-            key = f"{self.name}-{chance.randrange(KEYS_OF_WRITER)}"
-            self.write(key, None if chance.random() < 0.3 else f"v{number}")
-            self.read(f"{self.name}-{chance.randrange(KEYS_OF_WRITER)}")
-            self.produce(number)
+    def step(self, number: int) -> None:
+        """Writes a key, reads a key, and produces events."""
+        key = f"{self.name}-{self.chance.randrange(KEYS_OF_WRITER)}"
+        self.write(key, None if self.chance.random() < 0.3 else f"v{number}")
+        self.read(f"{self.name}-{self.chance.randrange(KEYS_OF_WRITER)}")
+        self.produce(number)
+
+
+class Load:
+    """All clients. They run from its creation until `finish`."""
+
+    def __init__(self, cluster: Cluster, binaries: list[str], writers: int, brokers: str) -> None:
+        self.cluster = cluster
+        self.writers = [Writer(f"w{number}", binaries[number % 2], ",".join(cluster.addresses)) for number in range(writers)]
+        self.members = [Member(f"member{number}", cluster, binary) for number, binary in enumerate(binaries)]
+        self.incrementers = [Incrementer(f"incrementer{number}", cluster.addresses) for number in range(2)]
+        self.copier = Copier(brokers)
+        self.threads = [*self.writers, *self.incrementers, self.copier]
+        for thread in self.threads:
+            thread.start()
+
+    def continue_after(self, event: str) -> None:
+        """Runs for some seconds, and then requires a new success from every client."""
+        time.sleep(BETWEEN_SECONDS)
+        clients: list[Client | Member] = [*self.threads, *self.members]
+        before = {client: client.progress() for client in clients}
+
+        def wait_for(client: Client | Member) -> None:
+            wait_until(f"{client.name} continues after {event}", lambda: client.progress() > before[client])
+
+        for client in clients:
+            wait_for(client)
+        print(f"all clients continue after {event}")
+
+    def finish(self) -> None:
+        """Stops the writes, and stops the groups when they have read everything."""
+        for client in *self.writers, *self.incrementers:
+            client.stop()
+        for group in "readers", "copiers":
+            wait_for_commits(self.cluster, group)
+        self.copier.stop()
+        for member in self.members:
+            member.stop()
+        wait_until("all Kafka transactions have ended", lambda: not rows(self.cluster, "transaction list"))
 
 
 def rows(cluster: Cluster, line: str) -> list[dict[str, Any]]:
@@ -140,6 +182,8 @@ def prepare(cluster: Cluster, replicas: int | None, shards: int) -> None:
     """Creates the collections and the resting keys, and spreads them over the shards."""
     cluster.run(f"collection create keys --partitions {PARTITIONS} {'--movable' if replicas else ''}")
     cluster.run(f"collection create events --partitions {PARTITIONS} --no-index")
+    cluster.run(f"collection create copies --partitions {PARTITIONS} --no-index")
+    cluster.run("collection create tickets --partitions 1")
     cluster.run("batch-put - -c keys --format delimited", "".join(f"{key},{value}\n" for key, value in RESTING.items()))
     if replicas:
         cluster.run(f"rebalance --replicas {replicas} --shards {shards} --wait 2m")
@@ -164,10 +208,57 @@ def check_placement(cluster: Cluster, replicas: int, shards: int) -> dict[int, l
 def upgrade(cluster: Cluster, node: Node, binary: str) -> None:
     """Restarts a node with another binary, and waits as the guide says."""
     node.stop()
+    start(cluster, node, binary)
+
+
+def start(cluster: Cluster, node: Node, binary: str) -> None:
+    """Starts a stopped node, and waits until the cluster is healthy."""
     cluster.binary = node.binary = binary
     node.start().ready()
     cluster.run(f"health --node {node.server} --wait 2m")
     wait_until_healthy(cluster)
+
+
+def run_until_accepted(cluster: Cluster, line: str) -> None:
+    """Retries a command that transfers leadership, because the node gives up after five seconds. Prints each refusal."""
+
+    def is_accepted() -> bool:
+        done = cluster.attempt(line)
+        expect(done.returncode in (0, REFUSED), f"prkdb {line}: exit code {done.returncode}\n{done.stderr}")
+        if done.returncode:
+            print(f"retrying {line}: {done.stderr.strip()}")
+        return done.returncode == 0
+
+    wait_until(f"prkdb {line} succeeds", is_accepted)
+
+
+def lead_from_first_node(cluster: Cluster) -> None:
+    """Makes node 1 the leader of shard 0, and of the data shards unless --replicas has placed them."""
+    run_until_accepted(cluster, "leader transfer --to 1")
+    wait_until("node 1 leads", lambda: rows(cluster, "shard list")[0]["leader"] == 1)
+
+
+def kill_leader(cluster: Cluster, load: Load) -> None:
+    """Kills node 1 while it leads, and starts it again after the clients have continued without it."""
+    node = cluster.nodes[0]
+    lead_from_first_node(cluster)
+    load.continue_after("the transfer of the leadership to the new binary")
+    # An election on a busy machine may have changed the leader.
+    lead_from_first_node(cluster)
+    led = [row["shard"] for row in rows(cluster, "shard list") if row["leader"] == 1]
+    expect(led, "node 1 has lost its leadership before it was killed")
+    node.kill()
+    load.continue_after(f"the leader of the shards {led} was killed")
+    start(cluster, node, node.binary)
+
+
+def roll_back(cluster: Cluster, load: Load, old: str, new: str) -> None:
+    """Makes the old binary lead with a directory that the new binary has written, and upgrades that node again."""
+    upgrade(cluster, cluster.nodes[0], old)
+    lead_from_first_node(cluster)
+    load.continue_after("the rollback of node1")
+    upgrade(cluster, cluster.nodes[0], new)
+    load.continue_after("the second upgrade of node1")
 
 
 def add_standby(cluster: Cluster) -> None:
@@ -175,12 +266,12 @@ def add_standby(cluster: Cluster) -> None:
     options = "--node-id", "101", "--standby"
     node = Node(cluster.binary, cluster.home, *options, name="standby", listen=free_addresses(1)[0], env=cluster.env)
     cluster.nodes.append(cluster.enter_context(node))
-    cluster.run(f"replication add {node.server} --wait")
+    run_until_accepted(cluster, f"replication add {node.server} --wait")
 
 
 def lose(cluster: Cluster, node: Node, number: int) -> None:
     """Kills a node, and removes it while node 1, which has the new binary, leads."""
-    cluster.run("leader transfer --to 1")
+    run_until_accepted(cluster, "leader transfer --to 1")
     node.kill()
     cluster.nodes.remove(node)
     cluster.env["PRKDB_SERVER"] = ",".join(other.server for other in cluster.nodes)
@@ -195,8 +286,9 @@ def check_standby(cluster: Cluster) -> None:
         expect(roles.get(101) == "learner", f"shard {shard['shard']} has the roles {roles}")
 
 
-def judge(cluster: Cluster, writers: list[Writer]) -> list[str]:
+def judge(cluster: Cluster, load: Load) -> list[str]:
     """Compares everything that is stored with what was acknowledged."""
+    writers = load.writers
     scan = "scan -c keys -o csv --no-headers --columns key,value"
     listed = cluster.run(scan)
     keys = dict(line.split(",") for line in listed.splitlines())
@@ -211,19 +303,50 @@ def judge(cluster: Cluster, writers: list[Writer]) -> list[str]:
         # A node answers from its own replicas, so this compares the followers too.
         if cluster.run(f"-s {node.server} {scan} --consistency follower") != listed:
             wrong.append(f"the node at {node.server} has other keys than the leaders")
-    stored = Counter(cluster.run("consume events --exit-at-end --no-headers --columns value").split())
-    sent = {event for writer in writers for event in writer.produced + writer.maybe_produced}
-    wrong += [f"event {event} is lost" for writer in writers for event in writer.produced if event not in stored]
-    wrong += [f"event {event} was never produced" for event in stored if event not in sent]
-    return wrong + [f"event {event} is stored {times} times" for event, times in stored.items() if times > 1]
+    events = values(cluster, "events")
+    produced = [event for writer in writers for event in writer.produced]
+    wrong += differences("an event", events, produced, (event for writer in writers for event in writer.maybe_produced))
+    wrong += differences("a delivery", (event for member in load.members for event in member.received()), events)
+    wrong += differences("a copy", values(cluster, "copies"), events)
+    return wrong + judge_tickets(cluster, load.incrementers)
 
 
-def report(writers: list[Writer], wrong: list[str]) -> None:
+def check_judge(cluster: Cluster, load: Load) -> None:
+    """Loses and repeats data of every kind, and fails unless `judge` reports each fault."""
+    cluster.run("reset-offset readers --topic events --shift-by=-1 --execute --yes")
+    member = Member("repeating", cluster, cluster.binary)
+    wait_for_commits(cluster, "readers")
+    member.stop()
+    load.members.append(member)
+    # The groups have stopped, so they miss the second event.
+    event = load.writers[0].produced[-1]
+    cluster.run("produce events", f"{event}\nforeign\n")
+    cluster.run("produce copies", f"{event}\n")
+    cluster.run("collection truncate events --partition 0 --before 1 --yes")
+    key = next(iter(load.writers[0].may_have))
+    cluster.run(f"put -c keys {key} foreign")
+    cluster.run("delete -c keys resting-0")
+    cluster.run("delete -c tickets --prefix 1 --yes")
+    cluster.run(f"put -c tickets 2 {cluster.run('get -c tickets 3 --raw')}")
+    subjects = "an event", "a delivery", "a copy", "a ticket"
+    faults = [f"{subject} is {fault}" for subject in subjects for fault in ("lost", "repeated")]
+    faults += [f"key {key}:", "key resting-0:", "an event is unexpected", "a ticket's number is lost"]
+    wrong = judge(cluster, load)
+    for fault in faults:
+        expect(any(line.startswith(fault) for line in wrong), f"an injected fault was not reported: {fault}")
+    print(f"all {len(faults)} injected faults were reported")
+
+
+def report(load: Load, wrong: list[str]) -> None:
     """Prints the figures of all clients, and fails if anything is wrong."""
+    writers = load.writers
     counts = sum((writer.counts for writer in writers), Counter[str]())
     events, failed = sum(len(writer.produced) for writer in writers), [line for writer in writers for line in writer.failed]
     longest = max(writer.longest_seconds for writer in writers)
     print(f"acknowledged: {counts['writes']} puts and deletes, {events} events, and {len(RESTING)} keys before the upgrade")
+    print(f"group: its members received {[len(member.received()) for member in load.members]} events")
+    print(f"Kafka transactions: {load.copier.acknowledged} committed, {load.copier.aborted} aborted")
+    print(f"PrkDB transactions: {sum(client.acknowledged for client in load.incrementers)} committed")
     print(f"compared: {counts['reads']} reads during the upgrade, and every key and event after it")
     print(f"calls: {counts['calls']}, of which {len(failed)} failed; the longest took {longest:.1f} s", *failed[:10], sep="\n")
     print(f"wrong: {len(wrong)}")
@@ -261,38 +384,43 @@ def main() -> None:
     """Runs the upgrade."""
     args = arguments()
     new_level = level_of_release(args.new)
-    with Cluster(args.old, args.nodes) as cluster:
+    cluster = Cluster(args.old, args.nodes)
+    brokers = free_addresses(args.nodes)
+    for node, broker in zip(cluster.nodes, brokers, strict=True):
+        node.options += ["--kafka", broker]
+    with cluster:
         prepare(cluster, args.replicas, args.shards)
         placement = args.replicas and check_placement(cluster, args.replicas, args.shards)
         if args.standby:
             add_standby(cluster)
-        old_level, servers = level(cluster), ",".join(cluster.addresses)
-        writers = [Writer(f"w{number}", (args.old, args.new)[number % 2], servers) for number in range(args.writers)]
-        for writer in writers:
-            writer.start()
-        try:
-            cluster.run("backup create before-upgrade.backup")
-            for number, node in enumerate(cluster.nodes.copy(), 1):
-                time.sleep(BETWEEN_SECONDS)
-                expect(level(cluster) == old_level, "the level rose while a node had the old binary")
-                if args.lose_node and number == 3:
-                    lose(cluster, node, number)
-                else:
-                    upgrade(cluster, node, args.new)
-            wait_until(f"the cluster has level {new_level}", lambda: level(cluster) == new_level)
-            time.sleep(BETWEEN_SECONDS)
-        finally:
-            for writer in writers:
-                writer.is_over = True
-            for writer in writers:
-                writer.join()
-        report(writers, judge(cluster, writers))
+        old_level = level(cluster)
+        load = Load(cluster, [args.old, args.new], args.writers, ",".join(brokers))
+        load.continue_after("their start")
+        cluster.run("backup create before-upgrade.backup")
+        for number, node in enumerate(cluster.nodes.copy(), 1):
+            # The voters have different versions here. The rollback comes at the last moment at which it is allowed.
+            if number == 2:
+                kill_leader(cluster, load)
+            if node is cluster.nodes[-1]:
+                roll_back(cluster, load, args.old, args.new)
+            expect(level(cluster) == old_level, "the level rose while a node had the old binary")
+            if args.lose_node and number == 3:
+                lose(cluster, node, number)
+                load.continue_after(f"the removal of {node.dir.name}")
+            else:
+                upgrade(cluster, node, args.new)
+                load.continue_after(f"the upgrade of {node.dir.name}")
+        wait_until(f"the cluster has level {new_level}", lambda: level(cluster) == new_level)
+        load.continue_after(f"the rise to feature level {new_level}")
+        load.finish()
+        report(load, judge(cluster, load))
         wait_until_healthy(cluster)
         if args.standby:
             check_standby(cluster)
         if placement:
             expect(check_placement(cluster, args.replicas, args.shards) == placement, "the upgrade has moved replicas")
             print(f"nodes of each data shard, before and after: {placement}")
+        check_judge(cluster, load)
         for node in cluster.nodes:
             node.stop()
     print(f"{len(cluster.nodes)} nodes are healthy; the level was {old_level}, and is {new_level}")
