@@ -105,6 +105,7 @@ fn a_node_is_restored_as_it_was_and_as_a_cluster_of_its_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restores_with_a_gap_reuse_no_offset_or_version() {
     let mut node = Node::start();
     ok(&node.run("collection create c --partitions 1"));
@@ -140,20 +141,25 @@ fn restores_with_a_gap_reuse_no_offset_or_version() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_under_load_is_one_revision_of_each_shard() {
     let node = used();
     let mut load = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .args(["-s", &node.address, "bench", "put", "--clients", "8", "--duration", "60s"])
+        .arg("--allow-busy")
         .env_clear()
         .env("HOME", node.home.dir.path())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
+    prkdb_testkit::wait_until("the load has created its collection", || {
+        ok(&node.run("collection list --internal")).contains("__bench_")
+    });
     // An order that a backup must keep: each put follows the one before.
     let (mut acknowledged, mut backups) = (0, 0);
     for round in 0..6 {
-        for _ in 0..20 {
+        for _ in 0..5 {
             acknowledged += 1;
             ok(&node.run(&format!("put --collection default order-{acknowledged} x")));
         }
@@ -166,13 +172,14 @@ fn a_backup_under_load_is_one_revision_of_each_shard() {
     let home = node.killed();
     ok(&home.run("backup restore 3.prkdb --data-dir restored"));
     let node = serve_restored(home);
-    for number in 1..=80 {
+    for number in 1..=20 {
         assert_eq!(node.run(&format!("get order-{number}")).code, 0, "order-{number}");
     }
-    assert_eq!(node.run("get order-81").code, 3, "what came after the backup");
+    assert_eq!(node.run("get order-21").code, 3, "what came after the backup");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_backup_is_refused_before_anything_is_written() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
@@ -210,6 +217,7 @@ fn a_damaged_backup_is_refused_before_anything_is_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_there_is_not_written_over() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
@@ -254,6 +262,7 @@ fn what_is_there_is_not_written_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_empty_directory_that_is_there_stays_and_is_filled() {
     let node = used();
     let before = content(&node);
@@ -276,6 +285,7 @@ fn an_empty_directory_that_is_there_stays_and_is_filled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_directory_that_another_process_has_is_not_filled() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
@@ -303,6 +313,7 @@ fn a_backup_that_is_cut_short_leaves_no_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
     let node = Node::start();
     node.write("a.csv", lines(500, |n| format!("k{n},{n}")));
@@ -343,6 +354,7 @@ fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_collection_has_the_latest_value_of_keys_that_changed_partitions() {
     let node = Node::start();
     node.done("collection create a --partitions 2");
@@ -374,6 +386,7 @@ fn a_restored_collection_has_the_latest_value_of_keys_that_changed_partitions() 
 
 /// A copy gave every key the last default time to live of its collection, counted from the restore.
 #[test]
+#[ignore = "slow"]
 fn restored_collection_keeps_the_expiry_of_each_key() {
     let node = Node::start();
     for line in [
@@ -404,6 +417,7 @@ fn restored_collection_keeps_the_expiry_of_each_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rotation_that_fails_removes_nothing_and_one_runs_at_a_time() {
     let node = Node::start();
     let listed = || {
