@@ -15,7 +15,19 @@ pub(super) struct Field<'b> {
     pub(super) name: &'b str,
     /// The encoded name and value.
     pub(super) bytes: &'b [u8],
-    is_nil: bool,
+    value_len: usize,
+}
+
+impl Field<'_> {
+    /// Returns the encoded name, with nil as the value.
+    fn cleared(&self) -> Vec<u8> {
+        let (name, _) = self.bytes.split_at(self.bytes.len() - self.value_len);
+        [name, &[marker::NIL]].concat()
+    }
+}
+
+fn position(fields: &[Field<'_>], name: &str) -> Option<usize> {
+    fields.iter().position(|field| field.name == name)
 }
 
 /// Splits a `MessagePack` map into its fields; `None` for anything else.
@@ -31,8 +43,8 @@ pub(super) fn split(map: &[u8]) -> Option<Vec<Field<'_>>> {
         let mut reader = rmp_serde::Deserializer::new(value);
         IgnoredAny::deserialize(&mut reader).ok()?;
         let (bytes, after) = rest.split_at_checked(rest.len() - reader.into_inner().len())?;
-        let is_nil = value.first() == Some(&marker::NIL);
-        fields.push(Field { name: str::from_utf8(name).ok()?, bytes, is_nil });
+        let value_len = value.len() - after.len();
+        fields.push(Field { name: str::from_utf8(name).ok()?, bytes, value_len });
         rest = after;
     }
     Some(fields)
@@ -83,17 +95,53 @@ impl<'de> Deserializer<'de> for NameProbe<'_> {
 }
 
 /// Adds the fields of `stored` that the type neither reads nor has written; `None` if there are none. They belong to another
-/// release of the program.
-pub(super) fn with_unknown<T: DeserializeOwned>(written: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
+/// release of the program. `old` is the record that was read from `stored`.
+///
+/// That release may read two of the fields as one, through an alias. So the fields are ordered by their last change, newest
+/// first, and the defaults that serde has only filled in come last.
+pub(super) fn with_unknown<T: DeserializeOwned>(
+    written: &[u8],
+    stored: &[u8],
+    old: &T,
+    encode: impl Fn(&T) -> Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
     let accepted = accepted_names::<T>()?;
-    let mut unknown = split(stored)?;
-    unknown.retain(|field| !accepted.contains(&field.name));
-    if unknown.is_empty() {
+    let stored = split(stored)?;
+    if stored.iter().all(|field| accepted.contains(&field.name)) {
         return None;
     }
     let written = split(written)?;
-    unknown.retain(|field| written.iter().all(|other| other.name != field.name));
-    (!unknown.is_empty()).then(|| join(&[written, unknown].concat()))?
+    let unwritten = stored.iter().filter(|field| position(&written, field.name).is_none());
+    let (omitted, unknown): (Vec<Field<'_>>, Vec<_>) =
+        unwritten.partition(|field| accepted.contains(&field.name));
+    if unknown.is_empty() {
+        return None;
+    }
+    let before = encode(old).unwrap_or_default();
+    let before = split(&before).unwrap_or_default();
+    // A `None` that serde omits must still hide the older value under the other name.
+    let cleared: Vec<_> = omitted.iter().map(Field::cleared).collect();
+    let nils = omitted.iter().zip(&cleared).filter_map(|(field, bytes)| {
+        let nil = Field { name: field.name, bytes, value_len: 1 };
+        let was_cleared = field.bytes == nil.bytes || position(&before, nil.name).is_some();
+        (was_cleared && is_omitted_again(&written, nil, &encode)?).then_some(nil)
+    });
+    let (mut changed, mut kept): (Vec<_>, Vec<_>) = (written.iter().copied().chain(nils))
+        .partition(|field| before.iter().chain(&stored).all(|other| other.bytes != field.bytes));
+    kept.extend(unknown);
+    kept.sort_by_key(|field| position(&stored, field.name).unwrap_or(usize::MAX));
+    changed.extend(kept);
+    join(&changed)
+}
+
+/// Returns whether the type omits an added field when it writes the record again; `None` if it cannot read the field.
+fn is_omitted_again<T: DeserializeOwned>(
+    fields: &[Field<'_>],
+    added: Field<'_>,
+    encode: impl Fn(&T) -> Option<Vec<u8>>,
+) -> Option<bool> {
+    let read = decode::read(&join(&[fields, &[added]].concat())?).ok()?;
+    Some(split(&encode(&read)?)?.len() == fields.len())
 }
 
 /// Adds the fields of `all` that `stored` has under none of their names; `None` if there are none.
@@ -109,15 +157,14 @@ pub(super) fn with_missing<T: DeserializeOwned>(stored: &[u8], all: &[u8]) -> Op
     (!missing.is_empty()).then(|| join(&[stored, missing].concat()))?
 }
 
-/// Reads a record again that has a field under both its name and its alias, as it can after a rollback. The first entry that
-/// is not nil counts.
+/// Reads a record again that has a field under both its name and its alias, as it can after a rollback. The first entry
+/// counts, because [`with_unknown`] puts the newest change first.
 #[cold]
 pub(super) fn read_without_duplicates<T: DeserializeOwned>(
     map: &[u8],
     error: Error,
 ) -> Result<T, Error> {
-    let Some(mut fields) = split(map).filter(|_| is_duplicate(&error)) else { return Err(error) };
-    fields.sort_by_key(|field| field.is_nil);
+    let Some(fields) = split(map).filter(|_| is_duplicate(&error)) else { return Err(error) };
     let mut kept: Vec<Field<'_>> = Vec::new();
     for field in fields {
         if !kept.iter().any(|earlier| are_aliases::<T>(*earlier, field)) {

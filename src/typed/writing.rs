@@ -29,6 +29,13 @@ pub(super) struct Writing {
 }
 
 impl<T: Collection> Schema<T> {
+    /// Encodes the fields of a record for a comparison.
+    pub(super) fn unchecked_fields(&self, record: &T) -> Option<Vec<u8>> {
+        let notes = Notes::new::<T>(!self.writing.has_no_bytes.load(Ordering::Relaxed));
+        let mut out = Vec::new();
+        notes.write(record, &mut out).ok().map(|()| out)
+    }
+
     /// Appends the fields of a record. Returns the record as it will be read, unless its key and its index values are known to
     /// stay the same. `has_closures`: an index may depend on any field.
     ///

@@ -110,3 +110,41 @@ fn previous_release_opens_unless_a_key_has_a_new_variant() {
     release().delete::<New>(&new.id).wait().unwrap();
     roll_back().unwrap();
 }
+
+// The first entry that was not nil counted, so a default replaced a value, and a cleared field got its old value back.
+#[test]
+fn renamed_field_has_the_value_of_its_last_change() {
+    #[derive(Collection, Serialize, Deserialize, Default)]
+    #[serde(default)]
+    struct Old {
+        id: u8,
+        phone: Option<u8>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        mail: Option<u8>,
+        level: u8,
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "Old")]
+    struct New {
+        id: u8,
+        #[serde(alias = "phone")]
+        mobile: Option<u8>,
+        #[serde(alias = "mail")]
+        email: Option<u8>,
+        #[serde(alias = "level")]
+        rank: u8,
+    }
+    let storage = Arc::new(MemoryStorage::new());
+    let release = || IndexedStorage::new(Arc::clone(&storage));
+    release().put(&New { id: 0, mobile: Some(1), email: Some(1), rank: 1 }).wait().unwrap();
+    for (written, expected) in [(None, Some(1)), (Some(2), Some(2)), (None, None)] {
+        for _ in 0..2 {
+            let change = move |it: &mut Old| {
+                *it = Old { id: 0, phone: written, mail: written, level: written.unwrap_or(0) };
+            };
+            release().update::<Old, _>(&0, change).wait().unwrap();
+            let New { mobile, email, rank, .. } = release().get::<New>(&0).wait().unwrap().unwrap();
+            assert_eq!((mobile, email, rank), (expected, expected, expected.unwrap_or(0)));
+        }
+    }
+}

@@ -46,7 +46,7 @@ pub(crate) struct Kept {
     pub(crate) row: Row,
     pub(crate) is_hidden: bool,
     pub(crate) expires_ms: Option<i64>,
-    /// The stored fields `note` and `remark`, which only some releases know.
+    /// The stored field `note`, and the last change of it or of `remark`.
     notes: [Option<i64>; 2],
     /// The record has version 2.
     pub(crate) is_upgraded: bool,
@@ -76,14 +76,15 @@ impl Kept {
         match release {
             Release::Plain | Release::Later => None,
             Release::Unique => self.notes[0],
-            Release::Wide => self.notes[0].or(self.notes[1]),
+            Release::Wide => self.notes[1],
         }
     }
 
     fn updated(self, row: Row, release: Release) -> Self {
         let notes = match release {
             Release::Plain => self.notes,
-            Release::Unique => [row.note(), self.notes[1]],
+            Release::Unique if row.note() == self.notes[0] => self.notes,
+            Release::Unique => [row.note(); 2],
             Release::Wide => [None, row.note()],
             Release::Later => [None; 2],
         };
