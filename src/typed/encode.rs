@@ -17,7 +17,7 @@ use serde::ser::{
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
-use super::Collection;
+use super::{Collection, fields::is_listed};
 
 /// A construct that may not survive a round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,12 +58,9 @@ impl Notes {
         places.filter(|(found, _)| *found == doubt).map(|(_, field)| field).collect()
     }
 
-    /// Returns whether a top-level field has `skip_deserializing`. `rename_all` changes only the case and the separators.
+    /// Returns whether a top-level field has `skip_deserializing`.
     pub(super) fn is_computed(&self, name: &str) -> bool {
-        fn letters(name: &str) -> impl Iterator<Item = u8> {
-            name.bytes().filter(|byte| !b"_-".contains(byte)).map(|byte| byte.to_ascii_lowercase())
-        }
-        self.computed.iter().any(|computed| letters(computed).eq(letters(name)))
+        is_listed(self.computed, name)
     }
 
     /// Returns how often a doubt occurred. A record that is read back has the same counts.

@@ -64,6 +64,19 @@ pub(super) fn accepted_names<T: DeserializeOwned>() -> Option<&'static [&'static
     names.get()
 }
 
+/// Returns whether a written name is in a list from the derive. `rename_all` changes only the case and the separators.
+pub(super) fn is_listed(names: &[&str], written: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().filter(|byte| !b"_-".contains(byte)).map(|byte| byte.to_ascii_lowercase())
+    }
+    names.iter().any(|name| letters(name).eq(letters(written)))
+}
+
+/// Returns whether a type reads an entry into a field that is not flattened.
+pub(super) fn is_read<T: DeserializeOwned>(field: Field<'_>) -> bool {
+    are_aliases::<T>(field, field)
+}
+
 /// A deserializer without data, which records the names that a struct passes to it.
 struct NameProbe<'n>(&'n Cell<Option<&'static [&'static str]>>);
 

@@ -173,12 +173,20 @@ fn unread_field<'b, T: Collection>(
     rewritten: &[u8],
     notes: &Notes,
 ) -> Option<&'b str> {
-    let accepted = T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>())?;
+    let accepted = T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>());
+    if accepted.is_none() && T::DIRECTED_FIELDS.is_empty() {
+        return None;
+    }
+    let is_unread = |field: &fields::Field<'_>| match accepted {
+        Some(accepted) => !accepted.contains(&field.name),
+        None => fields::is_listed(T::DIRECTED_FIELDS, field.name) && !fields::is_read::<T>(*field),
+    };
     let rewritten = fields::split(rewritten)?;
     let lost = fields::split(written)?.into_iter().find(|field| {
-        !accepted.contains(&field.name)
-            && !notes.is_computed(field.name)
-            && rewritten.iter().all(|other| other.bytes != field.bytes)
+        // A flattened map collects the unread entry, and writes its name a second time.
+        let mut again = rewritten.iter().filter(|other| other.name == field.name).peekable();
+        let differs = again.peek().is_none() || again.any(|other| other.bytes != field.bytes);
+        differs && !notes.is_computed(field.name) && is_unread(field)
     });
     lost.map(|field| field.name)
 }

@@ -1,7 +1,11 @@
 //! Types that serde writes and cannot read back: they are refused when they are written, and what is stored already can be
 //! replaced and removed.
 
-use std::{collections::BTreeMap, fmt::Debug, net::IpAddr};
+use std::{
+    collections::{BTreeMap, HashSet},
+    fmt::Debug,
+    net::IpAddr,
+};
 
 use prkdb::prelude::*;
 use serde::{Deserialize, Serialize};
@@ -242,6 +246,26 @@ fn field_that_is_written_under_an_unread_name_is_refused_unless_it_is_computed()
     let computed = Profile { last_seen: Some(uuid::Uuid::max()), count: 1, ..Profile::default() };
     let (_dir, db) = fresh();
     db.put(&computed).wait().unwrap();
+}
+
+// A type with `flatten` does not list the names that it reads, so it was not checked.
+#[test]
+fn unread_name_is_refused_beside_a_flattened_field() {
+    #[derive(Collection, Serialize, Deserialize, Debug, Default)]
+    #[serde(rename_all(serialize = "camelCase"))]
+    struct Profile {
+        id: u64,
+        display_name: Option<String>,
+        tags: HashSet<u32>,
+        #[serde(flatten)]
+        more: BTreeMap<String, serde_json::Value>,
+    }
+    assert_refused(
+        &Profile { display_name: Some("Ada".into()), ..Profile::default() },
+        &["`displayName`"],
+    );
+    let (_dir, db) = fresh();
+    db.put(&Profile { tags: (0..50).collect(), ..Profile::default() }).wait().unwrap();
 }
 
 #[test]
