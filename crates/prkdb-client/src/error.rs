@@ -144,6 +144,8 @@ pub enum ClientError {
         reason: String,
     },
     /// The partition of a batch writer stopped after a failure and waits for `resume`.
+    ///
+    /// This is expected in an outage, although its code is `internal`. The record was not stored, so send it again after `resume`.
     #[error(
         "writes to partition {partition} are halted because an earlier batch failed; the result of that batch, or a flush, has the cause"
     )]
