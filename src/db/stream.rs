@@ -10,7 +10,7 @@ use prkdb_types::{
 use super::{
     Collection, DbError, PrkDb, Reply, Written,
     catalog::for_partition,
-    engine::refused,
+    engine::{Done, refused},
     kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX, invalid},
     put_run::Request,
     trim::trim,
@@ -88,15 +88,27 @@ impl Stream {
     /// # Errors
     /// `BatchInvalid` for no records or too many, `WrongPartition`, and the errors of [`super::Kv::put`].
     pub fn append(&self, partition: u32, events: &[Event]) -> Reply<Written> {
-        let request = self.request(partition, events);
-        match request {
-            Ok(request) => self.db.write(request, move |done| Written {
-                partition,
-                offset: done.frame.map_or(0, |frame| frame.base_offset),
-                revision: done.revision,
-                append_time_ms: done.append_time_ms,
-                existed: false,
-            }),
+        let written = move |done: Done| Written {
+            partition,
+            offset: done.frame.map_or(0, |frame| frame.base_offset),
+            revision: done.revision,
+            append_time_ms: done.append_time_ms,
+            existed: false,
+        };
+        let may_be_added = self.db.has_pending_changes();
+        match self.request(partition, events) {
+            Ok(request) => self.db.write(request, written),
+            Err(error) if may_be_added && error.code() == ErrorCode::PartitionNotFound => {
+                let collection = self.collection.clone();
+                let events = events.to_vec();
+                self.db.change_collection(move |db| {
+                    let request = db.stream_in(&collection).request(partition, &events)?;
+                    let (replier, reply) = Reply::waiting();
+                    db.engine()
+                        .submit(request, Box::new(move |done| replier.answer(done.map(written))));
+                    reply.wait()
+                })
+            }
             Err(error) => Reply::ready(Err(error)),
         }
     }

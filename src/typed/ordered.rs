@@ -65,8 +65,8 @@ impl Store {
         self.submit_call(Some(open), Box::new(Turn { work, change: Some(PendingChange(count)) }));
     }
 
-    /// Returns whether an earlier call may still drop a collection.
-    pub(super) fn has_pending_changes(&self) -> bool {
+    /// Returns whether an earlier call may still alter or drop a collection.
+    pub(crate) fn has_pending_changes(&self) -> bool {
         self.0.registry().pending_changes.load(Ordering::SeqCst) > 0
     }
 }

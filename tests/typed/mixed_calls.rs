@@ -1,7 +1,11 @@
 //! Typed writes together with raw writes, hooks and changes of collections, none of them awaited in between.
 
-use prkdb::{db::CollectionChanges, prelude::*, typed::ChangeEvent};
-use prkdb_types::headers::Ttl;
+use prkdb::{
+    db::{CollectionChanges, Event},
+    prelude::*,
+    typed::ChangeEvent,
+};
+use prkdb_types::{CollectionSettings, KeyIndex, headers::Ttl};
 use serde::{Deserialize, Serialize};
 
 use super::{assert_clean, fresh, open};
@@ -82,4 +86,22 @@ async fn write_with_hooks_is_submitted_at_its_call() {
     db.insert(&item(1, 5)).await.unwrap();
     inserted.await.unwrap();
     assert_eq!(db.get::<Item>(&1).await.unwrap(), Some(item(1, 5)));
+}
+
+// The partition was checked at the call, before the earlier change had added it.
+#[test]
+fn append_reaches_a_partition_that_a_pending_change_adds() {
+    let (_dir, db) = fresh();
+    let settings =
+        CollectionSettings { key_index: KeyIndex::Off, ..CollectionSettings::with_partitions(1) };
+    let stream = db.stream_in(&db.create_collection("events", settings).wait().unwrap());
+    for added in 1..6 {
+        let changes =
+            CollectionChanges { partitions: Some(added + 1), ..CollectionChanges::default() };
+        drop(db.alter_collection("events", changes));
+        let replies = [added, added + 1, added].map(|to| stream.append(to, &[Event::new("")]));
+        let offsets =
+            replies.map(|reply| reply.wait().map(|it| it.offset).map_err(|it| it.code().name()));
+        assert_eq!(offsets, [Ok(0), Err("partition_not_found"), Ok(1)]);
+    }
 }
