@@ -170,3 +170,33 @@ pub(super) fn check_upgrade<T: Collection>(
     }
     Ok(())
 }
+
+/// Refuses a new unique index over equal values before it is stored, because a stored index stops the writes of a running
+/// release that does not have it.
+pub(super) fn check_new_unique<T: Collection>(
+    schema: &Schema<T>,
+    view: &dyn View,
+    indexes: &ActiveIndexes,
+) -> Result<(), DbError> {
+    let declared = T::DESCRIPTOR.indexes.iter().zip(&indexes.declared);
+    let new: Vec<_> = declared
+        .map(|(index, stored)| (index.is_unique && stored.is_none()).then_some(index.name))
+        .collect();
+    if new.iter().all(Option::is_none) {
+        return Ok(());
+    }
+    let mut unique = HashSet::new();
+    for row in view.scan(Schema::<T>::RECORDS, (Bound::Unbounded, Bound::Unbounded))? {
+        let (key, stored) = row?;
+        // The build of the index reports this error.
+        let Ok(record) = schema.record(&key, &stored) else { continue };
+        for (position, value) in BTreeSet::from_iter(declared_values(&record)) {
+            if let Some(Some(index)) = new.get(position)
+                && !unique.insert((position, value))
+            {
+                return Err(not_unique(index, &record));
+            }
+        }
+    }
+    Ok(())
+}

@@ -206,12 +206,29 @@ fn optional_tuple_is_found_in_its_index() {
 #[test]
 fn duplicates_in_a_new_unique_index_can_be_deleted() {
     let open = releases();
-    open().insert_batch(&[user("a", "same"), user("b", "same")]).wait().unwrap();
+    let running = open();
+    running.insert_batch(&[user("a", "same"), user("b", "same")]).wait().unwrap();
     let (store, other) = (open(), UniqueV1 { id: "c".into(), email: "other".into() });
     assert_eq!(store.put(&other).wait().unwrap_err().code().name(), "unique_violation");
-    assert!(store.delete::<UniqueV1>("b").wait().unwrap());
+    store.open_collection::<UniqueV1>().wait().unwrap_err();
+    // The refused index was stored, which stopped the writes of the running release.
+    running.put(&user("d", "same")).wait().unwrap();
+    for id in ["b", "d"] {
+        assert_eq!(store.put(&other).wait().unwrap_err().code().name(), "unique_violation");
+        assert!(store.delete::<UniqueV1>(id).wait().unwrap());
+    }
     store.put(&other).wait().unwrap();
     assert_clean(&store);
+}
+
+#[test]
+fn lookup_reports_that_another_process_has_removed_its_index() {
+    let open = releases();
+    let newer = open();
+    newer.open_collection::<UniqueV1>().wait().unwrap();
+    open().put(&user("a", "x")).wait().unwrap();
+    let refused = newer.query_by::<UniqueV1>("email", "x").wait().err().unwrap();
+    assert!(refused.to_string().contains("another process"), "{refused}");
 }
 
 #[test]

@@ -242,7 +242,9 @@ impl History<'_> {
             return same("the opening", &opened, &Err("future_version"));
         }
         if T::RELEASE.has_unique_label() && self.rows.has_duplicate_labels() {
-            return same("the opening", &opened, &Err("unique_violation"));
+            same("the opening", &opened, &Err("unique_violation"))?;
+            // The refused release has changed nothing, so the running release can still write.
+            return previous.map_or(Ok(()), |it| self.write_with(&it, it.release));
         }
         same("the opening", &opened, &Ok(()))?;
         if let Some(previous) = previous {
