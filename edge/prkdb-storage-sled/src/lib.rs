@@ -94,7 +94,8 @@ fn lock(file: &File) -> io::Result<()> {
             locked => return Ok(locked?),
         }
     }
-    Err(io::Error::new(io::ErrorKind::WouldBlock, "this or another program has it open"))
+    let reason = "this or another program has it open; after a failed write, Sled may keep it open until that program is restarted";
+    Err(io::Error::new(io::ErrorKind::WouldBlock, reason))
 }
 
 impl StorageAdapter for SledStorage {
