@@ -8,12 +8,8 @@ use crate::{
     driver::Mode,
     error::{Result, SqlError},
     model::Row,
-    sql::{Dialect, Statement},
+    sql::{Dialect, Statement, script::Script},
 };
-
-/// The first words of statements that can begin or end a transaction.
-const TRANSACTION_WORDS: [&str; 10] =
-    ["ABORT", "BEGIN", "CALL", "COMMIT", "END", "PREPARE", "ROLLBACK", "SAVEPOINT", "START", "XA"];
 
 /// A statement and its values.
 #[derive(Debug)]
@@ -58,21 +54,11 @@ impl Raw {
         // The columns of a prepared `SELECT *` would not follow a migration.
         sql.is_cached = false;
         let (mut rest, mut marks) = (self.text.as_str(), 0);
-        let mut is_first_word = true;
+        let mut tokens = Vec::new();
         while !rest.is_empty() {
             let token;
             (token, rest) = rest.split_at(token_len(rest, sql.dialect).unwrap_or(rest.len()));
-            if token == ";" {
-                is_first_word = true;
-            } else if token.starts_with(char::is_alphabetic) {
-                let is = |word: &str| token.eq_ignore_ascii_case(word);
-                // On MySQL, this word only closes a block, such as the body of a trigger.
-                let closes_block = sql.dialect == Dialect::MySql && is("END");
-                let is_control = TRANSACTION_WORDS.into_iter().any(is) && !closes_block;
-                sql.may_control_transaction |= is_first_word && is_control || is("autocommit");
-                sql.has_commit |= is_first_word && is("COMMIT");
-                is_first_word = false;
-            }
+            tokens.push(token);
             match token {
                 "?" => {
                     sql.bind(self.values.get(marks).cloned().unwrap_or(Value::NULL));
@@ -87,6 +73,7 @@ impl Raw {
                 "the statement has {marks} `?` and {values} bound values"
             )));
         }
+        sql.script = Script::read(sql.dialect, &tokens, self.session.transaction.is_some());
         Ok(sql)
     }
 }

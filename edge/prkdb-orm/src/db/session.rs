@@ -16,7 +16,7 @@ use crate::{
     driver::{self, Connection, Mode, Output, Pool, SqlOptions},
     error::{Result, SqlError},
     retry::Conflicts,
-    sql::{Dialect, Statement},
+    sql::{Dialect, Statement, script::KeysOff},
 };
 
 /// The calls on rows, which [`SqlDb`](crate::SqlDb) and [`SqlTransaction`](crate::SqlTransaction) both have. A function
@@ -49,6 +49,8 @@ pub(super) struct Lease {
     is_awaiting_answer: bool,
     /// Whether the server has refused a write as read-only. A new connection may reach the next primary.
     is_read_only: bool,
+    /// Whether a script has turned SQLite's foreign keys off, which must not affect the next call.
+    has_keys_off: bool,
 }
 
 impl Lease {
@@ -61,25 +63,27 @@ impl Lease {
             connection: Some(connection),
             is_awaiting_answer: false,
             is_read_only: false,
+            has_keys_off: false,
         })
     }
 
     /// Runs a statement. If that begins or ends a transaction behind the back of this crate, gives up the connection.
     pub(super) async fn run(&mut self, statement: Statement, mode: Mode) -> Result<Output> {
-        let Statement { may_control_transaction, is_in_transaction, .. } = statement;
-        // The check afterwards could not undo the commit.
-        if is_in_transaction && statement.has_commit {
+        let is_in_transaction = statement.is_in_transaction;
+        let may_control_transaction = statement.script.may_control_transaction;
+        let keys_off = statement.script.keys_off.filter(|_| !is_in_transaction);
+        let has_one_connection = self.server.pool.has_one_connection();
+        if keys_off == Some(KeysOff::ForLaterCalls) && !has_one_connection {
             return Err(SqlError::invalid(
-                "the raw statement was not run, because it would commit the enclosing transaction; remove its BEGIN and COMMIT",
+                "the raw statement was not run, because PRAGMA foreign_keys affects only one connection of the pool; add the statements that need it to the same text, or set max_connections to 1",
             ));
         }
+        self.has_keys_off = keys_off.is_some();
         let output = self.send(statement, mode).await;
+        self.has_keys_off &= output.is_err() || !has_one_connection;
         // A transaction only accepts a rollback after an error. With one connection, the next call can end what this one began.
-        let needs_no_check = if is_in_transaction {
-            output.is_err()
-        } else {
-            output.is_ok() && self.server.pool.has_one_connection()
-        };
+        let needs_no_check =
+            if is_in_transaction { output.is_err() } else { output.is_ok() && has_one_connection };
         if !may_control_transaction || needs_no_check {
             return output;
         }
@@ -154,7 +158,7 @@ impl Lease {
     }
 
     pub(super) fn release(&mut self) {
-        if self.is_awaiting_answer || self.is_read_only {
+        if self.is_awaiting_answer || self.is_read_only || self.has_keys_off {
             self.abandon();
         }
         self.connection = None;
@@ -162,7 +166,11 @@ impl Lease {
 
     pub(super) fn abandon(&mut self) {
         if let Some(connection) = self.connection.take() {
-            connection.abandon();
+            if self.has_keys_off {
+                connection.abandon_with_keys_off();
+            } else {
+                connection.abandon();
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     driver::{Mode, Output},
     error::{Result, SqlError},
     retry::Conflicts,
-    sql::{Dialect, Statement},
+    sql::{Dialect, Statement, script::SavepointStep},
 };
 
 #[derive(Clone, Copy)]
@@ -50,9 +50,19 @@ pub(super) struct Open {
     lease: Lease,
     /// After a deadlock MySQL has rolled back, and would commit each later statement by itself.
     failure: Option<SqlError>,
-    /// The name of each savepoint, and how many changes were published before it.
-    savepoints: Vec<(String, usize)>,
+    savepoints: Vec<Savepoint>,
+    published: Arc<Mutex<Vec<Published>>>,
+    /// A raw statement has tried to turn foreign keys off, which SQLite ignores in a transaction.
+    expects_keys_off: bool,
     is_committed: bool,
+}
+
+struct Savepoint {
+    name: String,
+    /// A raw statement has set it, so only a raw statement can refer to it.
+    is_raw: bool,
+    /// The number of changes that were published before it.
+    published: usize,
 }
 
 impl Open {
@@ -63,20 +73,83 @@ impl Open {
         })
     }
 
-    pub(super) async fn run(&mut self, mut statement: Statement, mode: Mode) -> Result<Output> {
+    pub(super) async fn run(&mut self, statement: Statement, mode: Mode) -> Result<Output> {
         self.check()?;
-        statement.is_in_transaction = true;
-        self.lease
-            .run(statement, mode)
+        self.run_checked(statement, mode)
             .await
             .inspect_err(|error| self.failure = Some(error.clone()))
     }
 
+    async fn run_checked(&mut self, mut statement: Statement, mode: Mode) -> Result<Output> {
+        statement.is_in_transaction = true;
+        if statement.script.keys_off.is_some() {
+            Box::pin(self.check_no_key_actions()).await?;
+            self.expects_keys_off = true;
+        }
+        // A check afterwards could neither undo a commit, nor tell a new transaction from this one.
+        if statement.script.ends_transaction {
+            return Err(SqlError::invalid(
+                "the raw statement was not run, because it would end the enclosing transaction; run a script that has its own transaction with `SqlDb::raw`, or use `commit` and `rollback`",
+            ));
+        }
+        let steps = std::mem::take(&mut statement.script.savepoints);
+        let output = self.lease.run(statement, mode).await?;
+        steps.into_iter().try_for_each(|step| self.track(step, true))?;
+        Ok(output)
+    }
+
+    /// Fails if a foreign key of SQLite could change rows, although the user has tried to turn it off.
+    async fn check_no_key_actions(&mut self) -> Result<()> {
+        let query = "SELECT m.name FROM pragma_foreign_keys p, sqlite_master m, pragma_foreign_key_list(m.name) f
+            WHERE p.foreign_keys AND m.type = 'table'
+                AND (f.on_delete NOT IN ('NO ACTION', 'RESTRICT') OR f.on_update NOT IN ('NO ACTION', 'RESTRICT'))";
+        let found = self.lease.run(Statement::new(Dialect::Sqlite, query), Mode::Read).await?;
+        let Some(table) = found.scalar() else { return Ok(()) };
+        Err(SqlError::invalid(format!(
+            "SQLite ignores PRAGMA foreign_keys in a transaction, so a foreign key could change the rows of table '{table}'; run the whole script with `SqlDb::raw`"
+        )))
+    }
+
+    /// Applies a statement that the server has run to the savepoints and the published changes.
+    fn track(&mut self, step: SavepointStep, is_raw: bool) -> Result<()> {
+        let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        match step {
+            SavepointStep::Set(name) => {
+                self.savepoints.push(Savepoint { name, is_raw, published: published.len() })
+            }
+            SavepointStep::Release(name) => {
+                if let Ok((depth, _)) = self.savepoint(&name, is_raw) {
+                    self.savepoints.truncate(depth);
+                }
+            }
+            SavepointStep::RollBackTo(name) => match self.savepoint(&name, is_raw) {
+                Ok((depth, count)) => {
+                    self.savepoints.truncate(depth + 1);
+                    published.truncate(count);
+                }
+                // A stored procedure may have set the savepoint.
+                Err(_) if published.is_empty() => {}
+                Err(error) => return Err(error.about("cannot undo the published changes")),
+            },
+        }
+        Ok(())
+    }
+
     /// Returns the depth of the latest savepoint with a name, and how many changes were published before it.
-    fn savepoint(&self, name: &str) -> Result<(usize, usize)> {
-        let found = self.savepoints.iter().enumerate().rfind(|(_, (known, _))| known == name);
-        let found = found.map(|(depth, (_, published))| (depth, *published));
+    fn savepoint(&self, name: &str, is_raw: bool) -> Result<(usize, usize)> {
+        let mut known = self.savepoints.iter().enumerate();
+        let found = known.rfind(|(_, it)| it.name == name && it.is_raw == is_raw);
+        let found = found.map(|(depth, it)| (depth, it.published));
         found.ok_or_else(|| SqlError::invalid(format!("the transaction has no savepoint '{name}'")))
+    }
+
+    async fn prepare_commit(&mut self) -> Result<()> {
+        self.check()?;
+        // The transaction may have added a foreign key since the first check.
+        if self.expects_keys_off {
+            self.check_no_key_actions().await?;
+        }
+        Ok(())
     }
 }
 
@@ -122,10 +195,18 @@ impl Session {
     pub(super) async fn begin_at(&self, level: Level) -> Result<SqlTransaction> {
         let mut lease = Lease::take(&self.server).await?;
         lease.run(self.sql(level.begin(self.dialect())), Mode::Write).await?;
-        let open = Open { lease, failure: None, savepoints: Vec::new(), is_committed: false };
+        let published = Arc::default();
+        let open = Open {
+            lease,
+            failure: None,
+            savepoints: Vec::new(),
+            published: Arc::clone(&published),
+            expects_keys_off: false,
+            is_committed: false,
+        };
         let session =
             Self { server: Arc::clone(&self.server), transaction: Some(Arc::new(open.into())) };
-        Ok(SqlTransaction { session, published: Arc::default() })
+        Ok(SqlTransaction { session, published })
     }
 
     pub(super) async fn until_committed<R, F>(
@@ -187,34 +268,30 @@ impl SqlTransaction {
     pub async fn savepoint(&self, name: &str) -> Result<()> {
         let mut open = self.open().await;
         let depth = open.savepoints.len();
-        if depth == MAX_SAVEPOINTS {
+        if open.savepoints.iter().filter(|it| !it.is_raw).count() == MAX_SAVEPOINTS {
             return Err(SqlError::invalid(format!(
                 "a transaction can have at most {MAX_SAVEPOINTS} savepoints"
             )));
         }
         open.run(self.on_savepoint("", depth), Mode::Write).await?;
-        open.savepoints.push((name.to_owned(), self.published().len()));
-        Ok(())
+        open.track(SavepointStep::Set(name.to_owned()), false)
     }
 
     /// Undoes what was written and published since a savepoint, which stays. A conflict cannot be undone this way.
     pub async fn rollback_to_savepoint(&self, name: &str) -> Result<()> {
         let mut open = self.open().await;
-        let (depth, published) = open.savepoint(name)?;
+        let (depth, _) = open.savepoint(name, false)?;
         open.failure.take_if(|failure| !failure.is_conflict());
         open.run(self.on_savepoint("ROLLBACK TO ", depth), Mode::Write).await?;
-        open.savepoints.truncate(depth + 1);
-        self.published().truncate(published);
-        Ok(())
+        open.track(SavepointStep::RollBackTo(name.to_owned()), false)
     }
 
     /// Removes a savepoint and all later ones. The writes stay.
     pub async fn release_savepoint(&self, name: &str) -> Result<()> {
         let mut open = self.open().await;
-        let (depth, _) = open.savepoint(name)?;
+        let (depth, _) = open.savepoint(name, false)?;
         open.run(self.on_savepoint("RELEASE ", depth), Mode::Write).await?;
-        open.savepoints.truncate(depth);
-        Ok(())
+        open.track(SavepointStep::Release(name.to_owned()), false)
     }
 
     /// Stores everything that was written and published, or nothing.
@@ -224,7 +301,8 @@ impl SqlTransaction {
         let published = std::mem::take(&mut *self.published());
         let prepared = self.write_outbox_row(&published).await;
         let mut open = self.open().await;
-        prepared.and_then(|()| open.check()).inspect_err(|_| open.lease.abandon())?;
+        prepared.inspect_err(|_| open.lease.abandon())?;
+        Box::pin(open.prepare_commit()).await.inspect_err(|_| open.lease.abandon())?;
         self.end(&mut open, "COMMIT").await.map_err(SqlError::in_commit)?;
         open.is_committed = true;
         Ok(())

@@ -89,6 +89,11 @@ pub(crate) trait Connection: Send {
 
     /// Gives up a connection in an unknown state, and with it any open transaction.
     fn abandon(self: Box<Self>);
+
+    /// As [`Self::abandon`], after a script has turned foreign keys off.
+    fn abandon_with_keys_off(self: Box<Self>) {
+        self.abandon();
+    }
 }
 
 pub(crate) trait Pool: Send + Sync {

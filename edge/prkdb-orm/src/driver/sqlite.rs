@@ -92,13 +92,26 @@ impl Connection for PoolConnection<Sqlite> {
         })
     }
 
-    fn abandon(mut self: Box<Self>) {
-        // Closing the connection would lose a database in memory. The rollback fails if no transaction is open.
-        match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn(async move { drop(self.execute("ROLLBACK").await) })),
-            Err(_) => drop(self.detach()),
-        }
+    fn abandon(self: Box<Self>) {
+        reset(*self, &["ROLLBACK"]);
     }
+
+    fn abandon_with_keys_off(self: Box<Self>) {
+        reset(*self, &["ROLLBACK", "PRAGMA foreign_keys = ON"]);
+    }
+}
+
+/// Runs statements before a connection returns to the pool. Closing the connection would lose a database in memory.
+fn reset(mut connection: PoolConnection<Sqlite>, statements: &'static [&'static str]) {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+        return drop(connection.detach());
+    };
+    runtime.spawn(async move {
+        for statement in statements {
+            // A rollback fails if no transaction is open.
+            drop(connection.execute(*statement).await);
+        }
+    });
 }
 
 fn decode(row: &SqliteRow, at: usize) -> sqlx::Result<Value> {

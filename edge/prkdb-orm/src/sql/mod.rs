@@ -2,6 +2,7 @@
 
 mod dialect;
 pub(crate) mod rows;
+pub(crate) mod script;
 mod statement;
 
 pub(crate) use self::{dialect::Dialect, statement::Statement};

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::Dialect;
+use super::{Dialect, script::Script};
 use crate::{
     error::{Result, SqlError},
     model::{Kind, TableInfo, Value},
@@ -21,10 +21,8 @@ pub(crate) struct Statement {
     pub(crate) is_cached: bool,
     /// Whether the connection has an open transaction.
     pub(crate) is_in_transaction: bool,
-    /// Whether the user has written it, and it may begin or end a transaction.
-    pub(crate) may_control_transaction: bool,
-    /// Whether the user has written it, and one of its statements is `COMMIT`.
-    pub(crate) has_commit: bool,
+    /// Its effects, if the user has written it.
+    pub(crate) script: Script,
     /// Whether the statement timeout is off.
     pub(crate) may_take_long: bool,
     /// The input of PostgreSQL's `COPY`.
@@ -41,8 +39,7 @@ impl Statement {
             at_least: None,
             is_cached: true,
             is_in_transaction: false,
-            may_control_transaction: false,
-            has_commit: false,
+            script: Script::default(),
             may_take_long: false,
             copy_data: None,
         }

@@ -17,6 +17,12 @@ async fn outbox() -> anyhow::Result<()> {
     tx.insert(&six()[0]).await?;
     tx.insert(&order(1, 20.0)).await?;
     tx.publish(&six()[0])?;
+    // A raw rollback kept the changes that were published since its savepoint.
+    tx.raw("SAVEPOINT Own").execute().await?;
+    tx.publish(&order(8, 1.0))?;
+    tx.savepoint("own").await?;
+    tx.publish(&order(9, 1.0))?;
+    tx.raw("ROLLBACK TO own; RELEASE SAVEPOINT own").execute().await?;
     tx.publish(&order(1, 20.0))?;
     tx.commit().await?;
 

@@ -53,9 +53,15 @@ async fn raw_statement_cannot_begin_or_end_a_transaction_unnoticed() -> anyhow::
     tx.raw("COMMIT").execute().await.unwrap_err();
     tx.delete::<Customer>(&1).await.unwrap_err();
     tx.rollback().await?;
-    let tx = db.begin().await?;
-    tx.raw("ROLLBACK").execute().await.unwrap_err();
-    tx.commit().await.unwrap_err();
+    let is_mysql = !place.is_sqlite() && !place.is_postgres();
+    let commits = if is_mysql { ["BEGIN", "START TRANSACTION"] } else { ["END; BEGIN", "end"] };
+    for script in ["ROLLBACK", "ROLLBACK; BEGIN"].into_iter().chain(commits) {
+        let tx = db.begin().await?;
+        tx.delete::<Customer>(&1).await?;
+        tx.raw(script).execute().await.unwrap_err();
+        tx.commit().await.unwrap_err();
+        assert_eq!(committed().await?, 6, "{script}");
+    }
 
     let mut options = SqlOptions::default();
     options.max_connections = 1;
@@ -81,5 +87,57 @@ async fn run_once_can_create_a_trigger() -> anyhow::Result<()> {
         "CREATE TRIGGER expire AFTER DELETE ON prices FOR EACH ROW BEGIN DELETE FROM cache; END"
     };
     assert!(db.run_once("trigger", async |tx| tx.raw(script).execute().await.map(drop)).await?);
+    if !place.is_sqlite() {
+        let script = if place.is_postgres() {
+            "CREATE PROCEDURE clean() BEGIN ATOMIC DELETE FROM cache; END"
+        } else {
+            "CREATE PROCEDURE clean() BEGIN DELETE FROM cache; COMMIT; END"
+        };
+        assert!(
+            db.run_once("procedure", async |tx| tx.raw(script).execute().await.map(drop)).await?
+        );
+    }
+    Ok(())
+}
+
+// SQLite ignored the pragma in a transaction, and a script left it set on one connection of the pool.
+#[tokio::test]
+async fn foreign_keys_are_off_exactly_for_the_script_that_turns_them_off() -> anyhow::Result<()> {
+    const REBUILD: &str = "PRAGMA foreign_keys = OFF; CREATE TABLE next (id INTEGER PRIMARY KEY);
+        INSERT INTO next SELECT * FROM parent; DROP TABLE parent; ALTER TABLE next RENAME TO parent";
+    const CHILD: &str =
+        "CREATE TABLE child (id REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1)";
+    const OFF: &str = "PRAGMA foreign_keys = 0;";
+    let place = fresh().await?;
+    if !place.is_sqlite() {
+        return Ok(());
+    }
+    let db = SqlDb::connect(&place.url).await?;
+    place
+        .run("CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1)")
+        .await?;
+    let rebuild = async |tx: SqlTransaction| tx.raw(REBUILD).execute().await.map(drop);
+    assert!(db.run_once("without a cascade", rebuild).await?);
+    let tx = db.begin().await?;
+    tx.raw(OFF).execute().await?;
+    tx.raw(CHILD).execute().await?;
+    tx.commit().await.unwrap_err();
+    place.run(CHILD).await?;
+    let refused = db.run_once("with a cascade", rebuild).await.unwrap_err();
+    assert!(refused.to_string().contains("table 'child'"), "{refused}");
+
+    let failing = "PRAGMA foreign_keys=OFF; BEGIN; wrong; COMMIT; PRAGMA foreign_keys=ON";
+    for script in [REBUILD, failing, "pragma main.foreign_keys('no'); wrong", OFF] {
+        assert_eq!(db.raw(script).execute().await.is_ok(), script == REBUILD, "{script}");
+        for _ in 0..20 {
+            db.raw("INSERT INTO child VALUES (7)").execute().await.expect_err(script);
+        }
+        assert_eq!(place.number("SELECT COUNT(*) FROM child").await?, 1);
+    }
+    let single = SqlDb::connect("sqlite::memory:").await?;
+    for (script, is_on) in [(failing, true), (OFF, false)] {
+        assert_eq!(single.raw(script).execute().await.is_err(), is_on);
+        assert_eq!(single.raw("PRAGMA foreign_keys").fetch::<(bool,)>().await?, [(is_on,)]);
+    }
     Ok(())
 }
