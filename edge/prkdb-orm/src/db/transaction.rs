@@ -54,6 +54,8 @@ pub(super) struct Open {
     published: Arc<Mutex<Vec<Published>>>,
     /// A raw statement has tried to turn foreign keys off, which SQLite ignores in a transaction.
     expects_keys_off: bool,
+    /// See [`SqlTransaction::before_commit`].
+    last_statements: Vec<Statement>,
     is_committed: bool,
 }
 
@@ -145,6 +147,9 @@ impl Open {
 
     async fn prepare_commit(&mut self) -> Result<()> {
         self.check()?;
+        for statement in std::mem::take(&mut self.last_statements) {
+            self.run(statement, Mode::Write).await?;
+        }
         // The transaction may have added a foreign key since the first check.
         if self.expects_keys_off {
             self.check_no_key_actions().await?;
@@ -202,6 +207,7 @@ impl Session {
             savepoints: Vec::new(),
             published: Arc::clone(&published),
             expects_keys_off: false,
+            last_statements: Vec::new(),
             is_committed: false,
         };
         let session =
@@ -248,8 +254,13 @@ impl SqlTransaction {
         self.transaction.as_ref().expect("begin_at sets the state").lock().await
     }
 
+    /// Sets statements that run just before the commit. A rollback closes the connection instead, and so releases its locks.
+    pub(crate) async fn before_commit(&self, statements: Vec<Statement>) {
+        self.open().await.last_statements = statements;
+    }
+
     /// Returns whether one of its handles was committed.
-    pub(crate) async fn is_committed(&self) -> bool {
+    async fn is_committed(&self) -> bool {
         self.open().await.is_committed
     }
 
@@ -317,7 +328,11 @@ impl SqlTransaction {
 
     async fn end(&self, open: &mut Open, verb: &'static str) -> Result<()> {
         open.lease.run(self.sql(verb), Mode::Write).await.inspect_err(|_| open.lease.abandon())?;
-        open.lease.release();
+        if open.last_statements.is_empty() {
+            open.lease.release();
+        } else {
+            open.lease.abandon();
+        }
         Ok(())
     }
 

@@ -157,32 +157,47 @@ async fn binary_collation(session: &Session) -> Result<&'static str> {
 struct Migration {
     #[key]
     name: String,
-    /// The time of its start, or [`FAILED`].
+    /// The time of its start, or [`UNFINISHED`].
     ran_at: String,
 }
 
-/// Marks a change that failed after the server had committed a part of it.
-const FAILED: &str = "failed";
+/// Marks a change on MySQL until its last step, because a change of a table commits the row early.
+const UNFINISHED: &str = "unfinished";
 
 impl Migration {
-    /// Marks the row of this attempt, if the row has survived the rollback.
-    async fn mark_failed(&self, sql: &Session) -> Result<()> {
-        let mark = sql.raw("UPDATE prkdb_migrations SET ran_at = ? WHERE name = ? AND ran_at = ?");
-        mark.bind(FAILED)
-            .bind(self.name.as_str())
-            .bind(self.ran_at.as_str())
-            .execute()
-            .await
-            .map(drop)
+    /// Inserts the row. Waits while another process runs the change.
+    async fn start(&self, transaction: &SqlTransaction) -> Result<()> {
+        if transaction.dialect() != Dialect::MySql {
+            return transaction.insert(self).await;
+        }
+        let name = || Value::Text(self.name.clone());
+        // Unlike the lock of the row, this lock survives an early commit.
+        let on_lock = |start, end| {
+            let mut sql = transaction.sql(start);
+            sql.push("CONCAT('prkdb_once_', CRC32(DATABASE()), '_', CRC32(")
+                .bind(name())
+                .push("))")
+                .push(end);
+            sql
+        };
+        let mut finish = transaction.sql("UPDATE prkdb_migrations SET ran_at = ");
+        finish.bind(Value::Text(self.ran_at.clone())).push(" WHERE name = ").bind(name());
+        transaction.before_commit(vec![finish, on_lock("DO RELEASE_LOCK(", ")")]).await;
+        wait_for_lock(transaction, on_lock("SELECT GET_LOCK(", ", 86400)")).await?;
+        transaction.insert(&Self { name: self.name.clone(), ran_at: UNFINISHED.to_owned() }).await
+    }
+
+    async fn is_finished(&self, sql: &Session) -> Result<bool> {
+        Ok(sql.get::<Self>(&self.name).await?.is_some_and(|stored| stored.ran_at != UNFINISHED))
     }
 
     /// Fails if an earlier attempt has left the change incomplete.
     async fn check_complete(&self, sql: &Session) -> Result<()> {
-        if sql.get::<Self>(&self.name).await?.is_none_or(|stored| stored.ran_at != FAILED) {
+        if self.is_finished(sql).await? {
             return Ok(());
         }
         Err(SqlError::mismatch(format!(
-            "the change '{}' failed after the server had committed a part of it; undo that part, and delete its row in prkdb_migrations to run it again",
+            "the change '{}' failed or was interrupted after the server had committed a part of it; undo that part, and delete its row in prkdb_migrations to run it again",
             self.name
         )))
     }
@@ -231,7 +246,8 @@ impl SqlDb {
 
     /// Runs a transaction unless one with this name was committed before, by any process. Returns whether it ran.
     ///
-    /// MySQL commits before it changes a table. If the closure fails after that, later calls fail with `table_mismatch`.
+    /// MySQL commits before it changes a table. If the closure fails or is interrupted after that, later calls fail with
+    /// `table_mismatch`.
     pub async fn run_once<F>(
         &self,
         name: &str,
@@ -242,18 +258,15 @@ impl SqlDb {
     {
         self.migrate::<Migration>().await?;
         let migration = Migration { name: name.to_owned(), ran_at: Utc::now().to_rfc3339() };
+        if migration.is_finished(self).await? {
+            return Ok(false);
+        }
         let mut conflicts = Conflicts::default();
         loop {
             let transaction = self.begin().await?;
-            // A second process waits here until the first has committed or rolled back.
-            let Err(error) = transaction.insert(&migration).await else {
+            let Err(error) = migration.start(&transaction).await else {
                 let outcome = run(transaction.handle()).await;
-                let has_failed = outcome.is_err() && !transaction.is_committed().await;
-                let finished = transaction.finish(outcome.map(|()| true)).await;
-                if has_failed && let Err(error) = migration.mark_failed(self).await {
-                    tracing::warn!(name, %error, "could not record that the change has failed");
-                }
-                return finished;
+                return transaction.finish(outcome.map(|()| true)).await;
             };
             transaction.rollback().await?;
             if error.code() == ErrorCode::AlreadyExists {
@@ -265,11 +278,15 @@ impl SqlDb {
 }
 
 async fn lock_plans(transaction: &SqlTransaction) -> Result<()> {
-    let mut lock = transaction.sql(match transaction.dialect() {
+    let lock = transaction.sql(match transaction.dialect() {
         Dialect::Sqlite => return Ok(()),
         Dialect::Postgres => "SELECT 1 FROM pg_advisory_xact_lock(hashtext('prkdb_plan'))",
         Dialect::MySql => "SELECT GET_LOCK(CONCAT('prkdb_plan_', CRC32(DATABASE())), 86400)",
     });
+    wait_for_lock(transaction, lock).await
+}
+
+async fn wait_for_lock(transaction: &SqlTransaction, mut lock: Statement) -> Result<()> {
     lock.may_take_long = true;
     match transaction.run(lock, Mode::Read).await?.scalar() {
         Some(Value::Int(1)) => Ok(()),

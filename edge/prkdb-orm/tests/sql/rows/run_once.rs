@@ -16,6 +16,8 @@ async fn run_once() -> anyhow::Result<()> {
         let db = SqlDb::connect(&place.url).await?;
         starts.spawn(async move {
             db.run_once("2026-12 a present for all", async |tx| {
+                // MySQL commits here, and the other processes must still wait.
+                tx.raw("CREATE TABLE presents (id BIGINT)").execute().await?;
                 tx.query::<Customer>().update([Customer::BALANCE.add(5.0)]).await.map(drop)
             })
             .await
@@ -77,5 +79,30 @@ async fn change_that_fails_after_an_implicit_commit_does_not_count_as_done() -> 
     }
     assert!(archive().await?);
     assert!(!archive().await?);
+    Ok(())
+}
+
+// Only a program that survived could mark its change as failed.
+#[tokio::test]
+async fn change_that_is_interrupted_after_an_implicit_commit_does_not_count_as_done()
+-> anyhow::Result<()> {
+    let place = fresh().await?;
+    let db = SqlDb::connect(&place.url).await?;
+    let created = tokio::sync::Notify::new();
+    let interrupted = db.run_once("archive", async |tx| {
+        tx.raw("CREATE TABLE archive (id BIGINT)").execute().await?;
+        created.notify_one();
+        std::future::pending().await
+    });
+    tokio::select! {
+        ended = interrupted => panic!("{ended:?}"),
+        () = created.notified() => {}
+    }
+    let again = db.run_once("archive", async |_| Ok(())).await.map_err(|it| it.code().name());
+    let is_atomic = place.is_sqlite() || place.is_postgres();
+    assert_eq!(again, if is_atomic { Ok(true) } else { Err("table_mismatch") });
+    for is_first in [true, false] {
+        assert_eq!(db.run_once("commits itself", SqlTransaction::commit).await?, is_first);
+    }
     Ok(())
 }
