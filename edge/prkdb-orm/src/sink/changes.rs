@@ -11,11 +11,11 @@ use crate::{
     driver::Mode,
     error::{Result, SqlError},
     model::{Row, TableInfo},
-    sql::{
-        Dialect, Statement,
-        rows::{self, IfTaken},
-    },
+    sql::{Dialect, Statement, rows},
 };
+
+/// How often the updates that have failed are tried, because another update may have freed their unique values.
+const UPDATE_PASSES: usize = 8;
 
 /// What a record of a node means for a table.
 pub enum RowChange<T: Table> {
@@ -151,22 +151,76 @@ impl Writes {
 /// Overwrites stored rows. It deletes and inserts them if they exchange unique values, which no order of updates can do, or if
 /// the user does not have the `UPDATE` privilege.
 async fn update(sql: &SqlTransaction, table: &'static TableInfo, rows: Vec<Row>) -> Result<()> {
-    if rows.is_empty() {
+    if rows.is_empty() || try_update(sql, table, &rows).await? {
         return Ok(());
     }
-    let updates = rows::insert(sql.dialect(), table, rows.clone(), IfTaken::Replace)?;
-    sql.savepoint("update").await?;
-    if let Err(error) = sql.execute(updates).await {
-        if !matches!(error.code(), ErrorCode::UniqueViolation | ErrorCode::PermissionDenied) {
-            return Err(error);
-        }
-        sql.rollback_to_savepoint("update").await?;
-        check_references(sql, table).await?;
-        let keys = rows.iter().map(|row| table.key_of(row)).collect();
-        sql.execute(rows::delete(sql.dialect(), table, keys)).await?;
-        sql.execute(rows::load(sql.dialect(), table, &rows)?).await?;
+    check_references(sql, table).await?;
+    // SQLite reports a violation of `ON DELETE RESTRICT` with the second code.
+    let referenced = [ErrorCode::ReferenceViolation, ErrorCode::InvalidArgument];
+    if attempt(sql, reinsert(sql.dialect(), table, &rows)?, referenced).await? {
+        return Ok(());
     }
-    sql.release_savepoint("update").await
+    // The referenced rows may have no part in the exchange. Finding that out takes many statements, so it comes last.
+    let mut rest = rows;
+    for _ in 0..UPDATE_PASSES {
+        let count = rest.len();
+        rest = update_where_possible(sql, table, &rest).await?;
+        if rest.is_empty() || rest.len() == count {
+            break;
+        }
+    }
+    sql.execute(reinsert(sql.dialect(), table, &rest)?).await.map(drop)
+}
+
+/// Updates rows by halves. Returns the rows that have failed in reverse order, in which a shift of unique values succeeds.
+async fn update_where_possible(
+    sql: &SqlTransaction,
+    table: &'static TableInfo,
+    rows: &[Row],
+) -> Result<Vec<Row>> {
+    let mut failed = Vec::new();
+    let mut parts = vec![rows];
+    while let Some(part) = parts.pop() {
+        if try_update(sql, table, part).await? {
+            continue;
+        }
+        match part.split_at(part.len() / 2) {
+            ([], row) => failed.extend_from_slice(row),
+            (first, second) => parts.extend([first, second]),
+        }
+    }
+    Ok(failed)
+}
+
+async fn try_update(sql: &SqlTransaction, table: &'static TableInfo, rows: &[Row]) -> Result<bool> {
+    let updates = rows::update_all(sql.dialect(), table, rows.to_vec())?;
+    attempt(sql, updates, [ErrorCode::UniqueViolation, ErrorCode::PermissionDenied]).await
+}
+
+/// Runs statements. If one fails with an expected code, undoes all of them and returns `false`.
+async fn attempt(
+    sql: &SqlTransaction,
+    statements: Vec<Statement>,
+    expected: [ErrorCode; 2],
+) -> Result<bool> {
+    sql.savepoint("attempt").await?;
+    let has_succeeded = match sql.execute(statements).await {
+        Ok(_) => true,
+        Err(error) if expected.contains(&error.code()) => {
+            sql.rollback_to_savepoint("attempt").await?;
+            false
+        }
+        Err(error) => return Err(error),
+    };
+    sql.release_savepoint("attempt").await.map(|()| has_succeeded)
+}
+
+/// Returns the statements that delete rows and insert them again.
+fn reinsert(dialect: Dialect, table: &'static TableInfo, rows: &[Row]) -> Result<Vec<Statement>> {
+    let keys = rows.iter().map(|row| table.key_of(row)).collect();
+    let mut statements = rows::delete(dialect, table, keys);
+    statements.extend(rows::load(dialect, table, rows)?);
+    Ok(statements)
 }
 
 fn with_collation_hint(error: SqlError) -> SqlError {
@@ -188,9 +242,7 @@ async fn find_refused(
     sql.savepoint("trial").await?;
     let mut parts = vec![rows];
     while let Some(part) = parts.pop() {
-        let keys = part.iter().map(|row| table.key_of(row)).collect();
-        let mut statements = rows::delete(sql.dialect(), table, keys);
-        statements.extend(rows::load(sql.dialect(), table, part)?);
+        let mut statements = reinsert(sql.dialect(), table, part)?;
         // The error gets the name of the table together with that of the row.
         statements.iter_mut().for_each(|statement| statement.table = None);
         let tried = sql.execute(statements).await;

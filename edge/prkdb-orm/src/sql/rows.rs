@@ -205,6 +205,38 @@ pub(crate) fn update(
     Ok((table.columns.len() > table.key.len()).then_some(sql))
 }
 
+/// Sets the columns of existing rows. MySQL gets an upsert, because it converts the values of a derived table to common types.
+pub(crate) fn update_all(
+    dialect: Dialect,
+    table: &'static TableInfo,
+    rows: Vec<Row>,
+) -> Result<Vec<Statement>> {
+    if table.columns.len() == table.key.len() {
+        return Ok(Vec::new());
+    }
+    if dialect == Dialect::MySql {
+        return insert(dialect, table, rows, IfTaken::Replace);
+    }
+    rows.iter().try_for_each(|row| dialect.check_row(table, row))?;
+    Ok(chunked(dialect, rows, |rows| {
+        let mut sql = Statement::on(dialect, "UPDATE ", table);
+        // A row security policy skips rows without an error.
+        let skipped = format!("{table}: the server has not updated all rows");
+        sql.at_least = Some((rows.len(), SqlError::new(ErrorCode::PermissionDenied, skipped)));
+        let others = (0..table.columns.len()).filter(|at| !table.key.contains(at));
+        sql.push(" SET ").join(", ", others, |sql, at| equals_new(sql, table, at));
+        sql.push(" FROM (VALUES ").join(",", rows, Statement::tuple).push(") AS prkdb_new WHERE ");
+        sql.join(" AND ", table.key, |sql, at| {
+            equals_new(sql.name(table.name).push("."), table, *at)
+        });
+        sql
+    }))
+}
+
+fn equals_new<'s>(sql: &'s mut Statement, table: &TableInfo, at: usize) -> &'s mut Statement {
+    sql.name(table.column(at).name).push(" = prkdb_new.column").number(at as u64 + 1)
+}
+
 /// Begins `SELECT columns FROM table`.
 pub(crate) fn select<'n>(
     dialect: Dialect,

@@ -162,3 +162,50 @@ async fn sink_continues_after_a_rollback_that_deleted_the_newer_records() -> Res
     assert_eq!(sql.snapshot::<ItemV1>().await?, [ItemV1 { id: 2 }]);
     Ok(())
 }
+
+// All updated rows were deleted and inserted again, which the foreign key refused.
+#[tokio::test]
+async fn sink_updates_a_referenced_row_while_other_rows_exchange_unique_values() -> Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let (_dir, db) = collections()?;
+    let mut customers = six();
+    db.insert_batch(&customers).await?;
+    let mut sink = Sink::new("reports", &db, &sql).table::<Customer>();
+    sink.catch_up().await?;
+    let id = if place.is_sqlite() || place.is_postgres() { "BIGINT" } else { "BIGINT UNSIGNED" };
+    place
+        .run(&format!("CREATE TABLE notes (id {id}, FOREIGN KEY (id) REFERENCES customers (id))"))
+        .await?;
+    place.run("INSERT INTO notes VALUES (1), (2), (3)").await?;
+    for (to, from) in [(1, 0), (2, 1), (4, 5), (5, 4)] {
+        customers[to].email.clone_from(&six()[from].email);
+    }
+    customers[0].email = "new@example.com".into();
+    db.upsert_batch(&customers).await?;
+    sink.catch_up().await?;
+    assert_eq!(sql.snapshot::<Customer>().await?, customers);
+    Ok(())
+}
+
+// An upsert fired `BEFORE INSERT`, and overrode the conflict policy of SQLite's triggers.
+#[tokio::test]
+async fn update_of_a_sink_fires_only_update_triggers() -> Result<()> {
+    let place = fresh().await?;
+    if !place.is_sqlite() {
+        return Ok(());
+    }
+    let sql = SqlDb::connect(&place.url).await?;
+    let (_dir, db) = collections()?;
+    db.insert_batch(&six()).await?;
+    let mut sink = Sink::new("reports", &db, &sql).table::<Customer>();
+    sink.catch_up().await?;
+    let triggers = "CREATE TABLE fired (name TEXT PRIMARY KEY);
+        CREATE TRIGGER i BEFORE INSERT ON customers BEGIN INSERT OR REPLACE INTO fired VALUES ('insert'); END;
+        CREATE TRIGGER u AFTER UPDATE ON customers BEGIN INSERT OR REPLACE INTO fired VALUES ('update'); END";
+    place.run(triggers).await?;
+    db.update_where(|it: &Customer| it.id <= 2, |it| it.age += 1).await?;
+    assert_eq!(sink.catch_up().await?.rows, 2);
+    assert_eq!(place.texts("SELECT name FROM fired").await?, ["update"]);
+    Ok(())
+}
