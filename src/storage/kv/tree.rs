@@ -111,10 +111,12 @@ impl Tree {
     /// If the key is longer than [`limits::MAX_KEY_CEILING`], which is refused before the log.
     pub fn insert(&mut self, key: &[u8], leaf: Leaf) -> Option<Leaf> {
         assert!(key.len() <= limits::MAX_KEY_CEILING, "keys that are too long are refused");
-        let (before, split) = self.root.page.insert(key, leaf, &mut self.bytes);
+        let mut insertion = page::Insertion { key, leaf, bytes: &mut self.bytes, before: None };
+        let split = self.root.page.insert(&mut insertion);
+        let before = insertion.before;
         if let Some(split) = split {
             let left = std::mem::take(&mut self.root.page);
-            self.root.page = Page::above(left, split);
+            self.root.page = Page::above(left, *split);
             self.bytes += self.root.page.bytes();
         }
         if before.is_none() {

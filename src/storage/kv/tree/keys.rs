@@ -430,11 +430,14 @@ fn differ_at_ends<const N: usize>(one: &[u8], other: &[u8]) -> Option<bool> {
 }
 
 fn head_of(suffix: &[u8]) -> Head {
-    let mut head = [0; 4];
-    match suffix.first_chunk() {
-        Some(first) => head = *first,
-        None => head[..suffix.len()].copy_from_slice(suffix),
-    }
+    // A copy of a variable length would be a call, and reading its result would stall the processor.
+    let head = match *suffix {
+        [a, b, c, d, ..] => [a, b, c, d],
+        [a, b, c] => [a, b, c, 0],
+        [a, b] => [a, b, 0, 0],
+        [a] => [a, 0, 0, 0],
+        [] => [0; 4],
+    };
     // With the first bit flipped, signed numbers have the order of unsigned ones.
     (u32::from_be_bytes(head) ^ 1 << 31).cast_signed()
 }

@@ -67,11 +67,21 @@ pub(super) struct Split {
     right: Page,
 }
 
+/// The arguments and the result of an insertion. All levels share them, because a copy at each level stalls the processor.
+pub(super) struct Insertion<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) leaf: Leaf,
+    /// The size of the whole tree.
+    pub(super) bytes: &'a mut usize,
+    /// The entry that was replaced.
+    pub(super) before: Option<Leaf>,
+}
+
 impl Page {
     /// Returns the page above two others.
     pub(super) fn above(left: Self, split: Split) -> Self {
-        let mut separators = Keys::default();
-        separators.insert(0, &split.separator, &[]);
+        // A prefix only shrinks until the page is split, so it begins as the whole key.
+        let separators = Keys::of(&[&split.separator], &[[]]);
         let counts = vec![left.count(), split.right.count()];
         Self::Inner(Arc::new(InnerPage { separators, children: vec![left, split.right], counts }))
     }
@@ -140,7 +150,9 @@ impl Page {
     pub(super) fn prefetch_below(&self, key: &[u8]) -> Option<&Self> {
         match self {
             Self::Inner(inner) => {
-                let child = &inner.children[inner.child_of(key)];
+                let index = inner.child_of(key);
+                let child = &inner.children[index];
+                prefetch(&inner.counts[index]);
                 match child {
                     Self::Inner(page) => prefetch::<InnerPage>(page),
                     Self::Leaf(page) => prefetch::<LeafPage>(page),
@@ -205,29 +217,15 @@ impl Page {
         }
     }
 
-    /// Sets a key's entry; returns the one before, and the new sibling after a split.
-    pub(super) fn insert(
-        &mut self,
-        key: &[u8],
-        leaf: Leaf,
-        bytes: &mut usize,
-    ) -> (Option<Leaf>, Option<Split>) {
-        match self {
-            Self::Leaf(page) => {
-                *bytes -= page.bytes();
-                let page = Arc::make_mut(page);
-                let result = page.insert(key, leaf);
-                *bytes += page.bytes() + result.1.as_ref().map_or(0, |split| split.right.bytes());
-                result
-            }
-            Self::Inner(page) => {
-                *bytes -= page.bytes();
-                let page = Arc::make_mut(page);
-                let result = page.insert(key, leaf, bytes);
-                *bytes += page.bytes() + result.1.as_ref().map_or(0, |split| split.right.bytes());
-                result
-            }
-        }
+    /// Sets a key's entry, and returns the new sibling after a split.
+    pub(super) fn insert(&mut self, insertion: &mut Insertion<'_>) -> Option<Box<Split>> {
+        *insertion.bytes -= self.bytes();
+        let split = match self {
+            Self::Leaf(page) => Arc::make_mut(page).insert(insertion),
+            Self::Inner(page) => Arc::make_mut(page).insert(insertion),
+        };
+        *insertion.bytes += self.bytes() + split.as_ref().map_or(0, |split| split.right.bytes());
+        split
     }
 
     /// Takes a key out that is there.
@@ -303,19 +301,20 @@ impl LeafPage {
         ARC_COUNTERS + size_of::<Self>() + self.keys.heap_bytes() + self.expiries.heap_bytes()
     }
 
-    fn insert(&mut self, key: &[u8], leaf: Leaf) -> (Option<Leaf>, Option<Split>) {
+    fn insert(&mut self, insertion: &mut Insertion<'_>) -> Option<Box<Split>> {
+        let Insertion { key, leaf, .. } = *insertion;
         let (slot, len) = (slot_of(leaf), self.len());
         match self.keys.search(key) {
             Ok(index) => {
-                let before = self.get(index);
+                insertion.before = Some(self.get(index));
                 self.keys.set_slot(index, &slot);
                 self.expiries.replace(index, leaf.expires_ms, len);
-                (Some(before), None)
+                None
             }
             Err(index) => {
                 self.keys.insert(index, key, &slot);
                 self.expiries.insert(index, leaf.expires_ms, len);
-                (None, self.split_point(index).map(|at| self.split(at)))
+                self.split_point(index).map(|at| Box::new(self.split(at)))
             }
         }
     }

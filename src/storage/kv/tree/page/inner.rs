@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{ARC_COUNTERS, INNER_MAX, InnerPage, KEY_BYTES_MAX, Page, Split, biased_middle};
-use crate::kv::tree::{
-    Leaf,
-    keys::{clone_entries, grow_by_one},
+use super::{
+    ARC_COUNTERS, INNER_MAX, InnerPage, Insertion, KEY_BYTES_MAX, Page, Split, biased_middle,
 };
+use crate::kv::tree::keys::{clone_entries, grow_by_one};
 
 impl InnerPage {
     pub(super) fn child_of(&self, key: &[u8]) -> usize {
@@ -24,16 +23,11 @@ impl InnerPage {
             + size_of::<usize>() * self.counts.capacity()
     }
 
-    pub(super) fn insert(
-        &mut self,
-        key: &[u8],
-        leaf: Leaf,
-        bytes: &mut usize,
-    ) -> (Option<Leaf>, Option<Split>) {
-        let index = self.child_of(key);
-        let (before, split) = self.children[index].insert(key, leaf, bytes);
-        self.counts[index] += usize::from(before.is_none());
-        let Some(split) = split else { return (before, None) };
+    pub(super) fn insert(&mut self, insertion: &mut Insertion<'_>) -> Option<Box<Split>> {
+        let index = self.child_of(insertion.key);
+        let split = self.children[index].insert(insertion);
+        self.counts[index] += usize::from(insertion.before.is_none());
+        let split = split?;
         let right_count = split.right.count();
         self.counts[index] -= right_count;
         self.separators.insert(index, &split.separator, &[]);
@@ -41,7 +35,7 @@ impl InnerPage {
         self.children.insert(index + 1, split.right);
         grow_by_one(&mut self.counts);
         self.counts.insert(index + 1, right_count);
-        (before, self.split_point(index + 1).map(|at| self.split(at)))
+        self.split_point(index + 1).map(|at| Box::new(self.split(at)))
     }
 
     pub(super) fn split_point(&self, index: usize) -> Option<usize> {
