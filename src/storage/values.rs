@@ -67,14 +67,28 @@ impl ValueReader {
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub fn read(&mut self, leaf: Leaf) -> Result<Found, StorageError> {
+        self.read_with(leaf, own_value)
+    }
+
+    /// As [`ValueReader::read`], where `copy` takes the value from its record.
+    ///
+    /// # Errors
+    /// As [`ValueReader::read`].
+    pub fn read_with(
+        &mut self,
+        leaf: Leaf,
+        copy: impl FnOnce(&RecordView<'_>) -> Option<Bytes>,
+    ) -> Result<Found, StorageError> {
         let is_kept = |kept: &&Kept| {
             (kept.segment.number, kept.position) == (u64::from(leaf.segment), leaf.position)
         };
         if let Some(kept) = self.kept.iter().find(is_kept) {
-            return kept.read(leaf);
+            let record = kept.records.get_at(leaf.start);
+            let record = record.map_err(|error| damaged(&kept.segment, leaf, &error))?;
+            return found(&kept.segment, leaf, &record, copy);
         }
         let segment = known(self.segments.get(u64::from(leaf.segment)), leaf)?;
-        let visit = |record: &RecordView<'_>| found(segment, leaf, record);
+        let visit = |record: &RecordView<'_>| found(segment, leaf, record, copy);
         let (found, records) = segment.with_record(leaf.position.into(), leaf.start, visit)?;
         let Some(records) = records else { return found };
         let kept = Kept { segment: Arc::clone(segment), position: leaf.position, records };
@@ -91,11 +105,6 @@ impl Kept {
     fn bytes(&self) -> usize {
         self.records.payload_len()
     }
-
-    fn read(&self, leaf: Leaf) -> Result<Found, StorageError> {
-        let record = self.records.get_at(leaf.start);
-        found(&self.segment, leaf, &record.map_err(|error| damaged(&self.segment, leaf, &error))?)
-    }
 }
 
 /// Reads the record at a leaf from its segment, if that is part of the log.
@@ -105,7 +114,9 @@ impl Kept {
 pub(super) fn read(segment: Option<&Segment>, leaf: Leaf) -> Result<Found, StorageError> {
     let segment = known(segment, leaf)?;
     segment
-        .with_record(u64::from(leaf.position), leaf.start, |record| found(segment, leaf, record))?
+        .with_record(u64::from(leaf.position), leaf.start, |record| {
+            found(segment, leaf, record, own_value)
+        })?
         .0
 }
 
@@ -141,7 +152,7 @@ pub(super) fn read_with_headers(
             let own = |(name, value): (&str, Option<&[u8]>)| {
                 (name.to_owned(), Bytes::copy_from_slice(value.unwrap_or_default()))
             };
-            Ok((found(segment, leaf, record)?, record.headers().map(own).collect()))
+            Ok((found(segment, leaf, record, own_value)?, record.headers().map(own).collect()))
         })?
         .0
 }
@@ -153,9 +164,18 @@ fn known<S>(segment: Option<S>, leaf: Leaf) -> Result<S, StorageError> {
     })
 }
 
-fn found(segment: &Segment, leaf: Leaf, record: &RecordView<'_>) -> Result<Found, StorageError> {
+fn own_value(record: &RecordView<'_>) -> Option<Bytes> {
+    record.value_bytes_alone()
+}
+
+fn found(
+    segment: &Segment,
+    leaf: Leaf,
+    record: &RecordView<'_>,
+    copy: impl FnOnce(&RecordView<'_>) -> Option<Bytes>,
+) -> Result<Found, StorageError> {
     check_offset(segment, leaf, record)?;
-    let value = record.value_bytes_alone();
+    let value = copy(record);
     Ok(Found {
         value: value.ok_or_else(|| corrupt(segment, leaf, "a tombstone"))?,
         version: leaf.version,

@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use prkdb_proto::v1;
 use prkdb_storage::{KeyRange, Shard, ValueReader, after_prefix, kv::tree::Leaf};
@@ -42,6 +43,10 @@ pub(super) const PAGE_ROWS: usize = 1000;
 const PREFETCH_ROWS: usize = 16;
 /// A scan does not look beyond a longer key, because the memory of the keys ahead is not reserved.
 const PREFETCH_KEY_BYTES_MAX: usize = 512;
+/// Keys and values up to this size share buffers, because an allocation for each would cost more than reading it.
+const SHARED_BYTES_MAX: usize = 512;
+/// The size of such a buffer.
+const BUFFER_BYTES: usize = 8 << 10;
 
 /// One shard's part of the range: its next keys, and the rest.
 struct Part {
@@ -52,6 +57,8 @@ struct Part {
     behind: Option<(Arc<Route>, u32)>,
     now_ms: i64,
     next: VecDeque<(Vec<u8>, Leaf)>,
+    /// The buffers of short keys that were sent, for the next keys.
+    spare_keys: Vec<Vec<u8>>,
     prefetches: bool,
 }
 
@@ -151,7 +158,16 @@ pub(super) async fn serve_here(
         let shard = Arc::downgrade(&handle.shard);
         let prefetches = snapshot.is_large() && !request.keys_only && limit > PREFETCH_ROWS as u64;
         let now_ms = handle.now_ms();
-        parts.push(Part { shard, values, rest, behind, now_ms, next: VecDeque::new(), prefetches });
+        parts.push(Part {
+            shard,
+            values,
+            rest,
+            behind,
+            now_ms,
+            next: VecDeque::new(),
+            spare_keys: Vec::new(),
+            prefetches,
+        });
     }
     if request.count_only {
         let count: u64 = parts.into_iter().map(|part| part.count() as u64).sum();
@@ -228,16 +244,18 @@ impl Part {
         if left > count / 2 {
             return;
         }
-        let is_own = |(key, _): &(Vec<u8>, Leaf)| belongs(key, self.behind.as_ref());
         while self.next.len() < left + count
             && self.next.back().is_none_or(|(key, _)| key.len() <= PREFETCH_KEY_BYTES_MAX)
         {
+            let mut key = self.spare_keys.pop().unwrap_or_default();
             let found = match order {
-                Order::Forward => self.rest.find(is_own),
-                Order::Reverse => self.rest.rfind(is_own),
+                Order::Forward => self.rest.next_into(&mut key),
+                Order::Reverse => self.rest.next_back_into(&mut key),
             };
-            let Some(found) = found else { break };
-            self.next.push_back(found);
+            let Some(leaf) = found else { break };
+            if belongs(&key, self.behind.as_ref()) {
+                self.next.push_back((key, leaf));
+            }
         }
         if self.prefetches {
             self.values.prefetch(self.next.range(left..).map(|(_, leaf)| *leaf));
@@ -271,12 +289,30 @@ impl Scan {
 
     fn page(&mut self, page_bytes: usize) -> Result<v1::ScanReply, Failure> {
         let mut rows = Vec::with_capacity(64);
-        let mut bytes = 0;
+        let (mut bytes, mut buffer) = (0, BytesMut::new());
         while rows.len() < PAGE_ROWS && bytes < page_bytes && self.left > 0 {
             let Some(part) = self.next_part().and_then(|at| self.parts.get_mut(at)) else { break };
             let Some((key, leaf)) = part.next.pop_front() else { break };
+            let key = match shared_copy(&mut buffer, &key) {
+                Some(copy) => {
+                    part.spare_keys.push(key);
+                    copy
+                }
+                None => key.into(),
+            };
             part.advance(self.order);
-            let mut row = row(&self.route, &mut part.values, key, leaf, self.keys_only)?;
+            let mut row = v1::scan_reply::Row {
+                key,
+                version: leaf.version,
+                partition: self.route.number_of(leaf.partition),
+                ..v1::scan_reply::Row::default()
+            };
+            if !self.keys_only {
+                let found = part.values.read_with(leaf, |record| {
+                    shared_copy(&mut buffer, record.value?).or_else(|| record.value_bytes_alone())
+                })?;
+                (row.value, row.timestamp_ms) = (found.value, found.timestamp_ms);
+            }
             (row.expires_at_ms, row.ttl_ms) = expiry(leaf.expires_ms, || part.now_ms);
             bytes += row.key.len() + row.value.len() + ROW_OVERHEAD_BYTES;
             rows.push(row);
@@ -292,32 +328,31 @@ impl Scan {
     }
 }
 
-fn row(
-    route: &Route,
-    values: &mut ValueReader,
-    key: Vec<u8>,
-    leaf: Leaf,
-    keys_only: bool,
-) -> Result<v1::scan_reply::Row, Failure> {
-    let mut row = v1::scan_reply::Row {
-        key: key.into(),
-        value: bytes::Bytes::new(),
-        version: leaf.version,
-        partition: route.number_of(leaf.partition),
-        timestamp_ms: 0,
-        ..v1::scan_reply::Row::default()
-    };
-    if !keys_only {
-        let found = values.read(leaf)?;
-        row.value = found.value;
-        row.timestamp_ms = found.timestamp_ms;
+/// Copies a short key or value into the buffer of a page; `None` if it is too long for that.
+fn shared_copy(buffer: &mut BytesMut, bytes: &[u8]) -> Option<Bytes> {
+    if bytes.len() > SHARED_BYTES_MAX {
+        return None;
     }
-    Ok(row)
+    if buffer.capacity() < bytes.len() {
+        *buffer = BytesMut::with_capacity(BUFFER_BYTES);
+    }
+    buffer.extend_from_slice(bytes);
+    Some(buffer.split().freeze())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shared_copies_keep_their_bytes_when_later_ones_fill_the_buffer() {
+        let mut buffer = BytesMut::new();
+        let values = (0..=SHARED_BYTES_MAX).map(|len| vec![len.to_le_bytes()[0]; len]);
+        let copies: Vec<_> =
+            values.clone().filter_map(|it| shared_copy(&mut buffer, &it)).collect();
+        assert_eq!(copies, values.collect::<Vec<_>>());
+        assert_eq!(shared_copy(&mut buffer, &[0; SHARED_BYTES_MAX + 1]), None);
+    }
 
     #[test]
     fn the_narrower_of_prefix_and_range_bounds_a_scan() {
