@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use crate::{
     serve::Node,
     support::{Said, said},
+    terminal::{end, start_with},
 };
 
 /// One record a day from June 1st on: five in partition 0, three in partition 1, none in partition 2.
@@ -128,7 +129,10 @@ fn a_reset_is_undone_by_the_file_it_wrote() {
     );
     assert_eq!(node.done(current), "0\t5\n1\t3\n2\t0\n");
     // The file is not written over.
-    assert_eq!(node.reset("reset-offset g --topic t --to-latest --save-prior prior.csv").code, 7);
+    let refused =
+        node.reset("reset-offset g --topic t --to-latest --save-prior prior.csv --export plan.csv");
+    assert!(refused.code == 7 && !refused.stderr.contains("undo:"), "{}", refused.stderr);
+    assert!(!node.home.dir.path().join("plan.csv").exists());
     node.done("reset-offset g --from-file prior.csv");
     assert_eq!(node.done(current), before);
 }
@@ -214,7 +218,7 @@ fn what_is_consumed_or_scanned_with_integers_as_strings_is_stored_again() {
 }
 
 #[test]
-fn a_reset_prints_its_plan_and_the_way_back_before_it_acts() {
+fn reset_prints_its_plan_and_its_undo_command() {
     let node = with_days();
     node.write("at.csv", "t,0,2\nt,1,1\n");
     node.done("reset-offset g --from-file at.csv --allow-new");
@@ -242,4 +246,29 @@ fn a_reset_prints_its_plan_and_the_way_back_before_it_acts() {
     node.done("collection create wide --partitions 40");
     let said = node.run("reset-offset g --topic wide --to-latest --allow-new");
     assert!(said.stderr.contains(&format!("wide,39,-\\n' | {reset}")), "{}", said.stderr);
+}
+
+// A commit during the prompt used to be undone, while the command reported that nothing had changed.
+#[test]
+fn forced_reset_reports_what_it_has_applied() {
+    let node = Node::start();
+    node.write("line", "v\n");
+    node.done("produce t line --create=1");
+    node.done("consume t -g g --from earliest --exit-at-end");
+    for (target, applied, undo) in [
+        ("--to-latest", "t/0: 2 -> 2", "are unchanged"),
+        ("--to-offset=2", "t/0: 3 -> 2", "printf 't,0,3"),
+    ] {
+        let args = ["reset-offset", "g", "--topic=t", target, "--force-active"];
+        let mut reset = start_with(node.home.dir.path(), &node.address, "xterm", &args);
+        reset.exp_string("type its name to confirm").unwrap();
+        node.done("produce t line");
+        node.done("consume t -g g --exit-at-end");
+        reset.send("g\r").unwrap();
+        reset.flush().unwrap();
+        let (output, _) = end(reset);
+        assert!(output.contains(applied) && output.contains(undo), "{output}");
+        assert_eq!(output.contains("--force-active --confirm=g"), target != "--to-latest");
+        assert_eq!(node.done("consumer lag g --no-headers --columns current"), "2\n");
+    }
 }

@@ -346,10 +346,11 @@ pub async fn reset(
             keys.push(key);
             // A Kafka client's commit of "the beginning" is returned to clients in place of its offset.
             let is_symbolic = group.commits.get(&key).is_some_and(|commit| commit.note.is_earliest);
-            if planned.new != current || is_symbolic {
-                changes.push(Change { key, offset: planned.new });
+            let new = new_offset(planned, current);
+            if new != current || is_symbolic {
+                changes.push(Change { key, offset: new });
             }
-            before.push(v1::PlannedOffset { current, ..(*planned).clone() });
+            before.push(v1::PlannedOffset { current, new, ..(*planned).clone() });
         }
         let reply = v1::ResetConsumerOffsetReply {
             changed: u32::try_from(changes.len()).unwrap_or(u32::MAX),
@@ -373,6 +374,13 @@ pub async fn reset(
             return Ok(reply);
         }
     }
+}
+
+/// Returns the offset to store. If the target was beyond the end, a group that has advanced towards it since the plan is not
+/// moved back to the former end.
+fn new_offset(planned: &v1::PlannedOffset, current: Option<u64>) -> Option<u64> {
+    let has_advanced = current > planned.current && planned.current <= planned.new;
+    if has_advanced { planned.new.max(current.min(planned.clamped_from)) } else { planned.new }
 }
 
 /// Returns the row for the history of resets; `None` if no offset changes.
