@@ -167,6 +167,7 @@ async fn known_offsets(
 async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
     let from = call.query.read("from", |text| place(call, text))?;
+    let has_position = after.is_some();
     let (known, first_added) = known_offsets(call, after).await?;
     let mut items = client.latest().list_offsets(&call.name, Vec::new()).await?;
     if let Some(missing) = known.keys().chain(&only).find(|number| **number as usize >= items.len())
@@ -182,13 +183,21 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
         ));
         return Err(failure.hint("add ?partition=N").into());
     }
-    // Once a reader has a position, a partition that it lacks is new, and is read from its first record.
-    let from = from.filter(|_| known.is_empty());
-    if from.is_some() {
-        let position = Some(wire::Position { place: from });
-        let asked = items
-            .iter()
-            .map(|item| wire::list_offsets_request::Item { partition: item.partition, position });
+    // A partition that was added after a reader began is read from its first record. Only a group records which partitions
+    // existed then, so any partition that a position does not include counts as added.
+    let initial_partitions = match first_added {
+        _ if known.is_empty() => u32::MAX,
+        Some(first) if !has_position => first,
+        _ => 0,
+    };
+    let from = |partition| {
+        from.filter(|_| partition < initial_partitions && !known.contains_key(&partition))
+    };
+    if items.iter().any(|item| from(item.partition).is_some()) {
+        let asked = items.iter().map(|&Item { partition, .. }| {
+            let place = from(partition).or(Some(Place::Latest(true)));
+            wire::list_offsets_request::Item { partition, position: Some(wire::Position { place }) }
+        });
         items = client.latest().list_offsets(&call.name, asked.collect()).await?;
     }
     let until =
@@ -206,7 +215,7 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
         };
         let next = match start {
             Some(Start::Offset(next)) => next,
-            None if from.is_some() => offset,
+            None if from(partition).is_some() => offset,
             Some(Start::Earliest) | None => log_start,
         };
         if !is_in_range(next, log_start, log_end.saturating_add(held)) {

@@ -286,3 +286,16 @@ fn expire_and_persist_change_only_the_given_version() {
     node.done("expire k --if-version 2");
     assert_eq!(node.run("expire k --if-version 2").code, 3);
 }
+
+#[test]
+fn job_keeps_its_profile_if_the_server_is_in_a_variable() {
+    let node = Node::start();
+    node.write("client.toml", "current = 'a'\n[profiles.a]\n[profiles.b]\ncollection = 'other'\n");
+    let script = r#""$0" profile use b && "$0" put k v && PRKDB_PROFILE=a "$0" profile use b"#;
+    let mut command = node.prepare("lock l -- /bin/sh -c");
+    let job = said(
+        command.args([script, env!("CARGO_BIN_EXE_prkdb")]).env("PRKDB_CONFIG", "client.toml"),
+    );
+    assert!(job.stderr.contains("PRKDB_PROFILE=a overrides"), "{}", job.stderr);
+    assert_eq!(node.done("get k"), "v\n");
+}

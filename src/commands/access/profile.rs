@@ -112,7 +112,7 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
     })?;
     let profiles = Profiles::read(&path)?;
     let in_use =
-        settings::named_profile(global, environment)?.or_else(|| profiles.file.current.clone());
+        settings::profile_in_use(global, environment, &path, profiles.file.current.clone())?;
     let kept_profile = match &args.command {
         Command::Create { name } | Command::Use { name } => std::path::absolute(&path)
             .ok()

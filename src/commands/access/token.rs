@@ -11,6 +11,7 @@ use prkdb_documents::{
 };
 
 use crate::support::{
+    moment::time_text,
     session::{self, Session},
     warnings::Warned,
 };
@@ -71,6 +72,13 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             };
             let client = session.client().await?;
             let created = session.writing(client.create_token(request)).await.map_err(failed)?;
+            if let Some(end_ms) = created.info.as_ref().and_then(|info| early_end_ms(info, expires))
+            {
+                session.stderr.warning(&format!(
+                    "the token expires at {}, together with your credential; an admin can create a longer-lived token",
+                    time_text(session, end_ms)
+                ));
+            }
             print(session, access::TOKEN_CREATED, created)
         }
         Command::List { user } => {
@@ -100,6 +108,12 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
 }
 
+/// Returns the expiry of a token whose lifetime is shorter than requested.
+fn early_end_ms(token: &wire::TokenInfo, requested: Option<Duration>) -> Option<i64> {
+    let requested_ms = token.created_ms.saturating_add_unsigned(requested.map_or(u64::MAX, millis));
+    token.expires_ms.filter(|end_ms| *end_ms < requested_ms)
+}
+
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -116,4 +130,22 @@ pub(super) fn print(
         return session.output.line(&created.token);
     }
     session.output.document(&access::new_token(schema, created, session.output.options.time))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_shortened_lifetime_is_reported() {
+        for (expires_ms, seconds, expected) in [
+            (None, None, None),
+            (Some(1005), Some(1), None),
+            (Some(1005), Some(2), Some(1005)),
+            (Some(1005), None, Some(1005)),
+        ] {
+            let token = wire::TokenInfo { created_ms: 5, expires_ms, ..Default::default() };
+            assert_eq!(early_end_ms(&token, seconds.map(Duration::from_secs)), expected);
+        }
+    }
 }

@@ -97,8 +97,16 @@ struct Parent {
 }
 
 impl Parent {
-    /// Returns the parent of this command, unless the job has selected a cluster with its own variables.
-    fn of(environment: &Environment) -> Result<Option<Self>> {
+    /// Returns the parent of this command, unless an option selects the cluster.
+    fn of(options: &Global, environment: &Environment) -> Result<Option<Self>> {
+        if options.profile.is_some() || options.config.is_some() || !options.servers.is_empty() {
+            return Ok(None);
+        }
+        Self::inherited(environment)
+    }
+
+    /// Returns the parent of the job's commands, unless the job has selected a cluster with its own variables.
+    fn inherited(environment: &Environment) -> Result<Option<Self>> {
         let variables = selecting_variables(environment);
         let parent =
             environment.parse(Variable::Parent, |text| serde_json::from_str::<Self>(text))?;
@@ -107,7 +115,7 @@ impl Parent {
 
     /// Returns whether its `current` replaces that of a file, so that `profile use` does not redirect a running job.
     fn keeps_profile(&self, environment: &Environment, file: Option<&str>) -> bool {
-        self.config.as_deref() == file && selecting_variables(environment) == [None, None]
+        self.config.as_deref() == file && environment.get(Variable::Profile).is_none()
     }
 }
 
@@ -116,13 +124,32 @@ fn selecting_variables(environment: &Environment) -> [Option<String>; 2] {
         .map(|name| Some(environment.get(name)?.to_string_lossy().into_owned()))
 }
 
-/// Returns a warning if this command is part of a job whose commands do not use the profile that `file` selects.
+/// Returns the profile that a command with these options uses, if `file` selects `current`.
+pub(crate) fn profile_in_use(
+    options: &Global,
+    environment: &Environment,
+    file: &Path,
+    current: Option<String>,
+) -> Result<Option<String>> {
+    let file = std::path::absolute(file).ok().map(|file| file.to_string_lossy().into_owned());
+    let parent = Parent::of(options, environment)?
+        .filter(|it| it.keeps_profile(environment, file.as_deref()));
+    Ok(named_profile(options, environment)?.or(parent.map_or(current, |it| it.current)))
+}
+
+/// Returns a warning if later commands in this environment do not use the profile that `file` selects.
 pub(crate) fn kept_profile_warning(
     environment: &Environment,
     file: &Path,
     selected: &str,
 ) -> Option<String> {
-    let parent = Parent::of(environment).ok()??;
+    if let Some(name) = environment.get(Variable::Profile).filter(|name| *name != selected) {
+        return Some(format!(
+            "PRKDB_PROFILE={} overrides the selected profile; unset it to use '{selected}'",
+            name.display()
+        ));
+    }
+    let parent = Parent::inherited(environment).ok()??;
     let is_kept = parent.keeps_profile(environment, Some(&file.to_string_lossy()));
     (is_kept && parent.current.as_deref() != Some(selected)).then(|| {
         format!(
@@ -194,9 +221,7 @@ pub(crate) fn resolve(
     files: &Files,
 ) -> Result<Settings> {
     let profile = named_profile(options, environment)?;
-    let selects_cluster =
-        options.profile.is_some() || options.config.is_some() || !options.servers.is_empty();
-    let parent = if selects_cluster { None } else { Parent::of(environment)? };
+    let parent = Parent::of(options, environment)?;
     let path = files.path.as_ref().map(|path| path.to_string_lossy().into_owned());
     let current = match &parent {
         Some(parent) if parent.keeps_profile(environment, path.as_deref()) => {

@@ -150,6 +150,7 @@ impl Source {
             kind: job.kind,
             zone: job.zone,
             zoneless_line: None,
+            ttl_warning: None,
             sender,
             skipped: Arc::clone(&skipped),
             doubts: Arc::clone(&doubts),
@@ -208,6 +209,8 @@ struct Ahead {
     zone: InputZone,
     /// The first line with a timestamp without a zone.
     zoneless_line: Option<u64>,
+    /// The warning about the first record that overrides `--ttl`.
+    ttl_warning: Option<String>,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
     doubts: Arc<Mutex<Vec<String>>>,
@@ -250,6 +253,7 @@ impl Ahead {
             let mut doubts = self.reader.doubts(matches!(ended, Ended::Input));
             doubts
                 .extend(self.zoneless_line.and_then(|it| self.zone.warning(&format!("line {it}"))));
+            doubts.extend(self.ttl_warning.clone());
             let new = doubts.iter().filter(|doubt| !known.contains(*doubt));
             self.doubts.lock().unwrap_or_else(PoisonError::into_inner).extend(new.cloned());
             known = doubts;
@@ -264,6 +268,19 @@ impl Ahead {
                 }
                 _ => return,
             }
+        }
+    }
+
+    fn check_ttl(&mut self, record: &Record, start: InputPosition) {
+        if self.ttl_warning.is_none() && self.shape.is_ttl_overridden(record) {
+            let remedy = match self.kind {
+                Kind::Puts { .. } => "jq -c 'del(.ttl_ms)' removes it",
+                Kind::Events { .. } => "it is in a header of the record",
+            };
+            let line = start.line + 1;
+            self.ttl_warning = Some(format!(
+                "line {line} has its own time to live, which overrides --ttl; {remedy}"
+            ));
         }
     }
 
@@ -287,6 +304,7 @@ impl Ahead {
                 Ok(Some(mut item)) => {
                     if let Ok(record) = &mut item.content {
                         bytes += record.payload();
+                        self.check_ttl(record, item.start);
                         if let Err(why) = complete(record, self.kind, &self.shape) {
                             item.content = Err(why.to_owned());
                         } else if let Err(why) = self.apply_zone(record, item.start) {

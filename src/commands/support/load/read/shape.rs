@@ -1,7 +1,7 @@
 //! Applies the options that concern every record.
 
 use prkdb_documents::envelope::ttl_header;
-use prkdb_types::headers::Ttl;
+use prkdb_types::headers::{TTL_MS, Ttl};
 
 use super::{Header, Record};
 
@@ -27,6 +27,13 @@ pub struct Shape {
 }
 
 impl Shape {
+    /// Returns whether a record has its own time to live, which takes precedence over the option.
+    pub fn is_ttl_overridden(&self, record: &Record) -> bool {
+        self.ttl.is_some()
+            && record.value.is_some()
+            && record.headers.iter().any(|(name, _)| name == TTL_MS)
+    }
+
     /// Makes a record the one to store.
     ///
     /// # Errors
