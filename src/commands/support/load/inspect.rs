@@ -91,10 +91,10 @@ impl Judge<'_> {
     pub(super) fn records(&self, begin: &[u8]) -> Result<Inspected> {
         let Self { name, job, .. } = *self;
         let text = begin.strip_prefix(BOM).unwrap_or(begin);
-        self.refuse_plain_output(text)?;
+        let own_table = self.own_table(text)?;
         let (layout, is_dump) = (JsonLayout::of(begin), is_dump(text));
         let is_indented = is_dump && layout == Some(JsonLayout::Object);
-        let (mut parsing, mut warnings) = (job.parsing.clone(), Vec::new());
+        let (mut parsing, mut warnings) = (job.parsing.clone(), Vec::from_iter(own_table));
         let is_event = matches!(job.kind, Kind::Events { .. });
         match &mut parsing {
             Parsing::Table(options) => match layout {
@@ -130,13 +130,14 @@ impl Judge<'_> {
         Ok(Inspected { parsing, is_indented, warnings })
     }
 
-    /// Refuses the table that a command prints by default, whose header and rows would be stored as data.
-    fn refuse_plain_output(&self, text: &[u8]) -> Result {
+    /// Refuses the table that a command prints, whose header and rows would be stored as data. Only warns if the header
+    /// may as well be from another program.
+    fn own_table(&self, text: &[u8]) -> Result<Option<Warning>> {
         let job = self.job;
         let reads_header = matches!(&job.parsing, Parsing::Table(options)
             if job.input.header_row || options.columns().any(ColumnName::is_name));
         if job.is_format_named || reads_header {
-            return Ok(());
+            return Ok(None);
         }
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii_end();
         let readers = [
@@ -144,9 +145,20 @@ impl Judge<'_> {
             ("watch", CHANGES, CHANGES_SHOWN),
             ("consume", RECORDS, RECORDS_SHOWN),
         ];
+        let separator = b"\t,".iter().copied().find(|byte| line.contains(byte)).unwrap_or(b' ');
+        let fields = || line.split(|byte| *byte == separator).filter(|field| !field.is_empty());
+        let is_plain = separator == b'\t';
+        // CSV and TSV have their own detection of headers, and can be loaded correctly.
+        let stores_header =
+            matches!(job.parsing, Parsing::Delimited { .. }) && !job.input.header_row;
+        let mut warning = None;
         for (reader, listing, shown) in readers {
-            let names = listing.columns.iter().take(shown).map(|column| column.name.as_bytes());
-            if line.split(|byte| *byte == b'\t').eq(names) {
+            let names = || listing.columns.iter().map(|column| column.name.as_bytes());
+            let is_default = fields().eq(names().take(shown));
+            let is_stored = stores_header
+                && fields().count() > 1
+                && fields().all(|field| names().any(|name| name == field));
+            if is_default && is_plain || is_stored && (is_default || is_plain) {
                 let message = format!(
                     "{}: it is the table that {reader} prints, which cannot be loaded again",
                     self.name
@@ -156,8 +168,14 @@ impl Judge<'_> {
                     format!("prkdb {reader} ... -o ndjson | prkdb {loader} ... --format jsonl");
                 return Err(Failure::usage(message).hint(hint).into());
             }
+            if is_stored {
+                warning = Some(Warning::new(
+                    "the first line looks like the header of a table, and is stored as data",
+                    "copy the output of prkdb with -o ndjson and --format jsonl",
+                ));
+            }
         }
-        Ok(())
+        Ok(warning)
     }
 
     /// Inspects lines whose format was not given.
