@@ -241,7 +241,7 @@ impl Args {
         let Some(text) = &self.timestamp else { return Ok(None) };
         let time = self.times().read(text.as_bytes())?;
         let zone = InputZone::of(&session.settings);
-        if let Some(warning) = zone.warning("--timestamp").filter(|_| time.lacks_zone) {
+        if let Some(warning) = zone.warning(time, "--timestamp") {
             session.stderr.warning(&warning);
         }
         zone.ms(time).map(Some)

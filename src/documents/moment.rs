@@ -5,7 +5,10 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Days, FixedOffset, Local, NaiveDateTime, NaiveTime, TimeZone as _, Utc};
+use chrono::{
+    DateTime, Days, FixedOffset, Local, MappedLocalTime, NaiveDateTime, NaiveTime, TimeZone as _,
+    Utc,
+};
 
 use super::{
     timestamp::{civil, digits, zoned},
@@ -50,11 +53,17 @@ impl Zone {
         })
     }
 
-    /// Returns a time of this zone in milliseconds since 1970; `None` if the zone has no such time.
+    /// Returns whether a time occurs twice in this zone, because the clocks are set back.
+    pub fn is_ambiguous(self, time: NaiveDateTime) -> bool {
+        self == Self::Local && local_instants(time).count() > 1
+    }
+
+    /// Returns a time of this zone in milliseconds since 1970; `None` if the zone has no such time. An ambiguous time means
+    /// its second occurrence.
     pub fn ms(self, time: NaiveDateTime) -> Option<i64> {
         match self {
             Self::Utc => Some(time.and_utc().timestamp_millis()),
-            Self::Local => Some(Local.from_local_datetime(&time).earliest()?.timestamp_millis()),
+            Self::Local => local_instants(time).max(),
             Self::Fixed(offset) => {
                 Some(offset.from_local_datetime(&time).earliest()?.timestamp_millis())
             }
@@ -62,7 +71,29 @@ impl Zone {
     }
 }
 
+/// Returns the instants that a local time can mean, in any order.
+fn local_instants(time: NaiveDateTime) -> impl Iterator<Item = i64> {
+    let instants = match Local.from_local_datetime(&time) {
+        MappedLocalTime::Single(only) => [Some(only), None],
+        // The library includes the first second after the repeated hour.
+        MappedLocalTime::Ambiguous(one, other) => [one, other].map(|instant| {
+            Some(instant).filter(|it| it.with_timezone(&Local).naive_local() == time)
+        }),
+        MappedLocalTime::None => [None, None],
+    };
+    instants.into_iter().flatten().map(|instant| instant.timestamp_millis())
+}
+
 impl Moment {
+    /// Returns whether the time has no zone of its own, and occurs twice in `zone`.
+    pub fn is_ambiguous(self, now_ms: i64, zone: Zone) -> bool {
+        matches!(self, Self::Civil(_) | Self::Day(..))
+            && self
+                .ms(now_ms, zone)
+                .and_then(|ms| zone.now(ms))
+                .is_some_and(|time| zone.is_ambiguous(time))
+    }
+
     /// Parses a time; `None` if it has no known form.
     pub fn parse(text: &str) -> Option<Parsed<Self>> {
         match text.strip_prefix('-') {

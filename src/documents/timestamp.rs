@@ -5,6 +5,8 @@ use chrono::{
     format::{Item, Parsed, StrftimeItems, parse},
 };
 
+const UTC_NAMES: [&str; 3] = ["UTC", "GMT", "Z"];
+
 /// A timestamp that was parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamp {
@@ -126,8 +128,7 @@ fn formatted(text: &str, format: &str) -> Option<Timestamp> {
     if format.contains("%Z") {
         // Names of zones are ambiguous.
         let named = |zone| format.replace("%Z", zone);
-        let time =
-            ["UTC", "GMT", "Z"].into_iter().find_map(|zone| formatted(text, &named(zone)))?;
+        let time = UTC_NAMES.into_iter().find_map(|zone| formatted(text, &named(zone)))?;
         return Some(Timestamp::exact(time.ms));
     }
     let mut parsed = Parsed::new();
@@ -138,7 +139,9 @@ fn formatted(text: &str, format: &str) -> Option<Timestamp> {
             parsed.set_hour(0).ok()?;
         }
     }
-    let lacks_zone = parsed.offset().is_none() && parsed.timestamp().is_none();
+    // Only the text shows where a word begins, as in `%TZ`.
+    let names_utc = text.split(|c: char| !c.is_alphabetic()).any(|word| UTC_NAMES.contains(&word));
+    let lacks_zone = !names_utc && parsed.offset().is_none() && parsed.timestamp().is_none();
     if parsed.offset().is_none() {
         parsed.set_offset(0).ok()?;
     }

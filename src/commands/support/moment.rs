@@ -33,12 +33,23 @@ pub(crate) fn zone_of(session: &Session) -> Zone {
 /// # Errors
 /// 2 if the zone has no such time.
 pub(crate) fn understood(moment: Moment, session: &Session, flag: &str, zone: Zone) -> Result<i64> {
-    let ms = moment.ms(session.options.clock.now_ms(), zone);
+    let now_ms = session.options.clock.now_ms();
+    if moment.is_ambiguous(now_ms, zone) {
+        session.stderr.warning(&ambiguity_warning(flag));
+    }
+    let ms = moment.ms(now_ms, zone);
     let ms =
         ms.ok_or_else(|| Failure::usage(format!("{flag}: there is no such time in that zone")))?;
     let shown = Cell::Time(ms).text(UnitStyle::Raw, session.output.options.time);
     session.stderr.notice(&format!("{flag} {shown}"));
     Ok(ms)
+}
+
+/// Returns the warning for a local time at `place` that occurs twice.
+pub(crate) fn ambiguity_warning(place: impl std::fmt::Display) -> String {
+    format!(
+        "{place} has a time that occurs twice in the local zone, and is read as the second occurrence: add its offset"
+    )
 }
 
 /// Returns a time as the command prints times.

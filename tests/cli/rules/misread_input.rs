@@ -128,3 +128,29 @@ fn summary_of_a_load_reports_deletions() {
         assert_eq!(node.documents(line)[0]["deletions"], 1, "{line}");
     }
 }
+
+#[test]
+fn local_zone_yields_to_a_stated_zone_and_warns_of_an_ambiguous_time() {
+    let node = Node::start();
+    node.done("collection create t --partitions 1 --no-index");
+    for (time, format, utc, is_ambiguous) in [
+        ("02:30:00", "%FT%T", "01:30:00", true),
+        ("03:00:00", "%FT%T", "02:00:00", false),
+        ("02:30:00Z", "%FT%TZ", "02:30:00", false),
+        ("12:00:00(UTC)", "%FT%T(UTC)", "12:00:00", false),
+    ] {
+        node.write("f.csv", format!("at,v\n2024-10-27T{time},a\n"));
+        let line = format!(
+            "produce t f.csv --time local --timestamp-column at --timestamp-format {format}"
+        );
+        let loaded = said(node.prepare(&line).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3"));
+        assert_eq!(
+            loaded.stderr.contains("occurs twice"),
+            is_ambiguous,
+            "{time}: {}",
+            loaded.stderr
+        );
+        let stored = node.done("consume t --exit-at-end --columns timestamp");
+        assert!(stored.lines().last().unwrap().contains(utc), "{time}: {stored}");
+    }
+}

@@ -3,7 +3,11 @@
 use chrono::{DateTime, Local, TimeZone as _};
 use prkdb_documents::timestamp::Timestamp;
 
-use crate::support::{moment::Zone, output::TimeStyle, settings::Settings};
+use crate::support::{
+    moment::{Zone, ambiguity_warning},
+    output::TimeStyle,
+    settings::Settings,
+};
 
 /// How a timestamp without a zone is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,11 +37,17 @@ impl InputZone {
         }
     }
 
-    /// Returns the warning for the first timestamp without a zone, which is at `place`.
-    pub(crate) fn warning(self, place: &str) -> Option<String> {
-        (self == Self::UtcWithWarning).then(|| {
-            format!("{place} has a time without a zone, which is read as UTC despite PRKDB_TIME: pass --time local or --time utc")
-        })
+    /// Returns a warning if the timestamp at `place` may mean another time.
+    pub(crate) fn warning(self, time: Timestamp, place: impl std::fmt::Display) -> Option<String> {
+        let civil =
+            DateTime::from_timestamp_millis(time.ms).filter(|_| time.lacks_zone)?.naive_utc();
+        match self {
+            Self::Utc => None,
+            Self::UtcWithWarning => Some(format!(
+                "{place} has a time without a zone, which is read as UTC despite PRKDB_TIME: pass --time local or --time utc"
+            )),
+            Self::Local => Zone::Local.is_ambiguous(civil).then(|| ambiguity_warning(place)),
+        }
     }
 
     /// Identifies the zone for a checkpoint, by its offsets in January and July of one year; `None` for UTC.

@@ -149,7 +149,7 @@ impl Source {
             shape: job.shape.clone(),
             kind: job.kind,
             zone: job.zone,
-            zoneless_line: None,
+            zone_warning: None,
             ttl_warning: None,
             sender,
             skipped: Arc::clone(&skipped),
@@ -207,8 +207,8 @@ struct Ahead {
     shape: Shape,
     kind: Kind,
     zone: InputZone,
-    /// The first line with a timestamp without a zone.
-    zoneless_line: Option<u64>,
+    /// The warning about the first timestamp that may mean another time.
+    zone_warning: Option<String>,
     /// The warning about the first record that overrides `--ttl`.
     ttl_warning: Option<String>,
     sender: mpsc::Sender<Chunk>,
@@ -251,8 +251,7 @@ impl Ahead {
         loop {
             let (chunk, ended) = self.chunk();
             let mut doubts = self.reader.doubts(matches!(ended, Ended::Input));
-            doubts
-                .extend(self.zoneless_line.and_then(|it| self.zone.warning(&format!("line {it}"))));
+            doubts.extend(self.zone_warning.clone());
             doubts.extend(self.ttl_warning.clone());
             let new = doubts.iter().filter(|doubt| !known.contains(*doubt));
             self.doubts.lock().unwrap_or_else(PoisonError::into_inner).extend(new.cloned());
@@ -290,8 +289,12 @@ impl Ahead {
         start: InputPosition,
     ) -> std::result::Result<(), String> {
         if let (Some(ms), true) = (record.timestamp_ms, record.lacks_zone) {
-            self.zoneless_line.get_or_insert(start.line + 1);
-            record.timestamp_ms = Some(self.zone.ms(Timestamp { ms, lacks_zone: true })?);
+            let time = Timestamp { ms, lacks_zone: true };
+            if self.zone_warning.is_none() {
+                self.zone_warning =
+                    self.zone.warning(time, format_args!("line {}", start.line + 1));
+            }
+            record.timestamp_ms = Some(self.zone.ms(time)?);
         }
         Ok(())
     }
