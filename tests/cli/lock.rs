@@ -299,3 +299,18 @@ fn job_keeps_its_profile_if_the_server_is_in_a_variable() {
     assert!(job.stderr.contains("PRKDB_PROFILE=a overrides"), "{}", job.stderr);
     assert_eq!(node.done("get k"), "v\n");
 }
+
+// A suspended job used to ignore stop requests, and kept its lock.
+#[test]
+fn suspended_job_is_reported_and_can_be_stopped() {
+    let node = Node::start();
+    let script = "sleep 1000 & kill -STOP $!; until grep -q ') T' /proc/$!/stat; do sleep 0.05; done; exit 3";
+    assert_eq!(node.run_script("lock l -- sh -c", script).code, 3);
+    let script = r#"exec "$0" lock inner -- sh -c 'read x < /dev/tty' < /dev/null"#;
+    let args = ["lock", "l", "--", "/bin/sh", "-c", script, env!("CARGO_BIN_EXE_prkdb")];
+    let mut session = start_with(node.home.dir.path(), &node.address, "xterm", &args);
+    session.exp_string("the command is suspended").unwrap();
+    session.send_control('c').unwrap();
+    end(session);
+    assert_eq!(node.run("get l").code, 3);
+}

@@ -36,11 +36,11 @@ pub(super) struct Channel<Out, In> {
 
 impl<Out: Serialize, In: DeserializeOwned + Send + 'static> Channel<Out, In> {
     /// Starts a helper in a new process group. `caller_group` is the group that gets the terminal back after the job.
-    pub(super) fn to_helper(role: &str, caller_group: Pid) -> io::Result<(Child, Self)> {
+    pub(super) fn to_helper(role: &str, caller_group: Option<Pid>) -> io::Result<(Child, Self)> {
         let (own, other) = UnixStream::pair()?;
         let channel = Self::new(own)?;
         let mut helper = Command::new(std::env::current_exe()?);
-        helper.args([role, &caller_group.as_raw_nonzero().to_string()]);
+        helper.args([role, &Pid::as_raw(caller_group).to_string()]);
         Ok((helper.process_group(0).stdin(OwnedFd::from(other)).spawn()?, channel))
     }
 

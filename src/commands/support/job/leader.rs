@@ -26,10 +26,12 @@ pub(super) enum Notice {
     /// From now on, signals to the group do not end the leader.
     Ready,
     Signal(i32),
+    /// The kernel has suspended the group for using the terminal from the background.
+    Suspended,
 }
 
 /// Runs until the supervisor exits or closes the channel.
-pub(super) async fn run(caller_group: Pid) -> io::Result<()> {
+pub(super) async fn run(caller_group: Option<Pid>) -> io::Result<()> {
     let stops = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
     let mut signals = Received::of(USER_SIGNALS.into_iter().chain(stops))?;
     let mut supervisor = Channel::<Notice, ()>::to_parent()?;
@@ -44,9 +46,12 @@ pub(super) async fn run(caller_group: Pid) -> io::Result<()> {
             kill_current_process_group(Signal::CONT)?;
         } else if USER_SIGNALS.contains(&signal) {
             supervisor.send(&Notice::Signal(signal.as_raw()));
+        } else {
+            supervisor.send(&Notice::Suspended);
         }
     }
-    if let Ok(terminal) = File::open("/dev/tty")
+    if let Some(caller_group) = caller_group
+        && let Ok(terminal) = File::open("/dev/tty")
         && tcgetpgrp(&terminal) == Ok(getpgrp())
     {
         // This fails if the caller's group is gone; the shell then takes the terminal.

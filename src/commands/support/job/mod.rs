@@ -17,7 +17,7 @@ mod tree;
 use std::{
     collections::BTreeSet,
     ffi::OsString,
-    fs::File,
+    fs::{self, File},
     io::{self, IsTerminal as _},
     os::{
         fd::{AsFd as _, BorrowedFd},
@@ -72,6 +72,8 @@ enum Report {
     Started(i32),
     /// The job has begun to stop. These are the sessions of its daemons.
     Stopping(BTreeSet<i32>),
+    /// The job was suspended, because it has used the terminal from the background.
+    Suspended,
     Event(Event),
 }
 
@@ -101,11 +103,12 @@ impl Job {
     /// # Errors
     /// Exit 13.
     pub(crate) async fn start(stderr: Stderr) -> Result<Self> {
+        check_proc()?;
         let starting = async {
             // A shell may have started them before it executed this program, as for `> >(tee log)`.
             let mut unrelated = tree::own_children();
             set_child_subreaper(Some(getpid()))?;
-            let (supervisor, mut channel) = Channel::to_helper(supervisor::ARGUMENT, getpgrp())?;
+            let (supervisor, mut channel) = Channel::to_helper(supervisor::ARGUMENT, own_group())?;
             let Some((Report::Ready(leader), _)) = channel.receive().await else {
                 return Err(io::Error::other("it has exited"));
             };
@@ -133,6 +136,10 @@ impl Job {
         while let Some((report, _)) = self.channel.receive().await {
             match report {
                 Report::Ready(_) => {}
+                Report::Suspended => self.stderr.warning(
+                    "the command is suspended, because it cannot use the terminal under --exec, in the background, or with \
+                     redirected input or piped output; stop it with SIGTERM, and run it without a prompt",
+                ),
                 Report::Started(command) => self.tree.command = Some(command),
                 Report::Stopping(daemons) => self.tree.daemons = Some(daemons),
                 Report::Event(event) => return Ok(event),
@@ -146,7 +153,10 @@ impl Job {
     pub(crate) fn take_terminal(&self) {
         let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
         let is_piped = stdout.and_then(|it| it.metadata()).is_ok_and(|it| it.file_type().is_fifo());
-        if io::stdin().is_terminal() && !is_piped && tcgetpgrp(io::stdin()) == Ok(getpgrp()) {
+        if io::stdin().is_terminal()
+            && !is_piped
+            && own_group().is_some_and(|group| tcgetpgrp(io::stdin()) == Ok(group))
+        {
             // Without the terminal, the command can still do everything but read from it.
             let _failed = tcsetpgrp(io::stdin(), self.group);
         }
@@ -213,6 +223,28 @@ impl Job {
     }
 }
 
+/// Refuses the `/proc` of another PID namespace, whose IDs would select the wrong processes.
+fn check_proc() -> Result {
+    if fs::read_link("/proc/self")
+        .is_ok_and(|id| id.as_os_str() != std::process::id().to_string().as_str())
+    {
+        let message =
+            "cannot supervise the command, because /proc belongs to another PID namespace";
+        return Err(Failure::of(ErrorCode::Io, message)
+            .hint("mount /proc, as unshare --mount-proc does")
+            .into());
+    }
+    Ok(())
+}
+
+/// Returns the group of this process; `None` if it is outside of the PID namespace, which `getpgrp` cannot represent.
+fn own_group() -> Option<Pid> {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let is_outside =
+        status.lines().any(|line| line.starts_with("NSpgid:") && line.ends_with("\t0"));
+    (!is_outside).then(getpgrp)
+}
+
 /// Returns the time of the monotonic clock that all processes share.
 fn system_time() -> Duration {
     clock_gettime(ClockId::Monotonic).try_into().unwrap_or_default()
@@ -224,7 +256,7 @@ pub(crate) fn run_helper(args: &[OsString]) -> Option<u8> {
     if role != supervisor::ARGUMENT && role != leader::ARGUMENT {
         return None;
     }
-    let caller_group = Pid::from_raw(caller_group.to_str()?.parse().ok().filter(|id| *id > 0)?)?;
+    let caller_group = Pid::from_raw(caller_group.to_str()?.parse().ok().filter(|id| *id >= 0)?);
     let runtime = super::runtime::runtime().ok()?;
     let ended = if role == supervisor::ARGUMENT {
         runtime.block_on(supervisor::run(caller_group))

@@ -36,7 +36,7 @@ struct Supervisor {
 }
 
 /// Supervises a job until the parent releases it, or the job is killed.
-pub(super) async fn run(caller_group: Pid) -> io::Result<()> {
+pub(super) async fn run(caller_group: Option<Pid>) -> io::Result<()> {
     let parent = Channel::to_parent()?;
     set_child_subreaper(Some(getpid()))?;
     let signals = Received::from_user()?;
@@ -90,8 +90,9 @@ impl Supervisor {
                 },
                 notice = async { self.leader.as_mut()?.receive().await }, if has_leader => match notice {
                     Some((Notice::Signal(number), _)) => if let Some(signal) = Signal::from_named_raw(number) {
-                        self.tree.list().signal(signal, Some(self.group));
+                        self.signal_tree(signal, Some(self.group));
                     },
+                    Some((Notice::Suspended, _)) => self.parent.send(&Report::Suspended),
                     Some((Notice::Ready, _)) => {}
                     None => self.leader = None,
                 },
@@ -127,11 +128,24 @@ impl Supervisor {
         if self.leader.is_some() {
             // The processes outside of the group get the signal when the leader reports it.
             let _is_empty = kill_process_group(self.group, signal);
+            if is_stop_request(signal) {
+                // The leader may be suspended too.
+                let _is_empty = kill_process_group(self.group, Signal::CONT);
+            }
         } else {
-            self.tree.list().signal(signal, None);
+            self.signal_tree(signal, None);
         }
         // The command may have succeeded just before this request.
         self.reap();
+    }
+
+    /// Signals the job's processes. A stop request also resumes them, because a suspended process does not handle signals.
+    fn signal_tree(&self, signal: Signal, except_group: Option<Pid>) {
+        let processes = self.tree.list();
+        processes.signal(signal, except_group);
+        if is_stop_request(signal) {
+            processes.signal(Signal::CONT, None);
+        }
     }
 
     fn begin_stopping(&mut self) {
