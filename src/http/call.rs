@@ -29,6 +29,8 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     pub(super) ticket: Arc<Ticket>,
     pub(super) connected: Arc<Connected>,
+    /// The pattern of the route.
+    pub(super) path: &'static str,
     /// The collection or the group in the path.
     pub(super) name: String,
     /// The key in the path.

@@ -1,4 +1,5 @@
-//! The `next` of a list of keys or names. It has a prefix and a checksum, so that a key is not mistaken for it.
+//! The `next` of a list of keys or names. It has a prefix and a checksum, so that neither a key nor the cursor of another
+//! list is mistaken for it.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use prkdb_node::catalog::supports_level;
@@ -24,7 +25,7 @@ impl Cursor {
         let Some(text) = call.query.bytes("after").filter(|text| !text.is_empty()) else {
             return Ok(None);
         };
-        if let Some(last) = decode(&text) {
+        if let Some(last) = decode(&list(call), &text) {
             return Ok(Some(Self { last, must_exist: false }));
         }
         let last = call.query.base64("after").ok().flatten().filter(|last| !last.is_empty());
@@ -36,27 +37,36 @@ impl Cursor {
 /// Returns the `next` of a list whose last row has this key or name.
 pub(super) fn next(call: &Call, last: &[u8]) -> String {
     if supports_level(&call.api.node, LEVEL_OF_CHECKSUMS) {
-        encode(last)
+        encode(&list(call), last)
     } else {
         BASE64_URL_SAFE_NO_PAD.encode(last)
     }
 }
 
 pub(super) fn refusal() -> Error {
-    invalid("the parameter 'after' is not the 'next' of an earlier page, or is from version 0.1.6 and its row was deleted")
+    invalid("the parameter 'after' is not the 'next' of an earlier page of this list, or is from version 0.1.6 and its row was deleted")
         .hint("pass 'next' unchanged, or start the list again; only a list of keys can start at ?from=KEY")
         .into()
 }
 
-fn encode(last: &[u8]) -> String {
-    let bytes = [last, &crc32c(last).to_be_bytes()].concat();
+/// Identifies the list that a request reads. The names of collections are not case-sensitive.
+fn list(call: &Call) -> String {
+    format!("{} {}\n", call.path, call.name.to_ascii_lowercase())
+}
+
+fn checksum_of(list: &str, last: &[u8]) -> [u8; 4] {
+    crc32c(&[list.as_bytes(), last].concat()).to_be_bytes()
+}
+
+fn encode(list: &str, last: &[u8]) -> String {
+    let bytes = [last, &checksum_of(list, last)].concat();
     format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
-fn decode(text: &[u8]) -> Option<Vec<u8>> {
+fn decode(list: &str, text: &[u8]) -> Option<Vec<u8>> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX.as_bytes())?).ok()?;
     let (last, checksum) = bytes.split_last_chunk()?;
-    (!last.is_empty() && crc32c(last) == u32::from_be_bytes(*checksum)).then(|| last.to_vec())
+    (!last.is_empty() && checksum_of(list, last) == *checksum).then(|| last.to_vec())
 }
 
 #[cfg(test)]
@@ -65,12 +75,12 @@ mod tests {
 
     #[test]
     fn cursor_is_refused_if_truncated_or_changed() {
-        let cursor = encode(b"user\xff0009").into_bytes();
-        assert_eq!(decode(&cursor).unwrap(), b"user\xff0009");
+        let cursor = encode("a", b"user\xff0009").into_bytes();
+        assert_eq!(decode("a", &cursor).unwrap(), b"user\xff0009");
         for index in 0..cursor.len() {
             let mut changed = cursor.clone();
             changed[index] ^= 1;
-            assert_eq!((decode(&cursor[..index]), decode(&changed)), (None, None));
+            assert_eq!((decode("a", &cursor[..index]), decode("a", &changed)), (None, None));
         }
     }
 }

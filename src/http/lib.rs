@@ -222,6 +222,7 @@ impl Api {
         let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
         let call = Call {
             api: Arc::clone(self),
+            path: route.path,
             has_int_strings: query.has_int_strings()?,
             name: query::text(query::decode(parts.first().map_or("", String::as_str))?)?,
             key: parts.get(1).map(|key| query::decode(key)).transpose()?,

@@ -83,6 +83,10 @@ fn list_continues_only_after_a_cursor() {
     assert_eq!(first_key(old_form).0, "user0002");
     cluster.ok(NOBODY, "delete user0001");
     assert_eq!(first_key(next.as_str().unwrap()).0, "user0002");
+    cluster.ok(NOBODY, "collection create other --partitions 1");
+    for list in ["collections/other/keys", "collections", "groups"] {
+        assert_eq!(cluster.api(0, &format!("{list}?after={}", next.as_str().unwrap()), &[]).0, 400);
+    }
     for list in ["collections/default/keys", "collections", "groups"] {
         for after in ["user0002", "null", "default", "c1.", "=", old_form] {
             assert_eq!(
