@@ -156,7 +156,7 @@ impl Call {
 
     /// Answers a read with a document.
     pub(super) fn found(&self, document: &impl Serialize) -> Result {
-        Ok(reply::bytes(JSON, self.api.limits.hold(self.encode(document))?))
+        Ok(reply::bytes(JSON, self.api.limits.hold(&self.ticket, self.encode(document))?))
     }
 
     /// Answers a change with a document. No limit refuses that, since the change is made.

@@ -69,7 +69,7 @@ pub(super) async fn get(call: Call) -> Result {
         keys::add_value(&mut document, &key, Some(&found), Some(TimeStyle::Utc));
         call.found(&document)?
     } else {
-        reply::bytes("application/octet-stream", call.api.limits.hold(found.value)?)
+        reply::bytes("application/octet-stream", call.api.limits.hold(&call.ticket, found.value)?)
     };
     if conditions.is_known(Some(found.version)) {
         *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -29,6 +29,7 @@ mod history;
 mod identity;
 mod keys;
 mod limits;
+mod memory;
 mod page;
 mod pool;
 mod query;
@@ -56,10 +57,7 @@ use prkdb_node::{
     security::{Caller, Credential, Origin, Users},
 };
 use prkdb_types::ErrorCode;
-use tokio::{
-    sync::OwnedSemaphorePermit,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -93,7 +91,7 @@ struct Admitted {
     ticket: Arc<Ticket>,
     metered: Option<Metered>,
     body: Bytes,
-    _permits: (Place, OwnedSemaphorePermit),
+    _permits: (Place, memory::Reservation),
 }
 
 /// Starts the API that a node serves at its HTTP port.
@@ -194,7 +192,8 @@ impl Api {
         if let Some(metered) = &metered {
             metered.take_turn(limits, &ticket, &self.stop).await?;
         }
-        let (body, memory) = limits.wait(&ticket, limits.read(&head.headers, body)).await??;
+        let (body, memory) =
+            limits.wait(&ticket, limits.read(&ticket, &head.headers, body)).await??;
         Ok(Admitted { caller, ticket, metered, body, _permits: (place, memory) })
     }
 

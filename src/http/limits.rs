@@ -23,6 +23,7 @@ use tokio::{
 
 use super::{
     Error, Result,
+    memory::{Exceeded, Memory, Reservation},
     pool::{Limit, Place, Pool, Ticket},
     reply::{TRY_AGAIN, invalid},
 };
@@ -42,6 +43,8 @@ const POLLS_MAX: usize = WAITING_CALLS_MAX - 32;
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(2);
 /// Pages that are being read, bodies of requests, and answers that clients have not read yet.
 const BYTES_MAX: usize = 256 << 20;
+/// The bodies and unread responses of one user. The rest of their half remains for other users.
+const OWNER_BYTES_MAX: usize = 96 << 20;
 /// Pages have half of the limit to themselves, so that a queue of reads does not keep out writes. Each takes up to
 /// 21 MiB: its rows, those that are on their way to it, and what the allocator has not given back yet.
 const PAGES_MAX: usize = 6;
@@ -58,13 +61,13 @@ pub(super) struct Limits {
     pub(super) polls: Arc<Pool>,
     pub(super) streams: Arc<Pool>,
     pages: Arc<Semaphore>,
-    bytes: Arc<Semaphore>,
+    bytes: Arc<Memory>,
 }
 
 /// An answer that counts against the limit until it is sent.
 struct Held {
     bytes: Bytes,
-    _room: OwnedSemaphorePermit,
+    _room: Reservation,
 }
 
 impl AsRef<[u8]> for Held {
@@ -75,6 +78,8 @@ impl AsRef<[u8]> for Held {
 
 impl Limits {
     pub(super) fn new(node: Arc<Node>) -> Self {
+        // The largest value must fit, also as Base64.
+        let owner_max = OWNER_BYTES_MAX.max(node.config().max_message / 2 * 3);
         let connections = |size, unit| Pool::new(size, unit, names::HTTP_CONNECTIONS);
         Self {
             node,
@@ -86,7 +91,7 @@ impl Limits {
             polls: connections(POLLS_MAX, "requests that wait for a record"),
             streams: Pool::new(STREAMS_MAX, "event streams", names::HTTP_STREAMS),
             pages: Arc::new(Semaphore::new(PAGES_MAX)),
-            bytes: Arc::new(Semaphore::new(BYTES_MAX / 2)),
+            bytes: Memory::new(BYTES_MAX / 2, owner_max),
         }
     }
 
@@ -117,10 +122,14 @@ impl Limits {
         Arc::clone(&self.pages).try_acquire_owned().ok()
     }
 
-    fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
-        let limit = Limit { size: BYTES_MAX, unit: "bytes", name: names::HTTP_BYTES };
-        let count = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Arc::clone(&self.bytes).try_acquire_many_owned(count).map_err(|_| self.refusal(limit))
+    fn reserve(&self, reservation: &mut Reservation, bytes: usize) -> Result<()> {
+        reservation.grow(bytes).map_err(|exceeded| {
+            let (size, unit) = match exceeded {
+                Exceeded::Owner(size) => (size, "bytes for one user"),
+                Exceeded::Total => (BYTES_MAX, "bytes"),
+            };
+            self.refusal(Limit { size, unit, name: names::HTTP_BYTES })
+        })
     }
 
     pub(super) fn refusal_of_ended(&self, limit: Limit) -> Error {
@@ -137,21 +146,24 @@ impl Limits {
     }
 
     /// Counts the answer to a read until the client has taken it.
-    pub(super) fn hold(&self, bytes: Bytes) -> Result<Bytes> {
+    pub(super) fn hold(&self, ticket: &Ticket, bytes: Bytes) -> Result<Bytes> {
         if bytes.len() < LARGE_ANSWER_BYTES {
             return Ok(bytes);
         }
-        Ok(Bytes::from_owner(Held { _room: self.room(bytes.len())?, bytes }))
+        let mut room = self.bytes.reservation(&ticket.owner);
+        self.reserve(&mut room, bytes.len())?;
+        Ok(Bytes::from_owner(Held { _room: room, bytes }))
     }
 
     /// Reads the body of a request.
     pub(super) async fn read(
         &self,
+        ticket: &Ticket,
         headers: &HeaderMap,
         body: &mut Incoming,
-    ) -> Result<(Bytes, OwnedSemaphorePermit)> {
+    ) -> Result<(Bytes, Reservation)> {
         let limit = self.node.config().max_message;
-        let (mut bytes, mut room) = (Vec::new(), self.room(0)?);
+        let (mut bytes, mut room) = (Vec::new(), self.bytes.reservation(&ticket.owner));
         let mut is_too_large = body.size_hint().lower() > limit as u64;
         // A client that is still sending would see a reset and not the refusal, so some of the surplus is read.
         let mut readable = if is_too_large && headers.contains_key(EXPECT) { 0 } else { 4 * limit };
@@ -164,7 +176,7 @@ impl Limits {
             readable = readable.saturating_sub(data.len());
             is_too_large |= bytes.len() + data.len() > limit;
             if !is_too_large {
-                room.merge(self.room(data.len())?);
+                self.reserve(&mut room, data.len())?;
                 bytes.extend_from_slice(&data);
             }
         }

@@ -127,7 +127,8 @@ impl<'a> Page<'a> {
         }
         self.text.shrink_to_fit();
         let kind = if self.has_lines { NDJSON } else { JSON };
-        let response = reply::bytes(kind, self.call.api.limits.hold(self.text.into())?);
+        let response =
+            reply::bytes(kind, self.call.api.limits.hold(&self.call.ticket, self.text.into())?);
         let response =
             if self.has_lines { self.call.warnings.add_header(response) } else { response };
         Ok(positions.fold(response, |response, (_, header, position)| {

@@ -24,7 +24,7 @@ pub(super) struct Limit {
     pub(super) name: &'static str,
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Owner {
     User(String),
     /// A caller without credentials.
@@ -50,13 +50,13 @@ enum State {
 
 /// One request, which can have a place in several pools.
 pub(super) struct Ticket {
-    owner: Owner,
+    pub(super) owner: Owner,
     connection: HttpAdmission,
     state: Mutex<State>,
     ending: Notify,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
