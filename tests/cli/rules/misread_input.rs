@@ -59,7 +59,7 @@ const CASES: &[Case] = &[
     ("-", "KEY,VALUE,VERSION,PARTITION\na,1,0,0\n", "", 2, "", "-o ndjson"),
     ("-", "PARTITION  OFFSET  TIMESTAMP   KEY  VALUE\n", "", 2, "", "-o ndjson"),
     ("-", "KEY,VALUE\na,1\n", "", 0, "KEY=VALUE a=1", "-o ndjson"),
-    ("-", "KEY,VALUE\na,1\n", "--header-row", 0, "a=1", ""),
+    ("-", "KEY\tVALUE\na\t1\n", r"--separator \t --skip-lines 1", 0, "a=1", ""),
     ("f.txt", "a,1\r\nb,2\r", "", 0, "a=1 b=2", ""),
     ("f.csv", "1\t\"Lee, Ann\"\n2\t\"Bo, Li\"\n", "", 0, "1=Lee, Ann 2=Bo, Li", "split at"),
     ("f.tsv", "a\t1\nb\t2\tnote\n", "--value-column 2", 8, "a=1", "3 columns, expected 2"),

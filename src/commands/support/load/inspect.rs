@@ -149,8 +149,10 @@ impl Judge<'_> {
         let fields = || line.split(|byte| *byte == separator).filter(|field| !field.is_empty());
         let is_plain = separator == b'\t';
         // CSV and TSV have their own detection of headers, and can be loaded correctly.
-        let stores_header =
-            matches!(job.parsing, Parsing::Delimited { .. }) && !job.input.header_row;
+        let stores_header = matches!(job.parsing, Parsing::Delimited { .. })
+            && !job.input.header_row
+            && job.input.skip == 0
+            && job.input.skip_lines == 0;
         let mut warning = None;
         for (reader, listing, shown) in readers {
             let names = || listing.columns.iter().map(|column| column.name.as_bytes());
