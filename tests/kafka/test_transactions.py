@@ -43,6 +43,9 @@ def test_readers_skip_aborted_records_and_reach_the_end(node):
     assert node.prkdb("consumer describe g --no-headers --columns lag").split() == ["0"]
     everything = node.member("t", {"group.id": "all", "isolation.level": "read_uncommitted"})
     assert [message.value() for message in read(everything, 3)] == [b"kept", b"aborted", b"aborted too"]
+    # The group used to stay before the aborted records, and was out of range after their removal.
+    assert len(node.rows("consume t -g native --from earliest --exit-at-end")) == 1
+    assert node.prkdb("consumer describe native --no-headers --columns current").split() == ["3"]
     write(writer, "undecided")
     dumped = node.rows("wal dump --data-dir node1 --allow-live --shard 1")
     assert [row["detail"] for row in dumped if row["collection"] == "t"] == [None, "aborted", "aborted", "open"]

@@ -36,6 +36,8 @@ pub struct ConsumerBuilder {
     pub(super) commit_interval: Duration,
     pub(super) batch_records: Option<usize>,
     pub(super) is_manual: bool,
+    /// Offsets without records are committed without a call. Such a commit could overtake that of a transaction.
+    pub(super) commits_vacant: bool,
     pub(super) skips_trimmed: bool,
     pub(super) on_assigned: Option<OnPartitions>,
     pub(super) on_revoked: Option<OnPartitions>,
@@ -80,6 +82,7 @@ impl Consumer {
             commit_interval: COMMIT_INTERVAL,
             batch_records: None,
             is_manual: false,
+            commits_vacant: true,
             skips_trimmed: false,
             on_assigned: None,
             on_revoked: None,
@@ -123,6 +126,14 @@ impl ConsumerBuilder {
     /// Counts records as processed only when you call [`GroupConsumer::commit`] or [`GroupConsumer::mark_done`].
     /// Default: a record counts as processed when you ask for the next one.
     pub fn manual_commit(mut self) -> Self {
+        self.is_manual = true;
+        self.commits_vacant = false;
+        self
+    }
+
+    /// As [`Self::manual_commit`], for a program that does not commit batches in transactions. It is not part of the stable API.
+    #[doc(hidden)]
+    pub fn manual_commit_without_transactions(mut self) -> Self {
         self.is_manual = true;
         self
     }

@@ -152,6 +152,14 @@ impl Position {
         (self.next, self.returned) = (next, next);
     }
 
+    /// Marks the offsets up to the reader's cursor as processed, if all earlier records are. They have no readable records.
+    pub(super) fn pass_vacant(&mut self, cursor: u64) {
+        if self.phase == Phase::Reading && self.done == self.next && self.next < cursor {
+            self.advance(cursor);
+            self.mark_done();
+        }
+    }
+
     /// Records that the program has received a batch that a transaction can commit.
     pub(super) fn hold(&mut self, id: BatchId, from: u64, next: u64) {
         self.held.insert(id, Batch { from, next, pass: self.pass });
