@@ -90,7 +90,12 @@ async fn lost_majority(call: &Call) -> Failure {
     loop {
         sleep(CHECK_EVERY).await;
         let asked = ask_all(call).await.unwrap_or_default();
-        let lines = status::summary(&asked, &status::reasons(&asked));
+        let reasons = status::reasons(&asked);
+        // Sessions are stored in the metadata shard, so an outage of a data shard does not prevent a sign-in.
+        if !reasons.iter().any(|it| status::says_no_leader(it) && it.shard.unwrap_or(0) == 0) {
+            continue;
+        }
+        let lines = status::summary(&asked, &reasons);
         if let Some(cause) = lines.into_iter().find(|line| line.code == "no_quorum") {
             let failure =
                 Failure::of(ErrorCode::NoLeader, format!("create session: {}", cause.message));

@@ -151,14 +151,34 @@ impl Attempts {
     /// Returns whether a write was applied. If it was not, a row had changed, and the caller reads again.
     ///
     /// # Errors
-    /// Any other failure of the write, and the conflict after [`ATTEMPTS_MAX`] attempts.
+    /// Any other failure of the write, and [`ErrorCode::Overloaded`] after [`ATTEMPTS_MAX`] conflicts, because the
+    /// client has not set the condition, and can retry.
     pub(crate) fn is_applied(&mut self, written: Result<(), Failure>) -> Result<bool, Failure> {
         self.0 += 1;
         match written {
             Err(failure) if failure.code == ErrorCode::VersionMismatch && self.0 < ATTEMPTS_MAX => {
                 Ok(false)
             }
+            Err(failure) if failure.code == ErrorCode::VersionMismatch => {
+                let message =
+                    "too many requests are changing the same metadata; this change was not applied";
+                Err(Failure::new(ErrorCode::Overloaded, message).with_hint("retry the request"))
+            }
             written => written.map(|()| true),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_conflict_is_reported_as_overload() {
+        let mut attempts = Attempts::default();
+        let mut conflict =
+            || attempts.is_applied(Err(Failure::new(ErrorCode::VersionMismatch, "row")));
+        assert!((1..ATTEMPTS_MAX).all(|_| !conflict().unwrap()));
+        assert_eq!(conflict().unwrap_err().code, ErrorCode::Overloaded);
     }
 }

@@ -69,6 +69,8 @@ pub struct Security {
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
     marker: Arc<tokio::sync::Mutex<marker::Marker>>,
+    /// Changes of users that have had a conflict retry one at a time.
+    retry_turn: tokio::sync::Mutex<()>,
     rights_changed: watch::Sender<()>,
     /// Hashes passwords.
     pub passwords: Passwords,
@@ -95,6 +97,7 @@ impl Security {
             users: ArcSwap::default(),
             users_read: Mutex::default(),
             marker: Arc::default(),
+            retry_turn: tokio::sync::Mutex::default(),
             rights_changed: watch::Sender::default(),
             passwords: Passwords::default(),
             audit_log: audit::AuditLog::default(),

@@ -293,6 +293,7 @@ impl Users {
     ) -> Result<T, Failure> {
         Self::create_collection(node).await?;
         let mut attempts = Attempts::default();
+        let mut turn = None;
         loop {
             let users = Self::latest(node).await?;
             let before = users.by_name.get(name);
@@ -321,6 +322,11 @@ impl Users {
                 Self::refresh(node)?;
                 Box::pin(marker::update(node)).await;
                 return Ok(result);
+            }
+            if turn.is_none() {
+                // After the deadline, the write reports the timeout.
+                turn =
+                    tokio::time::timeout_at(deadline, node.security().retry_turn.lock()).await.ok();
             }
         }
     }
