@@ -68,7 +68,7 @@ pub struct Args {
     /// Like --dry-run, but exit with code 7 if the plan contains changes
     #[arg(long)]
     check: bool,
-    /// Confirm only the plan for which --dry-run has printed this code
+    /// Confirm the risky changes for which --dry-run printed this code; others are applied too
     ///
     /// The option is ignored with --yes, and if the plan does not need a confirmation.
     #[arg(long, value_name = "CODE")]
@@ -115,7 +115,12 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             Some(code) => session.confirmation.plan(&question, &code, args.confirm.as_deref())?,
             None => session.confirmation.routine(&question)?,
         }
-        carry_out(session, &client, &steps).await
+        let retry_hint = if args.confirm.is_some() {
+            "the remaining changes can have another code: run the command with --dry-run, and confirm that plan"
+        } else {
+            "run the command again to apply the remaining changes"
+        };
+        carry_out(session, &client, &steps, retry_hint).await
     })
 }
 
@@ -146,7 +151,7 @@ fn print(session: &mut Session, steps: &[Step]) -> Result {
     Ok(())
 }
 
-async fn carry_out(session: &Session, client: &Client, steps: &[Step]) -> Result {
+async fn carry_out(session: &Session, client: &Client, steps: &[Step], retry_hint: &str) -> Result {
     let mut done = 0;
     let mut ended = Ok(());
     for step in steps {
@@ -162,7 +167,7 @@ async fn carry_out(session: &Session, client: &Client, steps: &[Step]) -> Result
         };
         if let Err(error) = session.writing(sent).await {
             let failure = session::failure(&error).context(format!("apply {}", step.name));
-            ended = Err(failure.hint("run the command again to apply the remaining changes"));
+            ended = Err(failure.hint(retry_hint));
             break;
         }
         done += 1;

@@ -12,10 +12,11 @@ use prkdb_documents::{
     object::Object,
     reset::Document,
 };
+use prkdb_types::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Call, Result,
+    Call, Error, Result,
     identity::CollectionId,
     records::{Position, place},
     reply::invalid,
@@ -156,7 +157,13 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         destination,
         ..Default::default()
     };
-    let planned = call.client().plan_offset_reset(request).await?;
+    let planned = call.client().plan_offset_reset(request).await.map_err(|error| {
+        // With these targets, both codes mean that the group has no offsets. The node's hint is for the command line.
+        let is_new = matches!(error.code(), ErrorCode::GroupNotFound | ErrorCode::ResetRefused);
+        let error = Error::from(error);
+        let hint = "to start the group, commit the 'next' of records?from=latest, or run: prkdb reset-offset --allow-new";
+        if is_new { error.failure.hint(hint).into() } else { error }
+    })?;
     let document = Document::new(&group, &planned, true);
     let steps = planned.offsets.into_iter().map(|step| Step {
         collection: step.collection,

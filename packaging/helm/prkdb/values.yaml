@@ -57,7 +57,7 @@ fileSecrets: []
 # UTF-8 text of a file for `prkdb apply`, which runs after each installation and upgrade: --set-file apply=FILE.
 apply: ""
 # Confirms one plan that removes data or permissions, or cannot be undone. The log of the failed Job has the code, and so
-# does `prkdb apply --dry-run`.
+# does `prkdb apply --dry-run`. If the Job is interrupted, the remaining changes can need a new code.
 applyConfirm: ""
 # Confirms every such plan, including those of later upgrades with --reuse-values. Prefer applyConfirm.
 applyYes: false

@@ -168,7 +168,10 @@ impl Outages {
         let trimmed = source.trimmed();
         if trimmed > self.trimmed {
             let lost = trimmed - std::mem::replace(&mut self.trimmed, trimmed);
-            self.stderr.warning(&format!("{lost} records were removed before they were read"));
+            self.stderr.warning(&match lost {
+                1 => "1 record was removed before it was read".to_owned(),
+                _ => format!("{lost} records were removed before they were read"),
+            });
         }
     }
 }

@@ -4,17 +4,29 @@
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, OnceLock, PoisonError},
 };
 
 use anstyle::{AnsiColor, Style};
 use prkdb_documents::failure::Failure;
 
-use crate::support::{global::ColorChoice, output::one_line};
+use crate::support::{global::ColorChoice, output::one_line, settings::Selection};
 
 /// The number of warnings that are kept for [`take_warnings`].
 const KEPT_WARNINGS_MAX: usize = 32;
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+static SELECTION: OnceLock<Selection> = OnceLock::new();
+
+/// Makes the commands in all later warnings and hints select the same cluster as this command.
+pub(crate) fn repeat_in_commands(selection: Selection) {
+    SELECTION.get_or_init(|| selection);
+}
+
+/// Adds the options that select the cluster to the commands in a message.
+pub(crate) fn with_selection(message: &str) -> String {
+    SELECTION.get().map_or_else(|| message.to_owned(), |selection| selection.in_hint(message))
+}
 
 /// Returns the warnings since the last call, for a command that clears the screen.
 pub(crate) fn take_warnings() -> Vec<String> {
@@ -69,13 +81,13 @@ impl Stderr {
             kept.push(message.to_owned());
         }
         drop(kept);
-        self.line("warning:", AnsiColor::Yellow, &one_line(message));
+        self.line("warning:", AnsiColor::Yellow, &one_line(&with_selection(message)));
     }
 
     /// Prints a hint.
     pub fn hint(&self, message: &str) {
         if !self.is_quiet {
-            self.line("hint:", AnsiColor::Cyan, &one_line(message));
+            self.line("hint:", AnsiColor::Cyan, &one_line(&with_selection(message)));
         }
     }
 

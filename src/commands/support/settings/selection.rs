@@ -44,7 +44,7 @@ impl Selection {
 
     /// Adds the options to the commands in a hint whose author, such as a node, does not know them.
     pub(crate) fn in_hint(&self, hint: &str) -> String {
-        if self.options.is_empty() {
+        if self.options.is_empty() || !hint.contains("prkdb ") {
             return hint.to_owned();
         }
         let commands = crate::tree::cli();
@@ -55,11 +55,13 @@ impl Selection {
         let mut result = Vec::new();
         let mut words = hint.split(' ').peekable();
         // A pipeline or a hint about --server may mean another cluster, and quotes contain a user's text.
-        let mut is_verbatim = hint.contains(" | ") || hint.contains("--server");
+        let mut is_quoted = false;
+        let is_verbatim = hint.contains(" | ") || hint.contains("--server");
         while let Some(word) = words.next() {
             result.push(word);
-            is_verbatim |= word.contains('\'');
+            is_quoted ^= word.replace("'\\''", "").matches('\'').count() % 2 == 1;
             if !is_verbatim
+                && !is_quoted
                 && word.trim_start_matches('(') == "prkdb"
                 && words.peek().is_some_and(is_client_command)
             {
@@ -82,6 +84,8 @@ mod tests {
             "prkdb auth init, then: prkdb serve --cluster-key cluster.key",
             "prkdb -sX consumer wait 'my prkdb status group'",
             "prkdb -sX collection alter prkdb --movable",
+            "group 'g' has no offset; set one with: prkdb -sX reset-offset",
+            r"prkdb -sX consumer wait 'Ann'\''s prkdb status group'",
             "prkdb --profile=X drain 2",
             "prkdb profile create NAME --server ADDR",
             "prkdb scan ... | prkdb produce ...",
