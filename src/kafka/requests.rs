@@ -261,6 +261,8 @@ fn keeps_commits_open(key: ApiKey) -> bool {
 fn is_late(api: &Api, message: &Message, session: &Session) -> bool {
     let may_be_retried = match message {
         Message::Produce(request) => request.acks != 0,
+        // A late join would declare that the member reads nothing, so its partitions could move without a revocation.
+        Message::ConsumerGroupHeartbeat(request) => request.member_epoch == 0,
         Message::InitProducerId(_) | Message::TxnOffsetCommit(_) => true,
         _ => matches!(api.method, Method::KafkaAdmin),
     };

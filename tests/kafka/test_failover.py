@@ -1,7 +1,7 @@
 """An idempotent producer and a group in each client and protocol, while leaders are killed. PRKDB_KAFKA_KILLS sets how often.
 
 A worker produces 0, 1, 2, ... until a line arrives on stdin. It prints `acked N`, `failed WHY`, `sent COUNT`,
-`read PARTITION OFFSET N`, and `owner MEMBER takes|releases PARTITION`.
+`read PARTITION OFFSET N`, and `owner MEMBER takes|releases|loses PARTITION`.
 """
 
 import collections
@@ -20,6 +20,32 @@ WORKERS = {
     "franz-go": ["franz-worker"],
 }
 KILLS = int(os.environ.get("PRKDB_KAFKA_KILLS", "3"))
+
+
+def final_owners(lines: list[str], has_expired: bool) -> dict[str, str]:
+    """Checks that a partition has one owner at a time. Only an expired member may learn of its loss after the next owner began."""
+    owners: dict[str, str] = {}
+    displaced: set[tuple[str, str]] = set()
+    for member, change, partition in map(str.split, lines):
+        if (member, partition) in displaced:
+            assert has_expired and change == "loses", f"partition {partition} had two owners: {lines}"
+            displaced.remove((member, partition))
+        elif change == "takes":
+            if owners.get(partition, member) != member:
+                displaced.add((owners[partition], partition))
+            owners[partition] = member
+        elif owners.get(partition) == member:
+            del owners[partition]
+    assert not displaced, f"partitions have two owners: {lines}"
+    return owners
+
+
+def test_overlap_is_accepted_only_as_the_loss_of_an_expired_member() -> None:
+    overlap = ["a takes 0", "b takes 0"]
+    assert final_owners([*overlap, "a loses 0"], True) == {"0": "b"}
+    for rest, has_expired in [(["a loses 0"], False), (["a releases 0"], True), ([], True)]:
+        with pytest.raises(AssertionError, match="two owners"):
+            final_owners(overlap + rest, has_expired)
 
 
 class Worker:
@@ -59,12 +85,9 @@ class Worker:
         assert sorted((int(row["value"]), row["offset"]) for row in stored) == [(number, number // 3) for number in range(count)]
         later = self.lines["read"][settled_at:]
         assert not [line for line in later if line.split()[1] == "0"], "read from the beginning again"
-        owners = {}
-        for member, change, partition in map(str.split, self.lines["owner"]):
-            if change == "takes":
-                assert owners.setdefault(partition, member) == member, f"partition {partition} has two owners"
-            else:
-                owners.pop(partition, None)
+        log = [line for node in self.cluster.nodes.values() for line in node.log.read_text().splitlines()]
+        has_expired = any("session has expired" in line and self.name in line for line in log)
+        owners = final_owners(list(self.lines["owner"]), has_expired)
         assert len(owners) == 3 or self.name == "franz-go", "only that worker prints no owners"
         print(f"{self.name}: {count} records through {KILLS} kills, {len(later) - len(set(later))} read twice")
 

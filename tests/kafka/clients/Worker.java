@@ -44,6 +44,10 @@ class Worker {
                 partitions.forEach(one -> System.out.println(name + " takes " + one.partition()));
             }
 
+            public void onPartitionsLost(Collection<TopicPartition> partitions) {
+                partitions.forEach(one -> System.out.println(name + " loses " + one.partition()));
+            }
+
             public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
                 partitions.forEach(one -> System.out.println(name + " releases " + one.partition()));
             }

@@ -22,7 +22,7 @@ def consume(member):
     # With more frequent commits, many fail at once in a failover, and librdkafka reconnects after each of them.
     group = {"group.id": TOPIC, "group.protocol": PROTOCOL, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 2000}
     consumer = Consumer(CONFIG | group | ({"heartbeat.interval.ms": 500} if PROTOCOL == "classic" else {}))
-    consumer.subscribe([TOPIC], on_assign=tell("takes"), on_revoke=tell("releases"))
+    consumer.subscribe([TOPIC], on_assign=tell("takes"), on_revoke=tell("releases"), on_lost=tell("loses"))
     while True:
         one = consumer.poll()
         say(f"error {one.error()}" if one.error() else f"read {one.partition()} {one.offset()} {int(one.value())}")

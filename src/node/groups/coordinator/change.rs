@@ -65,8 +65,9 @@ pub(super) async fn change<T>(
             return beside_kafka_members(name, event);
         }
         let mut roster = Roster::clone(&group.roster);
-        for id in lock(&live.present).attendance.lapsed(Instant::now()) {
-            roster.leave(&id);
+        let lapsed = lock(&live.present).attendance.lapsed(Instant::now());
+        for id in &lapsed {
+            roster.leave(id);
         }
         let answer = event(&mut roster);
         // The event may have seen a newer catalogue.
@@ -88,6 +89,9 @@ pub(super) async fn change<T>(
                 continue;
             }
             assert!(version > group.version, "the versions of a row rise");
+            for member in lapsed.iter().filter(|id| group.roster.members.contains_key(*id)) {
+                tracing::info!(group = name, member, "removed a member whose session has expired");
+            }
         }
         lock(&live.present).known =
             Some(Known { version, catalog, balanced: Arc::clone(&balanced) });
