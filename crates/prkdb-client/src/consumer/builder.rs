@@ -36,7 +36,7 @@ pub struct ConsumerBuilder {
     pub(super) commit_interval: Duration,
     pub(super) batch_records: Option<usize>,
     pub(super) is_manual: bool,
-    /// Offsets without records are committed without a call. Such a commit could overtake that of a transaction.
+    /// Offsets without records are committed without a call. If such a commit is delayed, it can undo that of a transaction.
     pub(super) commits_vacant: bool,
     pub(super) skips_trimmed: bool,
     pub(super) on_assigned: Option<OnPartitions>,
