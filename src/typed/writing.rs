@@ -29,6 +29,13 @@ pub(super) struct Writing {
 }
 
 impl<T: Collection> Schema<T> {
+    /// Encodes the fields of a record for a comparison.
+    pub(super) fn unchecked_fields(&self, record: &T) -> Option<Vec<u8>> {
+        let notes = Notes::new::<T>(!self.writing.has_no_bytes.load(Ordering::Relaxed));
+        let mut out = Vec::new();
+        notes.write(record, &mut out).ok().map(|()| out)
+    }
+
     /// Appends the fields of a record. Returns the record as it will be read, unless its key and its index values are known to
     /// stay the same. `has_closures`: an index may depend on any field.
     ///
@@ -166,12 +173,20 @@ fn unread_field<'b, T: Collection>(
     rewritten: &[u8],
     notes: &Notes,
 ) -> Option<&'b str> {
-    let accepted = T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>())?;
+    let accepted = T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>());
+    if accepted.is_none() && T::DIRECTED_FIELDS.is_empty() {
+        return None;
+    }
+    let is_unread = |field: &fields::Field<'_>| match accepted {
+        Some(accepted) => !accepted.contains(&field.name),
+        None => fields::is_listed(T::DIRECTED_FIELDS, field.name) && !fields::is_read::<T>(*field),
+    };
     let rewritten = fields::split(rewritten)?;
     let lost = fields::split(written)?.into_iter().find(|field| {
-        !accepted.contains(&field.name)
-            && !notes.is_computed(field.name)
-            && rewritten.iter().all(|other| other.bytes != field.bytes)
+        // A flattened map collects the unread entry, and writes its name a second time.
+        let mut again = rewritten.iter().filter(|other| other.name == field.name).peekable();
+        let differs = again.peek().is_none() || again.any(|other| other.bytes != field.bytes);
+        differs && !notes.is_computed(field.name) && is_unread(field)
     });
     lost.map(|field| field.name)
 }
