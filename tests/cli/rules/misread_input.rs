@@ -46,6 +46,20 @@ const CASES: &[Case] = &[
         "123=y",
         "another width",
     ),
+    (
+        "f.jsonl",
+        r#"{"key":"a","value":"1","ttl_ms":3600000}"#,
+        "--ttl 30d",
+        0,
+        "a=1",
+        "overrides --ttl",
+    ),
+    ("f.jsonl", r#"{"key":"a","value":"1","ttl_ms":null}"#, "--ttl 30d", 0, "a=1", ""),
+    ("-", "KEY\tVALUE\na\t1\n", r"--separator \t", 2, "", "-o ndjson"),
+    ("-", "KEY,VALUE,VERSION,PARTITION\na,1,0,0\n", "", 2, "", "-o ndjson"),
+    ("-", "PARTITION  OFFSET  TIMESTAMP   KEY  VALUE\n", "", 2, "", "-o ndjson"),
+    ("-", "KEY,VALUE\na,1\n", "", 0, "KEY=VALUE a=1", "-o ndjson"),
+    ("-", "KEY\tVALUE\na\t1\n", r"--separator \t --skip-lines 1", 0, "a=1", ""),
     ("f.txt", "a,1\r\nb,2\r", "", 0, "a=1 b=2", ""),
     ("f.csv", "1\t\"Lee, Ann\"\n2\t\"Bo, Li\"\n", "", 0, "1=Lee, Ann 2=Bo, Li", "split at"),
     ("f.tsv", "a\t1\nb\t2\tnote\n", "--value-column 2", 8, "a=1", "3 columns, expected 2"),
@@ -113,5 +127,31 @@ fn summary_of_a_load_reports_deletions() {
     for line in ["batch-put f.jsonl", "batch-put f.jsonl --dry-run", "produce default f.jsonl"] {
         assert!(node.done(line).contains("; 1 record is a deletion"), "{line}");
         assert_eq!(node.documents(line)[0]["deletions"], 1, "{line}");
+    }
+}
+
+#[test]
+fn local_zone_yields_to_a_stated_zone_and_warns_of_an_ambiguous_time() {
+    let node = Node::start();
+    node.done("collection create t --partitions 1 --no-index");
+    for (time, format, utc, is_ambiguous) in [
+        ("02:30:00", "%FT%T", "01:30:00", true),
+        ("03:00:00", "%FT%T", "02:00:00", false),
+        ("02:30:00Z", "%FT%TZ", "02:30:00", false),
+        ("12:00:00(UTC)", "%FT%T(UTC)", "12:00:00", false),
+    ] {
+        node.write("f.csv", format!("at,v\n2024-10-27T{time},a\n"));
+        let line = format!(
+            "produce t f.csv --time local --timestamp-column at --timestamp-format {format}"
+        );
+        let loaded = said(node.prepare(&line).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3"));
+        assert_eq!(
+            loaded.stderr.contains("occurs twice"),
+            is_ambiguous,
+            "{time}: {}",
+            loaded.stderr
+        );
+        let stored = node.done("consume t --exit-at-end --columns timestamp");
+        assert!(stored.lines().last().unwrap().contains(utc), "{time}: {stored}");
     }
 }

@@ -83,6 +83,10 @@ fn list_continues_only_after_a_cursor() {
     assert_eq!(first_key(old_form).0, "user0002");
     cluster.ok(NOBODY, "delete user0001");
     assert_eq!(first_key(next.as_str().unwrap()).0, "user0002");
+    cluster.ok(NOBODY, "collection create other --partitions 1");
+    for list in ["collections/other/keys", "collections", "groups"] {
+        assert_eq!(cluster.api(0, &format!("{list}?after={}", next.as_str().unwrap()), &[]).0, 400);
+    }
     for list in ["collections/default/keys", "collections", "groups"] {
         for after in ["user0002", "null", "default", "c1.", "=", old_form] {
             assert_eq!(
@@ -154,5 +158,18 @@ fn refusal_offers_basic_authentication_except_to_browsers() {
                 "{response}"
             );
         }
+    }
+}
+
+// An offset in one partition used to disable `from` for all partitions.
+#[test]
+fn group_starts_at_from_in_a_partition_without_an_offset() {
+    let cluster = Cluster::configured(1, "").started();
+    cluster.ok(NOBODY, "collection create t --partitions 2 --no-index");
+    assert_eq!(cluster.run(NOBODY, "produce t --partition 1", "old\n").0, 0);
+    cluster.ok(NOBODY, "reset-offset g --topic t:0 --to-latest --allow-new");
+    for (from, count) in [("latest", 0), ("earliest", 1)] {
+        let (_, page) = cluster.api(0, &format!("collections/t/records?group=g&from={from}"), &[]);
+        assert_eq!(page["items"].as_array().unwrap().len(), count, "{page}");
     }
 }

@@ -149,7 +149,8 @@ impl Source {
             shape: job.shape.clone(),
             kind: job.kind,
             zone: job.zone,
-            zoneless_line: None,
+            zone_warning: None,
+            ttl_warning: None,
             sender,
             skipped: Arc::clone(&skipped),
             doubts: Arc::clone(&doubts),
@@ -206,8 +207,10 @@ struct Ahead {
     shape: Shape,
     kind: Kind,
     zone: InputZone,
-    /// The first line with a timestamp without a zone.
-    zoneless_line: Option<u64>,
+    /// The warning about the first timestamp that may mean another time.
+    zone_warning: Option<String>,
+    /// The warning about the first record that overrides `--ttl`.
+    ttl_warning: Option<String>,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
     doubts: Arc<Mutex<Vec<String>>>,
@@ -248,8 +251,8 @@ impl Ahead {
         loop {
             let (chunk, ended) = self.chunk();
             let mut doubts = self.reader.doubts(matches!(ended, Ended::Input));
-            doubts
-                .extend(self.zoneless_line.and_then(|it| self.zone.warning(&format!("line {it}"))));
+            doubts.extend(self.zone_warning.clone());
+            doubts.extend(self.ttl_warning.clone());
             let new = doubts.iter().filter(|doubt| !known.contains(*doubt));
             self.doubts.lock().unwrap_or_else(PoisonError::into_inner).extend(new.cloned());
             known = doubts;
@@ -267,14 +270,31 @@ impl Ahead {
         }
     }
 
+    fn check_ttl(&mut self, record: &Record, start: InputPosition) {
+        if self.ttl_warning.is_none() && self.shape.is_ttl_overridden(record) {
+            let remedy = match self.kind {
+                Kind::Puts { .. } => "jq -c 'del(.ttl_ms)' removes it",
+                Kind::Events { .. } => "it is in a header of the record",
+            };
+            let line = start.line + 1;
+            self.ttl_warning = Some(format!(
+                "line {line} has its own time to live, which overrides --ttl; {remedy}"
+            ));
+        }
+    }
+
     fn apply_zone(
         &mut self,
         record: &mut Record,
         start: InputPosition,
     ) -> std::result::Result<(), String> {
         if let (Some(ms), true) = (record.timestamp_ms, record.lacks_zone) {
-            self.zoneless_line.get_or_insert(start.line + 1);
-            record.timestamp_ms = Some(self.zone.ms(Timestamp { ms, lacks_zone: true })?);
+            let time = Timestamp { ms, lacks_zone: true };
+            if self.zone_warning.is_none() {
+                self.zone_warning =
+                    self.zone.warning(time, format_args!("line {}", start.line + 1));
+            }
+            record.timestamp_ms = Some(self.zone.ms(time)?);
         }
         Ok(())
     }
@@ -287,6 +307,7 @@ impl Ahead {
                 Ok(Some(mut item)) => {
                     if let Ok(record) = &mut item.content {
                         bytes += record.payload();
+                        self.check_ttl(record, item.start);
                         if let Err(why) = complete(record, self.kind, &self.shape) {
                             item.content = Err(why.to_owned());
                         } else if let Err(why) = self.apply_zone(record, item.start) {
