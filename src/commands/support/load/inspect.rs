@@ -151,7 +151,7 @@ impl Judge<'_> {
         // CSV and TSV have their own detection of headers, and can be loaded correctly.
         let stores_header = matches!(job.parsing, Parsing::Delimited { .. })
             && !job.input.header_row
-            && job.input.skip == 0
+            && job.run.skip == 0
             && job.input.skip_lines == 0;
         let mut warning = None;
         for (reader, listing, shown) in readers {
