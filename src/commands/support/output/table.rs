@@ -10,11 +10,13 @@ use super::cell::Column;
 
 /// Least width of a column that is cut.
 const NARROWEST: usize = 8;
+/// The table library computes the width of a cell and its padding in 16 bits.
+const CELL_BYTES_MAX: usize = u16::MAX as usize - 3;
 
 /// Layout of a table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TableStyle {
-    /// Width of the terminal; `None` if stdout is no terminal: then nothing is cut.
+    /// Width of the terminal; `None` if stdout is no terminal: then only cells above [`CELL_BYTES_MAX`] are cut.
     pub width: Option<u16>,
     /// Whether there is a header.
     pub has_header: bool,
@@ -58,7 +60,7 @@ pub(crate) fn render(
         table.set_header(names);
     }
     for row in rows {
-        table.add_row(row.iter().zip(&widths).map(|(cell, width)| cut(cell, *width)));
+        table.add_row(row.iter().zip(&widths).map(|(cell, width)| limited(cut(cell, *width))));
     }
     for (index, (column, width)) in columns.iter().zip(&widths).enumerate() {
         if let Some(shown) = table.column_mut(index) {
@@ -71,6 +73,15 @@ pub(crate) fn render(
         }
     }
     finish(&table.to_string(), style)
+}
+
+/// Cuts a cell that no table can hold.
+fn limited(mut cell: String) -> String {
+    if cell.len() > CELL_BYTES_MAX {
+        cell.truncate(cell.floor_char_boundary(CELL_BYTES_MAX));
+        cell.push('…');
+    }
+    cell
 }
 
 /// Removes trailing spaces, and makes the header bold if colours are on.
@@ -159,6 +170,16 @@ mod tests {
         let text = render(COLUMNS, &rows(), style, &mut Vec::new());
         assert!(text.lines().all(|line| line.chars().count() <= 25), "{text}");
         assert!(text.contains('…'));
+    }
+
+    #[test]
+    fn a_huge_cell_is_cut_without_a_terminal() {
+        let style = TableStyle { width: None, has_header: false, is_coloured: false };
+        for letter in ["a", "漢"] {
+            let rows = [vec![letter.repeat(70_000), "7".to_owned()]];
+            let text = render(COLUMNS, &rows, style, &mut Vec::new());
+            assert!(text.contains('…') && text.ends_with(" 7\n"));
+        }
     }
 
     #[test]
