@@ -117,7 +117,7 @@ impl Open {
         let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
         match step {
             SavepointStep::Set(name) => {
-                self.savepoints.push(Savepoint { name, is_raw, published: published.len() })
+                self.savepoints.push(Savepoint { name, is_raw, published: published.len() });
             }
             SavepointStep::Release(name) => {
                 if let Ok((depth, _)) = self.savepoint(&name, is_raw) {

@@ -59,14 +59,14 @@ impl Script {
                 ["end", ..] if is_in_body => is_in_body = false,
                 ["savepoint", .., name] => script.savepoints.push(SavepointStep::Set(name.into())),
                 ["release", .., name] => {
-                    script.savepoints.push(SavepointStep::Release(name.into()))
+                    script.savepoints.push(SavepointStep::Release(name.into()));
                 }
                 ["rollback", .., name] if words.contains(&"to") => {
                     script.savepoints.push(SavepointStep::RollBackTo(name.into()));
                 }
                 ["commit" | "rollback" | "abort" | "end", ..] => script.ends_transaction = true,
                 ["begin"] | ["begin", "work"] | ["start", "transaction", ..] => {
-                    script.ends_transaction |= is_mysql
+                    script.ends_transaction |= is_mysql;
                 }
                 ["pragma", .., "foreign_keys", "off" | "no" | "false" | "0"]
                     if dialect == Dialect::Sqlite =>
