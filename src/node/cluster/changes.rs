@@ -18,7 +18,7 @@ use super::{
     join::{
         admission::{VOTERS_MAX, node_of},
         duplicates,
-        former::Former,
+        former::{Former, cluster_size},
     },
     lead::leaders::leave,
     next_change::of_node,
@@ -237,7 +237,7 @@ impl<'a> Cluster<'a> {
         if let Some((catalog_turn, Replica { member, .. })) =
             catalog_turn.zip(known.into_iter().next())
         {
-            let members = self.members().len();
+            let members = cluster_size(self.node);
             Former::change(self.node, catalog_turn, |it| {
                 it.note_removal(member, removal == Removal::ToComeBack, members);
             })

@@ -316,6 +316,10 @@ pub(super) async fn replaced_first_node(run: &Run) {
     run.hosts.kill(1, None);
     sleep(Duration::from_secs(5)).await;
     client.replace_member(1, false).await.unwrap();
+    // A standby does not take the place of a voter.
+    let standby = run.hosts.add_standby();
+    sleep(Duration::from_secs(1)).await;
+    client.start_replication(&hosts::address(standby), false).await.unwrap();
     sleep(Duration::from_secs(5)).await;
     let accepts_put = async || {
         let Some(apart) = hosts::Hosts::hasty_client_of(1, Duration::from_secs(5)).await else {

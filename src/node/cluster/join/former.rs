@@ -1,7 +1,7 @@
 //! Remembers removed members, so that the cluster does not assign their IDs to other machines, and so that a replaced
 //! node returns in its role instead of bootstrapping a second cluster. An entry has no effect while its ID is a member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,9 @@ const ENTRIES_MAX: usize = 1000;
 pub(in crate::cluster) struct Former {
     /// The cluster that stored the list. A restored backup is another cluster.
     cluster: [u8; 16],
+    /// The last recovery before the list was stored. A later recovery has chosen new members, and expects no others.
+    #[serde(default)]
+    recovery: u64,
     nodes: BTreeMap<u64, Entry>,
 }
 
@@ -29,9 +32,15 @@ pub(in crate::cluster) struct Former {
 struct Entry {
     address: String,
     returns_as_standby: bool,
-    /// A replaced voter is expected at its address while the cluster has fewer members than this. It is 0 for other nodes.
+    /// A replaced voter is expected at its address while [`cluster_size`] is below this. It is 0 for other nodes.
     #[serde(default)]
     expected_below: usize,
+}
+
+/// Returns the number of members that are not standbys.
+pub(in crate::cluster) fn cluster_size(node: &Node) -> usize {
+    let members = node.cluster().members().into_iter().filter(|it| !it.is_standby);
+    members.map(|it| it.node_id).collect::<BTreeSet<_>>().len()
 }
 
 impl Former {
@@ -39,9 +48,12 @@ impl Former {
         let cluster = node.cluster_id();
         let stored = cluster_property(&node.catalog(), PROPERTY)
             .and_then(|text| serde_json::from_str::<Self>(text).ok());
-        stored
-            .filter(|it| it.cluster == cluster)
-            .unwrap_or(Self { cluster, nodes: BTreeMap::new() })
+        let mut former = stored.filter(|it| it.cluster == cluster).unwrap_or_default();
+        let recovery = node.fencing().number();
+        if former.recovery != recovery {
+            former.nodes.values_mut().for_each(|entry| entry.expected_below = 0);
+        }
+        Self { cluster, recovery, nodes: former.nodes }
     }
 
     /// Takes the catalogue's lock; `None` if the list cannot be written at this feature level, or during a recovery.
@@ -87,7 +99,7 @@ impl Former {
         }
     }
 
-    /// Records a removal from a cluster that has so many members before it.
+    /// Records a removal from a cluster whose [`cluster_size`] is `members` before it.
     pub(in crate::cluster) fn note_removal(
         &mut self,
         member: Member,
@@ -107,9 +119,9 @@ impl Former {
 
     /// Returns the replaced voters that have neither returned nor got a successor.
     pub(in crate::cluster) fn expected(node: &Node) -> Vec<Member> {
-        let members = node.cluster().members();
+        let (members, size) = (node.cluster().members(), cluster_size(node));
         let expected = Self::read(node).nodes.into_iter().filter(|(id, entry)| {
-            members.len() < entry.expected_below
+            size < entry.expected_below
                 && members.iter().all(|it| it.node_id != *id && it.address != entry.address)
         });
         expected
