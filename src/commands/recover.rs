@@ -61,6 +61,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.list(PLAN, plan.shards.iter().map(row).collect(), &session.stderr)?;
     if plan.is_unchanged {
         session.stderr.notice("nothing is left to do");
+        warn_of_voting_standbys(session, &client).await;
         return Ok(());
     }
     let id = hex::encode(&plan.cluster_id);
@@ -89,19 +90,23 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let unplanned = done.changes.iter().filter(|change| !plan.changes.contains(change));
     unplanned.for_each(|change| session.stderr.warning(change));
     session.stderr.notice(&format!("the cluster continues with {}", listed(&done.survivors)));
-    // The recovery has succeeded, whether or not the roles can be read.
-    if let Ok(standbys) = voting_standbys(&client).await
-        && !standbys.is_empty()
-    {
-        session.stderr.warning(&format!(
-            "writes depend on a standby until the voters have its entries: keep {} running while prkdb shard list shows it as a voter",
-            listed(&standbys)
-        ));
-    }
+    warn_of_voting_standbys(session, &client).await;
     if done.survivors.len() < 3 {
         session.stderr.hint("to tolerate another failure, add nodes that have an empty data directory: prkdb serve --join HOST:PORT");
     }
     Ok(())
+}
+
+async fn warn_of_voting_standbys(session: &Session, client: &Client) {
+    // The recovery has succeeded, whether or not the roles can be read.
+    if let Ok(standbys) = voting_standbys(client).await
+        && !standbys.is_empty()
+    {
+        session.stderr.warning(&format!(
+            "writes depend on a standby until the voters have its entries: keep {} running while prkdb shard list has it under NODES",
+            listed(&standbys)
+        ));
+    }
 }
 
 /// Returns the standbys that vote in a shard, because the recovery has chosen their logs.

@@ -83,7 +83,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
             args.after, args.shard
         );
         return Err(Failure::usage(message)
-            .hint("choose a later index, or restore a backup")
+            .hint("choose an index after the last checkpoint, or restore a backup")
             .into());
     }
     let Some(keep) = search.found else {

@@ -138,7 +138,7 @@ impl Job {
                 Report::Ready(_) => {}
                 Report::Suspended => self.stderr.warning(
                     "the command is suspended, because it cannot use the terminal under --exec, in the background, or with \
-                     redirected input or piped output; stop it with SIGTERM, and run it without a prompt",
+                     redirected input or piped output; send SIGTERM until it exits, and run it without a prompt",
                 ),
                 Report::Started(command) => self.tree.command = Some(command),
                 Report::Stopping(daemons) => self.tree.daemons = Some(daemons),

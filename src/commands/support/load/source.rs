@@ -272,13 +272,9 @@ impl Ahead {
 
     fn check_ttl(&mut self, record: &Record, start: InputPosition) {
         if self.ttl_warning.is_none() && self.shape.is_ttl_overridden(record) {
-            let remedy = match self.kind {
-                Kind::Puts { .. } => "jq -c 'del(.ttl_ms)' removes it",
-                Kind::Events { .. } => "it is in a header of the record",
-            };
             let line = start.line + 1;
             self.ttl_warning = Some(format!(
-                "line {line} has its own time to live, which overrides --ttl; {remedy}"
+                "line {line} has its own time to live, which overrides --ttl; remove its field ttl_ms or its header prkdb.ttl-ms"
             ));
         }
     }

@@ -298,7 +298,11 @@ impl<'a> Cluster<'a> {
                 Former::stop_expecting(self.node, node_id).await?;
             }
             let voters = Voters { before: self.voters(), after: self.voters() };
-            return Ok(Retirement { voters, is_pending: false, warnings: Vec::new() });
+            let layout = self.node.shards().layout().unwrap_or_default();
+            let warning = layout.rows.values().any(|row| row.nodes.contains(&node_id)).then(|| {
+                format!("shards are still placed on node {node_id}: add a node if needed, and run: prkdb rebalance")
+            });
+            return Ok(Retirement { voters, is_pending: false, warnings: Vec::from_iter(warning) });
         }
         self.replicas_of(node_id)?;
         let is_standby = self.is_standby(node_id);
