@@ -55,7 +55,7 @@ const CASES: &[Case] = &[
         "overrides --ttl",
     ),
     ("f.jsonl", r#"{"key":"a","value":"1","ttl_ms":null}"#, "--ttl 30d", 0, "a=1", ""),
-    ("-", "KEY\tVALUE\na\t1\n", r"--separator \t", 2, "", "-o ndjson"),
+    ("-", "KEY\tVALUE\na\t1\n", r"--separator \t", 0, "KEY=VALUE a=1", "-o ndjson"),
     ("-", "KEY,VALUE,VERSION,PARTITION\na,1,0,0\n", "", 2, "", "-o ndjson"),
     ("-", "PARTITION  OFFSET  TIMESTAMP   KEY  VALUE\n", "", 2, "", "-o ndjson"),
     ("-", "KEY,VALUE\na,1\n", "", 0, "KEY=VALUE a=1", "-o ndjson"),

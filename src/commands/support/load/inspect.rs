@@ -160,7 +160,7 @@ impl Judge<'_> {
             let is_stored = stores_header
                 && fields().count() > 1
                 && fields().all(|field| names().any(|name| name == field));
-            if is_default && is_plain || is_stored && (is_default || is_plain) {
+            if is_default && (is_plain || is_stored) {
                 let message = format!(
                     "{}: it is the table that {reader} prints, which cannot be loaded again",
                     self.name
@@ -173,7 +173,7 @@ impl Judge<'_> {
             if is_stored {
                 warning = Some(Warning::new(
                     "the first line looks like the header of a table, and is stored as data",
-                    "copy the output of prkdb with -o ndjson and --format jsonl",
+                    "copy the output of prkdb with -o ndjson and --format jsonl; for other input, pass --skip-lines 1",
                 ));
             }
         }
