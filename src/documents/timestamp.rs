@@ -140,7 +140,8 @@ fn formatted(text: &str, format: &str) -> Option<Timestamp> {
         }
     }
     // Only the text shows where a word begins, as in `%TZ`.
-    let names_utc = text.split(|c: char| !c.is_alphabetic()).any(|word| UTC_NAMES.contains(&word));
+    let names_utc = text.split(|c: char| !c.is_alphabetic()).any(|word| UTC_NAMES.contains(&word))
+        || ["+00", "+0000", "+00:00"].iter().any(|zero| text.ends_with(zero));
     let lacks_zone = !names_utc && parsed.offset().is_none() && parsed.timestamp().is_none();
     if parsed.offset().is_none() {
         parsed.set_offset(0).ok()?;
