@@ -35,6 +35,11 @@ struct Supervisor {
     deadline: Duration,
 }
 
+/// Returns whether SIGCONT follows a signal. A suspended process does not handle the signals that ask it to exit.
+fn resumes(signal: Signal) -> bool {
+    is_stop_request(signal) || [Signal::HUP, Signal::QUIT].contains(&signal)
+}
+
 /// Supervises a job until the parent releases it, or the job is killed.
 pub(super) async fn run(caller_group: Option<Pid>) -> io::Result<()> {
     let parent = Channel::to_parent()?;
@@ -128,7 +133,7 @@ impl Supervisor {
         if self.leader.is_some() {
             // The processes outside of the group get the signal when the leader reports it.
             let _is_empty = kill_process_group(self.group, signal);
-            if is_stop_request(signal) {
+            if resumes(signal) {
                 // The leader may be suspended too.
                 let _is_empty = kill_process_group(self.group, Signal::CONT);
             }
@@ -139,11 +144,11 @@ impl Supervisor {
         self.reap();
     }
 
-    /// Signals the job's processes. A stop request also resumes them, because a suspended process does not handle signals.
+    /// Signals the job's processes.
     fn signal_tree(&self, signal: Signal, except_group: Option<Pid>) {
         let processes = self.tree.list();
         processes.signal(signal, except_group);
-        if is_stop_request(signal) {
+        if resumes(signal) {
             processes.signal(Signal::CONT, None);
         }
     }
