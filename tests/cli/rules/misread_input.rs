@@ -138,6 +138,7 @@ fn local_zone_yields_to_a_stated_zone_and_warns_of_an_ambiguous_time() {
         ("02:30:00", "%FT%T", "01:30:00", true),
         ("03:00:00", "%FT%T", "02:00:00", false),
         ("02:30:00Z", "%FT%TZ", "02:30:00", false),
+        ("02:30:00+00:00", "%FT%T+00:00", "02:30:00", false),
         ("12:00:00(UTC)", "%FT%T(UTC)", "12:00:00", false),
     ] {
         node.write("f.csv", format!("at,v\n2024-10-27T{time},a\n"));
