@@ -183,11 +183,11 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
         ));
         return Err(failure.hint("add ?partition=N").into());
     }
-    // A partition that was added after a reader began is read from its first record. Only a group records which partitions
-    // existed then, so any partition that a position does not include counts as added.
+    // A partition that was added after a reader began is read from its first record. For a reader of all partitions,
+    // that is any partition without an offset. A group with a reader for each partition knows which ones existed then.
     let initial_partitions = match first_added {
         _ if known.is_empty() => u32::MAX,
-        Some(first) if !has_position => first,
+        Some(first) if !has_position && only.is_some() => first,
         _ => 0,
     };
     let from = |partition| {

@@ -161,14 +161,13 @@ fn refusal_offers_basic_authentication_except_to_browsers() {
     }
 }
 
-// An offset in one partition used to disable `from` for all partitions.
 #[test]
-fn group_starts_at_from_in_a_partition_without_an_offset() {
+fn from_applies_to_a_requested_partition_without_an_offset_of_its_group() {
     let cluster = Cluster::configured(1, "").started();
     cluster.ok(NOBODY, "collection create t --partitions 2 --no-index");
     assert_eq!(cluster.run(NOBODY, "produce t --partition 1", "old\n").0, 0);
     cluster.ok(NOBODY, "reset-offset g --topic t:0 --to-latest --allow-new");
-    for (from, count) in [("latest", 0), ("earliest", 1)] {
+    for (from, count) in [("latest&partition=1", 0), ("earliest&partition=1", 1), ("latest", 1)] {
         let (_, page) = cluster.api(0, &format!("collections/t/records?group=g&from={from}"), &[]);
         assert_eq!(page["items"].as_array().unwrap().len(), count, "{page}");
     }
