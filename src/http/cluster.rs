@@ -89,6 +89,11 @@ pub(super) async fn sign_in(call: Call) -> Result {
 async fn lost_majority(call: &Call) -> Failure {
     loop {
         sleep(CHECK_EVERY).await;
+        // Many waiting requests that ask all nodes would overload a healthy cluster.
+        let node = &call.api.node;
+        if node.leader_of_shard(0).is_some() && !node.cluster().is_cut_off() {
+            continue;
+        }
         let asked = ask_all(call).await.unwrap_or_default();
         let reasons = status::reasons(&asked);
         // Sessions are stored in the metadata shard, so an outage of a data shard does not prevent a sign-in.
