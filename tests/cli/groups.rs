@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 
-use prkdb_testkit::signal;
+use prkdb_testkit::{Process, signal, wait_until};
 
 use crate::{serve::Node, support::lines};
 
@@ -92,6 +92,28 @@ fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
     );
     node.done("reset-offset g --topic t --to-earliest");
     assert_eq!(node.done(&format!("{READ} --exit-at-end")).lines().count(), 16);
+}
+
+#[test]
+#[ignore = "slow"]
+fn skipped_records_are_reported_without_a_later_record() {
+    let node = with_numbers();
+    let readers = [("a", ""), ("b", "--exec true")];
+    for (group, _) in readers {
+        node.done(&format!("reset-offset {group} --topic t --to-earliest --allow-new"));
+    }
+    node.done("collection truncate t --before latest --yes");
+    for (group, options) in readers {
+        let (home, line) =
+            (node.home.dir.path(), format!("consume t -g {group} --skip-trimmed {options}"));
+        let log = home.join(group);
+        let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home);
+        command.env("PRKDB_SERVER", &node.address).args(line.split_whitespace());
+        let _reader = Process::spawn(command.stderr(std::fs::File::create(&log).unwrap()));
+        wait_until("the warning", || {
+            std::fs::read_to_string(&log).unwrap().contains("were removed")
+        });
+    }
 }
 
 #[test]

@@ -74,6 +74,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             stderr,
         };
         let ended = Box::pin(handler.handle_all(limit.unwrap_or(u64::MAX))).await;
+        handler.outages.report_trimmed(&handler.source);
         let Handler { source, job, .. } = handler;
         // Kill what is left of a failed command before another member can get its record.
         if ended.is_ok() {
@@ -130,6 +131,10 @@ impl Handler<'_> {
                 biased;
                 code = self.signals.next() => return Err(Stop::Quiet(code)),
                 next = self.source.next_record() => next.transpose(),
+                () = sleep(PAUSE), if self.outages.skips_trimmed => {
+                    self.outages.report_trimmed(&self.source);
+                    continue;
+                }
             };
             self.outages.report_trimmed(&self.source);
             match next {

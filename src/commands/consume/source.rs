@@ -127,6 +127,8 @@ pub(super) struct Outages {
     pub(super) patience: Duration,
     /// The interruption was reported.
     is_interrupted: bool,
+    /// A read can skip removed records without returning, so a waiting reader must check for them.
+    pub(super) skips_trimmed: bool,
     /// Number of removed records that was reported.
     trimmed: u64,
     stderr: Stderr,
@@ -135,7 +137,13 @@ pub(super) struct Outages {
 impl Outages {
     pub(super) fn new(args: &Args, stderr: Stderr) -> Self {
         let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
-        Self { patience, is_interrupted: false, trimmed: 0, stderr }
+        Self {
+            patience,
+            is_interrupted: false,
+            skips_trimmed: args.skip_trimmed,
+            trimmed: 0,
+            stderr,
+        }
     }
 
     pub(super) fn is_interrupted(&self) -> bool {
