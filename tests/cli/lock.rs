@@ -317,7 +317,8 @@ fn suspended_job_is_reported_and_can_be_stopped() {
     let args = ["lock", "l", "--", "/bin/sh", "-c", script, env!("CARGO_BIN_EXE_prkdb")];
     let mut session = start_with(node.home.dir.path(), &node.address, "xterm", &args);
     session.exp_string("the command is suspended").unwrap();
-    session.send_control('c').unwrap();
+    // A test that runs in the background of a script inherits an ignored SIGINT.
+    session.process_mut().signal(rexpect::process::Signal::SIGTERM).unwrap();
     end(session);
     assert_eq!(node.run("get l").code, 3);
 }

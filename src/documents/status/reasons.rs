@@ -271,7 +271,7 @@ mod tests {
             let down =
                 Asked::new(2, "n2:9090".into(), Err(Failure::unhealthy("connection refused")));
             let asked = [Asked::new(1, "n1:9090".into(), Ok(reply)), down, node(3, vec![])];
-            reasons(&asked).remove(0).hint
+            reasons(&asked).into_iter().find(|reason| reason.code == "node_down").unwrap().hint
         };
         assert!(hint(&[1], &[2, 3]).ends_with("prkdb replication add n2:9090"));
         assert!(hint(&[2], &[1, 3]).ends_with("prkdb recover --lost 2 --dry-run"));
