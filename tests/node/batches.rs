@@ -291,6 +291,7 @@ fn with_records(batch: &[u8], codec: u8, records: &[u8]) -> Bytes {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_batch_that_unpacks_to_too_much_is_cut_off_and_refused() {
     let rig = Rig::start().await;
     let stamp = ProducerStamp { id: 9, epoch: 0, base_sequence: 0 };

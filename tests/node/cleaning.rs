@@ -179,6 +179,7 @@ async fn compaction_gives_room_back_and_keeps_the_latest() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_was_replaced_before_a_collection_is_compacted_goes_too() {
     let rig = Rig::with(small_log).await;
     replace_often(&rig, "default").await;

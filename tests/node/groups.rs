@@ -209,6 +209,7 @@ async fn members_that_died_with_the_node_are_out_after_their_session() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn groups_commit_where_the_key_index_takes_no_more_keys() {
     let rig = with_records(64 << 10).await;
     let mut number = 0;

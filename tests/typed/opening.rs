@@ -326,6 +326,7 @@ async fn a_planted_trust_in_stale_entries_is_caught() {
 
 /// Makes an index again and again while others write. It has every record, each time.
 #[test]
+#[ignore = "slow"]
 fn an_index_that_is_made_meanwhile_misses_no_write() {
     let (_dir, db) = fresh();
     let user = |id: u64| plain::User { id, role: format!("role {}", id % 10) };

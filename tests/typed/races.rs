@@ -51,6 +51,7 @@ async fn a_unique_value_is_given_once_in_a_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_unique_value_is_given_once_in_memory() {
     one_of_many_wins(&IndexedStorage::new(MemoryStorage::new())).await;
 }

@@ -1,7 +1,7 @@
 //! The wire protocol of PrkDB: messages, services and clients of the package `prkdb.v1`.
 //!
 //! The code under `gen/` is generated from `proto/` and committed, so that nobody needs `protoc`;
-//! `tests/generated` keeps it fresh (`UPDATE=1 cargo test -p prkdb-proto` writes it).
+//! `tests/generated` keeps it fresh (`UPDATE=1 cargo test --workspace --test generated` writes it).
 
 #[doc(hidden)]
 pub mod membership;

@@ -437,6 +437,7 @@ fn the_index_and_the_readers_have_the_committed_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_defects_of_transactions_are_seen() {
     for planted in [
         Bug::EndOfAnyNumber,

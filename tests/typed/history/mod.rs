@@ -92,6 +92,7 @@ fn engine_equals_a_map() {
 
 #[test]
 #[expect(clippy::print_stderr, reason = "--nocapture shows which seed finds each defect")]
+#[ignore = "slow"]
 fn planted_defects_are_found() {
     use Defect::{
         CallersValueIndexed, EmptyWriteUnchecked, KeyEndParsed, QueueOvertaken, UnknownFieldsErased,

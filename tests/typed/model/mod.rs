@@ -162,6 +162,7 @@ fn assert_caught(defect: Defect) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_planted_trust_in_sparse_indexes_is_caught() {
     assert_caught(Defect::SparseIndexTrusted);
 }

@@ -89,7 +89,7 @@ fn compare(name: &str, fresh: &[u8]) {
     if fs::read(path(name)).unwrap_or_default() != fresh {
         assert!(
             std::env::var_os("UPDATE").is_some(),
-            "src/gen/{name} is stale: run UPDATE=1 cargo test -p prkdb-proto"
+            "src/gen/{name} is stale: run UPDATE=1 cargo test --workspace --test generated"
         );
         fs::write(path(name), fresh).unwrap();
     }

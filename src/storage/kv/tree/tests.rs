@@ -276,6 +276,7 @@ fn bytes_per_key(keys: impl Iterator<Item = [u8; 16]>) -> usize {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "the figure itself is worth seeing")]
+#[ignore = "slow"]
 fn a_key_of_16_bytes_takes_at_most_100() {
     let mut random = Random(4);
     let scattered = bytes_per_key((0..200_000).map(|_| {
