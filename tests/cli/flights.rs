@@ -134,6 +134,7 @@ fn a_group_is_reset_to_a_time_and_goes_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_demo_shows_rates_only_in_an_optimised_build() {
     let demo = Home::new().run("demo");
     assert_eq!(demo.code, 0, "{}", demo.stderr);

@@ -156,7 +156,7 @@ fn a_group_with_members_is_left_alone_unless_they_are_put_out() {
         dry_run.stderr
     );
     let id = node.done("consumer members g --no-headers --columns member");
-    prkdb_testkit::wait_until("a wait that times out lists the member", || {
+    wait_until("a wait that times out lists the member", || {
         let said = node.run("consumer wait g --state empty --timeout 1s");
         said.code == 5 && said.stderr.contains(id.trim())
     });

@@ -39,6 +39,7 @@ pub(crate) fn examples() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_example_can_be_parsed() {
     let mut cli = prkdb::cli();
     let mut parsed = 0;

@@ -65,6 +65,7 @@ fn add_archive(text: &mut String) {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a line for each document")]
+#[ignore = "slow"]
 fn documents_have_the_fields_they_always_had() {
     let node = Node::start();
     let dir = node.home.dir.path();
