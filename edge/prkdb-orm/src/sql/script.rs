@@ -18,7 +18,7 @@ pub(crate) enum SavepointStep {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeysOff {
     ForOwnStatements,
-    /// In its last statement.
+    /// At most other pragmas follow.
     ForLaterCalls,
 }
 
@@ -43,7 +43,9 @@ impl Script {
                 statement.iter().any(|it| it.eq_ignore_ascii_case("autocommit"));
             let mut words = statement.iter().filter_map(|token| word(dialect, token)).peekable();
             let Some(first) = words.peek().map(String::as_str) else { continue };
-            script.keys_off = script.keys_off.and(Some(KeysOff::ForOwnStatements));
+            if first != "pragma" {
+                script.keys_off = script.keys_off.and(Some(KeysOff::ForOwnStatements));
+            }
             // On MySQL, `END` only closes a block.
             let is_control = TRANSACTION_WORDS.contains(&first) && !(is_mysql && first == "end");
             if !is_control && !matches!(first, "create" | "pragma" | "release") {

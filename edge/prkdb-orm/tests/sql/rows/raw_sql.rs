@@ -107,7 +107,7 @@ async fn foreign_keys_are_off_exactly_for_the_script_that_turns_them_off() -> an
         INSERT INTO next SELECT * FROM parent; DROP TABLE parent; ALTER TABLE next RENAME TO parent";
     const CHILD: &str =
         "CREATE TABLE child (id REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1)";
-    const OFF: &str = "PRAGMA foreign_keys = 0;";
+    const OFF: &str = "PRAGMA foreign_keys = 0; PRAGMA legacy_alter_table = OFF;";
     let place = fresh().await?;
     if !place.is_sqlite() {
         return Ok(());
