@@ -47,10 +47,11 @@ fn status_names_another_cluster_at_the_address_of_a_member() {
     cluster.lose_disk(0);
     fs::rename(other.data(0), cluster.data(0)).unwrap();
     cluster.start_alone(0, &[]);
+    wait_until("the node refuses clients", || cluster.has_logged(0, "and refuses clients"));
     cluster.await_reason(1, "another_cluster", "another cluster");
     cluster.says(1, 10, "status");
     cluster.must(1, "put k v");
-    cluster.says(0, 3, "get k");
+    assert!(cluster.says(0, 4, "get k").contains("expects a member of its cluster"));
 }
 
 #[test]

@@ -23,7 +23,7 @@ KILLS = int(os.environ.get("PRKDB_KAFKA_KILLS", "3"))
 
 
 def final_owners(lines: list[str], has_expired: bool) -> dict[str, str]:
-    """Checks that a partition has one owner at a time. Only an expired member may learn of its loss after the next owner began."""
+    """Checks that a partition has one owner at a time. Only an expired member may learn of its loss after a reassignment."""
     owners: dict[str, str] = {}
     displaced: set[tuple[str, str]] = set()
     for member, change, partition in map(str.split, lines):

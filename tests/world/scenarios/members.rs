@@ -312,9 +312,10 @@ pub(super) async fn late_members(run: &Run) {
 
 /// The first node, whose options do not name another node, returns with an empty disk after `member replace`.
 pub(super) async fn replaced_first_node(run: &Run) {
-    let client = start_with_joins(run).await;
+    start_with_joins(run).await;
     run.hosts.kill(1, None);
     sleep(Duration::from_secs(5)).await;
+    let client = run.hosts.client(None).await;
     client.replace_member(1, false).await.unwrap();
     // A standby does not take the place of a voter.
     let standby = run.hosts.add_standby();
