@@ -57,7 +57,7 @@ pub const PROBLEMS: &[Problem] = &[
     critical("leaderless_shard", "Wait for the election. If no leader is elected, `prkdb status` lists the affected collections and what to do."),
     critical("recovering", "A [recovery](../guide/recover.md) was interrupted: run its command again."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
-    critical("another_cluster", "A node of another cluster has the address of a member: stop it. Only `status` reports this."),
+    critical("another_cluster", "A node of another cluster has the address of a member: stop it."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
     Problem {
         code: "disk_full",
@@ -129,10 +129,18 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
     followers
 }
 
+/// Returns the problem of a serving node that refuses clients, because another cluster expects a member at its address.
+pub fn of_claimed_address(node: &Node) -> Option<v1::Reason> {
+    let refusal = node.cluster().check_unclaimed().err()?;
+    let message = "this node has bootstrapped a second cluster, and refuses clients".to_owned();
+    (node.phase() == crate::core::Phase::Serving)
+        .then(|| node.reason(Critical, "another_cluster", None, message, &refusal.message))
+}
+
 /// Returns the problems that a node finds with itself. `space` has the free and the total bytes of its disk.
 pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> Vec<v1::Reason> {
     let space_hint = LazyCell::new(|| space::hint(node, may_see));
-    let mut reasons = Vec::new();
+    let mut reasons = Vec::from_iter(of_claimed_address(node));
     for handle in node.shards().local() {
         let shard = Some(handle.number);
         let number = handle.number;

@@ -50,6 +50,7 @@ fn status_names_another_cluster_at_the_address_of_a_member() {
     wait_until("the node refuses clients", || cluster.has_logged(0, "and refuses clients"));
     cluster.await_reason(1, "another_cluster", "another cluster");
     cluster.says(1, 10, "status");
+    cluster.await_reason(0, "another_cluster", "a second cluster");
     cluster.must(1, "put k v");
     assert!(cluster.says(0, 4, "get k").contains("expects a member of its cluster"));
 }
