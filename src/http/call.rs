@@ -29,6 +29,8 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     pub(super) ticket: Arc<Ticket>,
     pub(super) connected: Arc<Connected>,
+    /// The pattern of the route.
+    pub(super) path: &'static str,
     /// The collection or the group in the path.
     pub(super) name: String,
     /// The key in the path.
@@ -154,7 +156,7 @@ impl Call {
 
     /// Answers a read with a document.
     pub(super) fn found(&self, document: &impl Serialize) -> Result {
-        Ok(reply::bytes(JSON, self.api.limits.hold(self.encode(document))?))
+        Ok(reply::bytes(JSON, self.api.limits.hold(&self.ticket, self.encode(document))?))
     }
 
     /// Answers a change with a document. No limit refuses that, since the change is made.

@@ -57,7 +57,7 @@ pub const PROBLEMS: &[Problem] = &[
     critical("leaderless_shard", "Wait for the election. If no leader is elected, `prkdb status` lists the affected collections and what to do."),
     critical("recovering", "A [recovery](../guide/recover.md) was interrupted: run its command again."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
-    critical("another_cluster", "A node of another cluster has the address of a member: stop it. Only `status` reports this."),
+    critical("another_cluster", "A node of another cluster has the address of a member: stop it."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
     Problem {
         code: "disk_full",
@@ -69,7 +69,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("under_replicated", "Start the node that is down, or restart the node that has stopped replicating. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
     degraded("rack_majority", "The loss of one rack would stop a shard. [Spread the voters](../guide/grow.md#racks) over three racks."),
     degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck). `prkdb status` reports why, and what to do."),
-    degraded("cut_tail", "This node truncated an incomplete log entry, and [does not vote](../guide/repair.md#after-a-power-cut) until other voters respond. Start the nodes that are down."),
+    degraded("cut_tail", "This node's log was truncated after a power cut or by `prkdb wal`, so it [does not vote](../guide/repair.md#after-a-power-cut) until other voters respond. Start the nodes that are down."),
     degraded("disk_low", "Free disk space is below `serve --disk-low-percent`, which is 10 % by default. Free disk space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that cannot reach the node report this reason."),
     degraded("duplicate_address", "Two members have the same address. [Remove the member](../guide/runbooks.md#two-members-have-the-same-address) that `prkdb status` reports."),
@@ -129,10 +129,18 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
     followers
 }
 
+/// Returns the problem of a serving node that refuses clients, because another cluster expects a member at its address.
+pub fn of_claimed_address(node: &Node) -> Option<v1::Reason> {
+    let refusal = node.cluster().check_unclaimed().err()?;
+    let message = "this node has bootstrapped a second cluster, and refuses clients".to_owned();
+    (node.phase() == crate::core::Phase::Serving)
+        .then(|| node.reason(Critical, "another_cluster", None, message, &refusal.message))
+}
+
 /// Returns the problems that a node finds with itself. `space` has the free and the total bytes of its disk.
 pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> Vec<v1::Reason> {
     let space_hint = LazyCell::new(|| space::hint(node, may_see));
-    let mut reasons = Vec::new();
+    let mut reasons = Vec::from_iter(of_claimed_address(node));
     for handle in node.shards().local() {
         let shard = Some(handle.number);
         let number = handle.number;
@@ -298,7 +306,11 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
             }
             if up < wanted && row.founder.is_none() {
                 let message = format!("shard {shard} has {up} of its {wanted} replicas");
-                let hint = if up < row.nodes.len() {
+                let members = cluster.members();
+                let is_member = |id: &u64| members.iter().any(|it| it.node_id == *id);
+                let hint = if !row.nodes.iter().all(is_member) {
+                    "start the node that was replaced; if it does not return, run: prkdb rebalance"
+                } else if up < row.nodes.len() {
                     "start the nodes that are down, or wait until their replicas have been rebuilt on other nodes"
                 } else {
                     "add nodes, or keep fewer replicas: prkdb rebalance --replicas N"

@@ -3,7 +3,7 @@
 # automatically. It does not schedule backups. alerts.yml is a link, so copy the chart with `helm package` or `cp -rL`.
 
 # An image that you have built from docker/Dockerfile. PrkDB publishes none.
-image: prkdb:0.1.6
+image: prkdb:0.1.7
 imagePullSecrets: []
 
 # Name of a Secret with the entry cluster.key, from `prkdb auth init`. Required.
@@ -57,7 +57,7 @@ fileSecrets: []
 # UTF-8 text of a file for `prkdb apply`, which runs after each installation and upgrade: --set-file apply=FILE.
 apply: ""
 # Confirms one plan that removes data or permissions, or cannot be undone. The log of the failed Job has the code, and so
-# does `prkdb apply --dry-run`.
+# does `prkdb apply --dry-run`. If the Job is interrupted, the remaining changes can need a new code.
 applyConfirm: ""
 # Confirms every such plan, including those of later upgrades with --reuse-values. Prefer applyConfirm.
 applyYes: false

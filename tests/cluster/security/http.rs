@@ -1,8 +1,9 @@
 //! The HTTP API of one node: cursors, the shares of its users, and a clean stop.
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
+    time::Duration,
 };
 
 use prkdb_testkit::{TIME_LIMIT, wait_until};
@@ -49,6 +50,15 @@ impl Request {
         self
     }
 
+    /// Checks that the node neither responds nor closes the connection.
+    fn expect_open_for(&self, time: Duration) {
+        let socket = self.0.get_ref();
+        socket.set_read_timeout(Some(time)).unwrap();
+        let error = socket.peek(&mut [0]).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted), "{error}");
+        socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+    }
+
     fn finish_upload(mut self) {
         self.0.get_mut().write_all(b"body").unwrap();
         self.expect_status("200");
@@ -73,6 +83,10 @@ fn list_continues_only_after_a_cursor() {
     assert_eq!(first_key(old_form).0, "user0002");
     cluster.ok(NOBODY, "delete user0001");
     assert_eq!(first_key(next.as_str().unwrap()).0, "user0002");
+    cluster.ok(NOBODY, "collection create other --partitions 1");
+    for list in ["collections/other/keys", "collections", "groups"] {
+        assert_eq!(cluster.api(0, &format!("{list}?after={}", next.as_str().unwrap()), &[]).0, 400);
+    }
     for list in ["collections/default/keys", "collections", "groups"] {
         for after in ["user0002", "null", "default", "c1.", "=", old_form] {
             assert_eq!(
@@ -123,6 +137,8 @@ fn stopping_node_acknowledges_every_upload_and_does_not_wait_for_idle_clients() 
     cluster.signal(0, "TERM");
     wait_until("the listener is closed", || TcpStream::connect(address(&cluster)).is_err());
     assert!(stream.rest().ends_with("0\r\n\r\n"));
+    // Uploads used to be interrupted after one second.
+    uploads[0].expect_open_for(Duration::from_millis(1500));
     uploads.into_iter().for_each(Request::finish_upload);
     assert_eq!(cluster.ended(0), Some(0));
     cluster.start_again(&[0]);
@@ -142,5 +158,17 @@ fn refusal_offers_basic_authentication_except_to_browsers() {
                 "{response}"
             );
         }
+    }
+}
+
+#[test]
+fn from_applies_to_a_requested_partition_without_an_offset_of_its_group() {
+    let cluster = Cluster::configured(1, "").started();
+    cluster.ok(NOBODY, "collection create t --partitions 2 --no-index");
+    assert_eq!(cluster.run(NOBODY, "produce t --partition 1", "old\n").0, 0);
+    cluster.ok(NOBODY, "reset-offset g --topic t:0 --to-latest --allow-new");
+    for (from, count) in [("latest&partition=1", 0), ("earliest&partition=1", 1), ("latest", 1)] {
+        let (_, page) = cluster.api(0, &format!("collections/t/records?group=g&from={from}"), &[]);
+        assert_eq!(page["items"].as_array().unwrap().len(), count, "{page}");
     }
 }

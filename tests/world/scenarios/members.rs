@@ -257,6 +257,19 @@ pub(super) async fn lone_node(run: &Run) {
     sleep(Duration::from_secs(5)).await;
     assert!(run.hosts.end_of(lone).unwrap().contains("cannot join the cluster"));
     assert_eq!(restart(None, false).await, None);
+
+    // After a change of its membership, the options may be the node's usual ones.
+    let (client, standby) =
+        (client_without_retries(lone).await, hosts::address(run.hosts.add_standby()));
+    sleep(Duration::from_secs(1)).await;
+    client.start_replication(&standby, false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    client.stop_replication(&standby).await.unwrap();
+    let mut tail = log::Tail::new();
+    assert_eq!(restart(None, true).await, None);
+    assert_eq!(tail.next(&["--standby has no effect"]).await.0, lone);
+    assert_eq!(restart(Some(hosts::address(1)), false).await, None);
+    assert_eq!(tail.next(&["--join has no effect"]).await.0, lone);
 }
 
 /// Node 1 starts alone, and the others join it.
@@ -283,10 +296,45 @@ pub(super) async fn late_members(run: &Run) {
     assert!(refused.to_string().contains("expects a member of its cluster"), "{refused}");
     client.get(Get::new("default", "key")).await.unwrap_err();
 
+    run.hosts.kill(1, None);
+    run.hosts.start(1, false);
+    sleep(Duration::from_secs(5)).await;
+    let client = client_without_retries(1).await;
+    let put = async || client.put(Put::new("default", "key", "value")).await;
+    let refused = put().await.unwrap_err();
+    assert!(refused.to_string().contains("expects a member of its cluster"), "{refused}");
+
     // Without a leader, the old cluster cannot stop one that is in use.
     run.hosts.kill(2, None);
     sleep(Duration::from_secs(20)).await;
     put().await.unwrap();
+}
+
+/// The first node, whose options do not name another node, returns with an empty disk after `member replace`.
+pub(super) async fn replaced_first_node(run: &Run) {
+    start_with_joins(run).await;
+    run.hosts.kill(1, None);
+    sleep(Duration::from_secs(5)).await;
+    let client = run.hosts.client(None).await;
+    client.replace_member(1, false).await.unwrap();
+    // A standby does not take the place of a voter.
+    let standby = run.hosts.add_standby();
+    sleep(Duration::from_secs(1)).await;
+    client.start_replication(&hosts::address(standby), false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    let accepts_put = async || {
+        let Some(apart) = hosts::Hosts::hasty_client_of(1, Duration::from_secs(5)).await else {
+            return false;
+        };
+        apart.put(Put::new("default", "key", "value")).await.is_ok()
+    };
+    run.hosts.wipe(1);
+    sleep(Duration::from_secs(20)).await;
+    assert!(!accepts_put().await, "a second cluster has acknowledged a write");
+
+    client.remove_member(1, false).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    assert!(accepts_put().await, "the address is free for a separate cluster");
 }
 
 pub(super) async fn former_ids(run: &Run) {
