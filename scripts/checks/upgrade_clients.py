@@ -19,6 +19,7 @@ messages, services = grpc.protos_and_services("prkdb/v1/txn.proto")
 
 PAUSE_SECONDS = 0.05
 CALL_SECONDS = 10
+COORDINATOR_ERRORS = {"NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS", "_TRANSPORT"}
 
 
 def values(cluster: Cluster, collection: str) -> list[str]:
@@ -146,9 +147,20 @@ class Copier(Client):
                 raise
         self.producer.abort_transaction(TIME_LIMIT_SECONDS)
         self.aborted += 1
-        for partition in self.consumer.committed(self.consumer.assignment(), TIME_LIMIT_SECONDS):
+        wait_until("the Kafka worker has its committed offsets", self.rewind)
+
+    def rewind(self) -> bool:
+        """Seeks to the committed offsets. Returns false if the coordinator has moved, which the client does not retry."""
+        try:
+            committed = self.consumer.committed(self.consumer.assignment(), TIME_LIMIT_SECONDS)
+        except kafka.KafkaException as error:
+            if error.args[0].name() in COORDINATOR_ERRORS:
+                return False
+            raise
+        for partition in committed:
             partition.offset = max(partition.offset, 0)
             self.consumer.seek(partition)
+        return True
 
     def stop(self) -> None:
         """Also leaves the group."""
