@@ -56,7 +56,8 @@ for checkpoint in none old; do
 
   [[ $whole == *"prkdb collection truncate clicks"* ]] || fail "the hint does not name the largest collection: $whole"
   [[ $seen != *clicks* ]] || fail "the status for a user who may not see the collection: $seen"
-  [ "$(next_order)$(next_order)" = 12 ] || fail "the group does not read on"
+  orders=$(next_order || true)$(next_order || true)
+  [ "$orders" = 12 ] || fail "the group has read '$orders' instead of 1 and 2"
   prkdb user revoke ads owner:clicks -q || fail "no role is revoked"
   prkdb user drop ads --yes -q || fail "no user is dropped"
   prkdb backup create "$work/$checkpoint.backup" -q || fail "no backup is made"
