@@ -251,10 +251,11 @@ fn cleaned_log_reports_its_missing_or_damaged_checkpoint() {
     let node = Node::start_with(Home::new(), &crate::archive::SMALL);
     node.done("collection create c --cleanup compact");
     let first = segments(&node.home).remove(0);
-    prkdb_testkit::wait_until("the first segment is cleaned", || {
-        crate::archive::load(&node, "c", 0);
-        !first.exists()
-    });
+    // The cleaner takes the segments with the most garbage first, so further loads could delay this one without limit.
+    for round in 0..2 {
+        crate::archive::load(&node, "c", round);
+    }
+    prkdb_testkit::wait_until("the first segment is cleaned", || !first.exists());
     let home = crate::archive::stopped(node);
     let files = fs::read_dir(first.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
     let checkpoint = files.filter(|path| name_of(path).ends_with(".checkpoint")).max().unwrap();
