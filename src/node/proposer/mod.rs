@@ -275,7 +275,7 @@ impl Proposer {
 
     /// Returns whether this leader and a quorum have the disk space for a small write.
     fn has_spare_room(&self) -> bool {
-        (!self.shard.disk_is_full() || has_spare_room(self.directory.as_deref(), &self.shard))
+        (!self.shard.disk_is_full() || self.shard.has_spare_room(self.directory.as_deref()))
             && self.group.full_voter(SpaceFor::SmallWrites).is_none()
     }
 
@@ -428,11 +428,6 @@ fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) 
             WriteRequest::End(_) | WriteRequest::Control { .. } | WriteRequest::Catalog { .. }
         ),
     }
-}
-
-/// Returns whether a full disk can take a small write. An untouched reserve is released when the log needs it.
-pub(crate) fn has_spare_room(directory: Option<&DataDir>, shard: &Shard) -> bool {
-    directory.is_some_and(|it| !it.lacks_ballast() && !it.uses_ballast()) || shard.has_spare_room()
 }
 
 /// The failure of a write for which too few voters have disk space. `node` is one of the full voters.

@@ -119,8 +119,8 @@ impl ShardHandle {
     /// Adds the state of this replica's disk to its response to the leader.
     pub(crate) fn report_space(&self, reply: &mut prkdb_proto::v1::AppendReply) {
         reply.disk_is_full = self.shard.disk_is_full();
-        reply.has_spare_room = reply.disk_is_full
-            && crate::proposer::has_spare_room(self.directory.upgrade().as_deref(), &self.shard);
+        reply.has_spare_room =
+            reply.disk_is_full && self.shard.has_spare_room(self.directory.upgrade().as_deref());
     }
 
     /// Returns whether damage was found in this replica.

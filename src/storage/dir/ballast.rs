@@ -54,6 +54,19 @@ impl DataDir {
         matches!(*self.ballast(), Ballast::Lent | Ballast::Released)
     }
 
+    /// Returns whether the ballast's space can take a small write. Half of it stays for votes and for work that frees space.
+    pub(crate) fn has_spare_ballast(&self, disk: &dyn Disk) -> bool {
+        // The lock keeps the ballast from coming back while the free space is read.
+        let state = self.ballast();
+        match *state {
+            Ballast::Kept => true,
+            Ballast::Lacking => false,
+            Ballast::Lent | Ballast::Released => {
+                self.free_bytes(disk).is_ok_and(|free| free >= BALLAST_BYTES / 2)
+            }
+        }
+    }
+
     /// Makes sure that the ballast is there, with blocks, and durable.
     ///
     /// # Errors

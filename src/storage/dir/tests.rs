@@ -255,6 +255,34 @@ fn the_ballast_is_lent_only_where_that_helps_and_comes_back_after_the_loan() {
 }
 
 #[test]
+fn small_writes_may_use_half_of_the_ballast_also_during_a_loan() {
+    let disk = SimDisk::new();
+    let dir = open_on(&disk, Path::new("/data"), &NODE_1).unwrap();
+    disk.set_capacity(Some(2 * BALLAST_BYTES));
+    let leave_free = |bytes| {
+        let space = disk.space(Path::new("/data")).unwrap();
+        disk.set_capacity(Some(space.total - space.free + bytes));
+    };
+    let is_spare_with = |bytes| {
+        leave_free(bytes);
+        dir.has_spare_ballast(&disk)
+    };
+    leave_free(BALLAST_BYTES - 1);
+    dir.begin_ballast(&disk).unwrap_err();
+    assert!(!dir.has_spare_ballast(&disk));
+
+    leave_free(BALLAST_BYTES);
+    dir.ensure_ballast(&disk).unwrap();
+    assert!(is_spare_with(0));
+
+    let around_half = [BALLAST_BYTES / 2, BALLAST_BYTES / 2 - 1];
+    assert!(dir.lend_ballast(&disk, 1).unwrap());
+    assert_eq!(around_half.map(is_spare_with), [true, false]);
+    dir.end_ballast_loan();
+    assert_eq!(around_half.map(is_spare_with), [true, false]);
+}
+
+#[test]
 fn the_ballast_makes_room_for_a_start_where_there_is_little() {
     let disk = SimDisk::new();
     let dir = open_on(&disk, Path::new("/data"), &NODE_1).unwrap();

@@ -349,14 +349,11 @@ impl Log {
         self.preparation.is_on_reserve || (self.preparation.is_full && (is_waiting || has_little))
     }
 
-    /// Returns whether a full disk with `free_bytes` can take a small write, and still has room for votes and for the
-    /// work that frees space. These keep half of the reserve once it is released, and before that a quarter of the room
-    /// that the log has reserved.
-    pub fn has_spare_room(&self, free_bytes: u64) -> bool {
-        if self.preparation.is_on_reserve {
-            return free_bytes >= crate::dir::BALLAST_BYTES / 2;
-        }
-        self.preparation.wanted_bytes == 0
+    /// Returns whether the prepared segments can take a small write on a full disk. A quarter of their reserved room stays
+    /// for votes and for work that frees space, and so do segments that were prepared from the ballast's space.
+    pub fn has_spare_room(&self) -> bool {
+        !self.preparation.is_on_reserve
+            && self.preparation.wanted_bytes == 0
             && self.room().saturating_sub(self.pending_bytes) >= self.reserved_room() / 4
     }
 

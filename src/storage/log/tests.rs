@@ -168,7 +168,7 @@ fn a_log_is_full_when_no_ready_segment_holds_the_entry_that_waits() {
 
 #[test]
 fn small_writes_on_a_full_disk_leave_room_for_those_that_free_it() {
-    use crate::{dir::BALLAST_BYTES, disk::Disk as _};
+    use crate::disk::Disk as _;
     let disk = new_disk();
     let (mut log, _) = open(&disk).unwrap();
     let mut count = 0;
@@ -190,16 +190,15 @@ fn small_writes_on_a_full_disk_leave_room_for_those_that_free_it() {
     while !log.disk_is_full() {
         append(&mut log);
     }
-    assert!(log.has_spare_room(0));
-    while log.has_spare_room(0) {
+    log.on_reserve(true);
+    assert!(!log.has_spare_room(), "the ballast decides");
+    log.on_reserve(false);
+    assert!(log.has_spare_room());
+    while log.has_spare_room() {
         append(&mut log);
     }
     append(&mut log);
     assert!(!log.has_unflushed(), "one more entry had room");
-
-    log.on_reserve(true);
-    let free = [BALLAST_BYTES / 2, BALLAST_BYTES / 2 - 1];
-    assert_eq!(free.map(|free| log.has_spare_room(free)), [true, false]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::{io, ops::Range};
 use super::Shard;
 use crate::{
     StorageError,
+    dir::DataDir,
     log::{
         FlushJob, LogState, PrepareDone, PrepareJob, Prepared, SyncJob,
         entry::{Entry, LogId, Vote},
@@ -204,11 +205,10 @@ impl Shard {
         self.log().disk_is_full()
     }
 
-    /// As [`Log::has_spare_room`](crate::log::Log::has_spare_room). Asks the disk for its free space.
-    pub fn has_spare_room(&self) -> bool {
-        let home = self.home();
-        let free_bytes = home.disk.space(&home.dir).map_or(0, |space| space.free);
-        self.log().has_spare_room(free_bytes)
+    /// Returns whether a full disk can take a small write, in the ballast's space or in the prepared segments.
+    pub fn has_spare_room(&self, directory: Option<&DataDir>) -> bool {
+        directory.is_some_and(|it| it.has_spare_ballast(self.home().disk.as_ref()))
+            || self.log().has_spare_room()
     }
 
     /// As [`Log::set_now`](crate::log::Log::set_now).
