@@ -52,7 +52,8 @@ fn status_names_another_cluster_at_the_address_of_a_member() {
     cluster.says(1, 10, "status");
     cluster.await_reason(0, "another_cluster", "a second cluster");
     cluster.must(1, "put k v");
-    assert!(cluster.says(0, 4, "get k").contains("expects a member of its cluster"));
+    // Retries would last until the deadline, and a late response to the last attempt would cause exit code 5.
+    assert!(cluster.says(0, 4, "get k --retries 0").contains("expects a member of its cluster"));
 }
 
 #[test]
