@@ -191,7 +191,8 @@ def check(cluster: Cluster, bootstrap: str, url: str, sink_binary: str) -> None:
 
 def main() -> None:
     """Runs the check, and prints the output of all processes if it fails."""
-    cluster = Cluster(sys.argv[1], 3, "--archive-interval", "1h")
+    # A new leader adds a restore point immediately, so an election would archive the records that must be lost.
+    cluster = Cluster(sys.argv[1], 3, "--archive-interval", "1h", "--election-timeout", "4s..5s")
     url = (cluster.home / "archive").as_uri()
     kafka = free_addresses(3)
     for node, kafka_address, http_address in zip(cluster.nodes, kafka, free_addresses(3), strict=True):
