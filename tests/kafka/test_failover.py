@@ -75,6 +75,13 @@ class Worker:
         until(f"{self.name} continues", lambda: self.lines["failed"] or self.read() >= goal)
         assert not self.lines["failed"]
 
+    def settled_owner_lines(self):
+        """Returns the changes of ownership, or None unless each partition now has exactly one owner."""
+        lines = list(self.lines["owner"])
+        last = {(member, partition): change for member, change, partition in map(str.split, lines)}
+        owned = sorted(partition for (_, partition), change in last.items() if change == "takes")
+        return lines if owned == ["0", "1", "2"] else None
+
     def check(self, settled_at):
         print(file=self.process.stdin, flush=True)
         count = int(until(f"{self.name} flushes", lambda: self.lines["sent"])[0])
@@ -85,9 +92,11 @@ class Worker:
         assert sorted((int(row["value"]), row["offset"]) for row in stored) == [(number, number // 3) for number in range(count)]
         later = self.lines["read"][settled_at:]
         assert not [line for line in later if line.split()[1] == "0"], "read from the beginning again"
+        # An expired member may still have to report its loss, and its return causes a rebalance.
+        changes = [] if self.name == "franz-go" else until(f"{self.name} has one owner per partition", self.settled_owner_lines)
         log = [line for node in self.cluster.nodes.values() for line in node.log.read_text().splitlines()]
         has_expired = any("session has expired" in line and self.name in line for line in log)
-        owners = final_owners(list(self.lines["owner"]), has_expired)
+        owners = final_owners(changes, has_expired)
         assert len(owners) == 3 or self.name == "franz-go", "only that worker prints no owners"
         print(f"{self.name}: {count} records through {KILLS} kills, {len(later) - len(set(later))} read twice")
 
