@@ -1,6 +1,10 @@
 //! `prkdb lock`.
 
-use std::{fs, iter::successors, process::Command};
+use std::{
+    fs,
+    iter::successors,
+    process::{Command, Stdio},
+};
 
 use prkdb_testkit::{Process, wait_until};
 
@@ -320,5 +324,22 @@ fn suspended_job_is_reported_and_can_be_stopped() {
     // A test that runs in the background of a script inherits an ignored SIGINT.
     session.process_mut().signal(rexpect::process::Signal::SIGTERM).unwrap();
     end(session);
+    assert_eq!(node.run("get l").code, 3);
+}
+
+// A suspended job used to keep its lock after its terminal was closed.
+#[test]
+fn suspended_job_handles_a_hangup() {
+    let node = Node::start();
+    let mut command = prkdb_testkit::command("/usr/bin/env", node.home.dir.path());
+    // A test that runs under `nohup` inherits an ignored SIGHUP.
+    command.args(["--default-signal=HUP", env!("CARGO_BIN_EXE_prkdb")]);
+    let script = "trap 'exit 9' HUP; echo $$; kill -STOP $$";
+    command.args(["lock", "l", "--ttl", "5m", "-s", &node.address, "--", "/bin/sh", "-c", script]);
+    let mut holder = Process::spawn(command.stdout(Stdio::piped()));
+    let stat = format!("/proc/{}/stat", holder.read_line().trim());
+    wait_until("the job is suspended", || fs::read_to_string(&stat).unwrap().contains(") T "));
+    holder.signal("HUP");
+    assert_eq!(holder.wait(), Some(9));
     assert_eq!(node.run("get l").code, 3);
 }

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use prkdb_testkit::wait_until;
+
 use crate::{
     serve::Node,
     support::{Said, said},
@@ -272,4 +274,22 @@ fn forced_reset_reports_what_it_has_applied() {
         assert_eq!(output.contains("--force-active --confirm=g"), target != "--to-latest");
         assert_eq!(node.done("consumer lag g --no-headers --columns current"), "2\n");
     }
+}
+
+// A signal used to cancel the request without the undo command, although the node could still apply the reset.
+#[test]
+fn interrupted_reset_prints_its_undo_command() {
+    let node = with_days();
+    let line = "reset-offset g --topic t --to-latest --allow-new --force-active --save-prior prior";
+    let args: Vec<_> = line.split(' ').collect();
+    let mut reset = start_with(node.home.dir.path(), &node.address, "xterm", &args);
+    reset.exp_string("type its name to confirm").unwrap();
+    node.signal("STOP");
+    reset.send("g\r").unwrap();
+    reset.flush().unwrap();
+    // The command does not handle a signal between writing this file and starting its request.
+    wait_until("the offsets are saved", || node.home.dir.path().join("prior").exists());
+    reset.process_mut().signal(rexpect::process::Signal::SIGTERM).unwrap();
+    let (output, _) = end(reset);
+    assert!(output.contains("reset-offset g --from-file prior"), "{output}");
 }
