@@ -141,7 +141,7 @@ fn formatted(text: &str, format: &str) -> Option<Timestamp> {
     }
     // Only the text shows where a word begins, as in `%TZ`.
     let names_utc = text.split(|c: char| !c.is_alphabetic()).any(|word| UTC_NAMES.contains(&word))
-        || ["+00", "+0000", "+00:00"].iter().any(|zero| text.ends_with(zero));
+        || ["+00", "-0000", "-00:00"].iter().any(|zero| format.contains(zero));
     let lacks_zone = !names_utc && parsed.offset().is_none() && parsed.timestamp().is_none();
     if parsed.offset().is_none() {
         parsed.set_offset(0).ok()?;
@@ -246,5 +246,21 @@ mod tests {
         assert!(TimestampFormat::parse("").is_err());
         let format = TimestampFormat::parse("%Y").unwrap();
         assert_eq!(format.read(b"x").unwrap_err(), "timestamp 'x' does not match '%Y'");
+    }
+
+    #[test]
+    fn literal_offset_of_zero_is_utc_anywhere_in_a_format() {
+        for (format, text, lacks_zone) in [
+            ("%a %b %d %T +0000 %Y", "Tue Jan 01 00:00:00 +0000 2013", false),
+            ("[%F %T+00:00]", "[2013-01-01 00:00:00+00:00]", false),
+            ("%F %T+00", "2013-01-01 00:00:00+00", false),
+            ("%F %T -0000", "2013-01-01 00:00:00 -0000", false),
+            ("%F %T-00:00", "2013-01-01 00:00:00-00:00", false),
+            ("%F-%H%M", "2013-01-01-0000", true),
+            ("%F+%H:%M", "2013-01-01+00:00", true),
+        ] {
+            let time = formatted(text, format).unwrap();
+            assert_eq!((time.ms, time.lacks_zone), (TEN, lacks_zone), "{text}");
+        }
     }
 }
