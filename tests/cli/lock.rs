@@ -327,7 +327,6 @@ fn suspended_job_is_reported_and_can_be_stopped() {
     assert_eq!(node.run("get l").code, 3);
 }
 
-// A suspended job used to keep its lock after its terminal was closed.
 #[test]
 fn suspended_job_handles_a_hangup() {
     let node = Node::start();

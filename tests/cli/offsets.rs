@@ -276,7 +276,7 @@ fn forced_reset_reports_what_it_has_applied() {
     }
 }
 
-// A signal used to cancel the request without the undo command, although the node could still apply the reset.
+// The node can still apply a reset whose request a signal has cancelled.
 #[test]
 fn interrupted_reset_prints_its_undo_command() {
     let node = with_days();
