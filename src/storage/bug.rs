@@ -201,6 +201,8 @@ pub enum Bug {
     NoNewBeginning,
     /// A node is ready before it has its data shards.
     ReadyWithoutData,
+    /// A node is ready as soon as a new replica votes, before its repair has ended.
+    ReadyWhileFilling,
     /// Only the metadata shard is asked whether it can spare a node.
     OnlyShardZeroAsked,
     /// The votes of the metadata shard are not spread over racks, and `status` does not warn of that.

@@ -54,6 +54,11 @@ fn scenarios_catch_their_injected_bugs() {
             "BacklogUnlimited",
             "bytes of entries in memory",
         ),
+        (
+            "all_disks_of_a_shard_are_replaced_in_turn",
+            "ReadyWhileFilling",
+            "is ready before its repair has ended",
+        ),
     ] {
         let wrong = simulate_named(scenario, Some(Planted { bug, clients: "" })).expect_err(bug);
         assert!(wrong.contains(words), "{bug} fails otherwise: {wrong}");

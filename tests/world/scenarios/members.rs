@@ -6,10 +6,11 @@ use prkdb::storage::disk::Disk as _;
 use prkdb_client::{Client, ErrorCode, Get, Put, latest::wire};
 use tokio::time::sleep;
 
-use super::start_with_shards;
+use super::{rebalance, start_with_shards};
 use crate::{
     hosts, log, network, operator,
     run::{Run, assert_soon},
+    scheduler,
 };
 
 /// Connects to one node. The client does not retry, so that it cannot hide a timeout between nodes.
@@ -125,6 +126,32 @@ pub(super) async fn new_disk_with_many_shards(run: &Run) {
     let shards = client.latest().list_shards().await.unwrap().shards;
     run.hosts.renew(shards[1].replicas[0].node.try_into().unwrap());
     operator::await_healthy(run).await;
+}
+
+/// The operator replaces all three disks of a shard, each as soon as every node is ready. The new disks are slow, so a
+/// new replica votes for some time before its repair ends.
+pub(super) async fn disks_in_turn(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    let shard = rebalance(run, &client, 3).await.swap_remove(1);
+    client.put(Put::new("default", "key", "kept")).await.unwrap();
+    for replica in shard.replicas {
+        let host = u8::try_from(replica.node).unwrap();
+        let (first_line, mut tail) = (log::len(), log::Tail::new());
+        run.hosts.renew(host);
+        tail.next(&["a new replica takes the place of the old one shard=1"]).await;
+        run.hosts.disk(host).before_each_sync(|| scheduler::pause(Duration::from_millis(800)));
+        while !operator::are_ready(run).await {
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert!(
+            log::lines(first_line).iter().any(|it| it.contains("a replica is repaired shard=1")),
+            "node {host} is ready before its repair has ended"
+        );
+        run.hosts.disk(host).before_each_sync(hosts::wait_for_sync);
+    }
+    operator::await_healthy(run).await;
+    let read = run.hosts.client(None).await.get(Get::new("default", "key")).await.unwrap();
+    assert!(read.value.is_some(), "the key is lost");
 }
 
 async fn await_reason(host: u8, code: &str) {
