@@ -12,7 +12,7 @@ use std::{
 };
 
 use prkdb_driver::signal::lock;
-use prkdb_proto::v1::Introduction;
+use prkdb_proto::v1::{Introduction, ReplicaReport};
 use tokio::time::Instant;
 
 use crate::wake::Wake;
@@ -67,6 +67,12 @@ impl Peer {
         });
         (self.is_down, self.level, self.misses.clone(), report)
     }
+}
+
+/// Returns whether a node has listed all its replicas, and none of them matches.
+pub(crate) fn lacks_replica(node: &Introduction, matches: impl Fn(&ReplicaReport) -> bool) -> bool {
+    // A node that starts lists no replicas, and neither does one before level 2.
+    !node.is_opening && !node.replicas.is_empty() && !node.replicas.iter().any(matches)
 }
 
 impl Peers {
@@ -153,6 +159,12 @@ impl Peers {
             peer.report.as_ref()?.replicas.iter().find(|it| it.shard == shard).copied()
         };
         self.read(node, serving).is_some_and(|replica| replica.is_blocked)
+    }
+
+    /// Returns whether a node has reported that it does not have a replica.
+    pub(crate) fn has_lost(&self, node: u64, shard: u32, replica: u64) -> bool {
+        let matches = |it: &ReplicaReport| it.shard == shard && it.replica == replica;
+        self.report(node).is_some_and(|report| lacks_replica(&report, matches))
     }
 
     /// Returns the last introduction of each node that has made one.

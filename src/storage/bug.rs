@@ -203,6 +203,8 @@ pub enum Bug {
     ReadyWithoutData,
     /// A node is ready as soon as a new replica votes, before its repair has ended.
     ReadyWhileFilling,
+    /// A leader keeps garbage in its log for a replica that its node has deleted.
+    LogKeptForLostReplica,
     /// Only the metadata shard is asked whether it can spare a node.
     OnlyShardZeroAsked,
     /// The votes of the metadata shard are not spread over racks, and `status` does not warn of that.

@@ -90,6 +90,7 @@ scenarios! {
     a_new_disk_with_many_shards_is_one_repair: 19, 4, members::new_disk_with_many_shards;
     all_disks_of_a_shard_are_replaced_in_turn: 33, 5, members::disks_in_turn;
     a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
+    a_deleted_replica_does_not_prevent_cleaning: 34, 3, members::small_disk_after_a_drop;
     full_followers_refuse_records_but_allow_reads_and_a_drop: 24, 3, members::full_quorum;
     a_full_follower_of_two_voters_allows_reads_and_a_drop: 25, 2, members::full_quorum;
     a_node_that_ran_alone_refuses_join_and_standby: 26, 1, members::lone_node;

@@ -6,7 +6,7 @@ use prkdb_proto::v1;
 use prkdb_storage::kv::lineage::is_annex;
 
 use super::{Cluster, join::admission::node_of, survey::has_log};
-use crate::{layout::Row, outcome::Failure, shards::ShardHandle};
+use crate::{layout::Row, outcome::Failure, peers::lacks_replica, shards::ShardHandle};
 
 /// The voters of a shard, by what their nodes have last reported.
 #[derive(Debug, Default)]
@@ -21,11 +21,9 @@ pub(crate) struct Voters {
 
 /// Returns whether a node says that it lacks a voter's replica. An id of 0 stands for any replica with a log.
 fn has_lost(node: &v1::Introduction, shard: u32, id: u64) -> bool {
-    let is_voter = |it: &v1::ReplicaReport| {
+    lacks_replica(node, |it| {
         it.shard == shard && (it.replica == id || (id == 0 && has_log(node, it)))
-    };
-    // A node that starts lists no replicas, and neither does one before level 2.
-    !node.is_opening && !node.replicas.is_empty() && !node.replicas.iter().any(is_voter)
+    })
 }
 
 impl Cluster<'_> {
@@ -76,8 +74,7 @@ impl Cluster<'_> {
             let of = node_of(node, &replica);
             let matched = replica.matched.or_else(|| self.known_end(handle.number, replica.id));
             // A node with a new disk does not have the entries that its lost replica had.
-            let report = node.peers().report(of);
-            let is_lost = report.is_some_and(|report| has_lost(&report, handle.number, replica.id));
+            let is_lost = node.peers().has_lost(of, handle.number, replica.id);
             let matched = matched.filter(|_| !is_lost);
             v1::ShardReplica {
                 node: of,

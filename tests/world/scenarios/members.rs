@@ -160,8 +160,8 @@ async fn await_reason(host: u8, code: &str) {
     }
 }
 
-/// The disk of a follower fills before the others. It cannot write the entries that precede the drop which frees the space.
-pub(super) async fn full_follower(run: &Run) {
+/// Starts a cluster that node 1 leads, and that keeps its log for replicas that are behind.
+async fn start_for_large_values(run: &Run) -> Client {
     run.hosts.configure(|_, config| {
         (config.catch_up_bytes, config.segment_bytes) = (None, 1 << 20);
         config.checkpoint_bytes = 8 << 20;
@@ -169,14 +169,35 @@ pub(super) async fn full_follower(run: &Run) {
     let client = start_with_shards(run, 1).await;
     client.transfer_leader(Some(1)).await.unwrap();
     client.ensure_collection("large", 1).await.unwrap();
-    let disk = run.hosts.disk(3);
-    let space = disk.space(&hosts::data_dir()).unwrap();
-    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
-    // The node also uses up its reserve of 64 MiB.
+    client
+}
+
+async fn write_100_megabytes(client: &Client) {
     let value = vec![7; 1_000_000];
     for key in 0..100 {
         client.put(Put::new("large", key.to_string(), value.clone())).await.unwrap();
     }
+}
+
+/// A follower misses a load and its drop, and loses its replica. Its disk can hold only a copy of the cleaned log.
+pub(super) async fn small_disk_after_a_drop(run: &Run) {
+    let client = start_for_large_values(run).await;
+    run.hosts.kill(3, None);
+    write_100_megabytes(&client).await;
+    client.drop_collection("large").await.unwrap();
+    run.hosts.renew(3);
+    run.hosts.disk(3).set_capacity(Some(100 << 20));
+    operator::await_healthy(run).await;
+}
+
+/// The disk of a follower fills before the others. It cannot write the entries that precede the drop which frees the space.
+pub(super) async fn full_follower(run: &Run) {
+    let client = start_for_large_values(run).await;
+    let disk = run.hosts.disk(3);
+    let space = disk.space(&hosts::data_dir()).unwrap();
+    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
+    // The node also uses up its reserve of 64 MiB.
+    write_100_megabytes(&client).await;
     await_reason(3, "disk_full").await;
 
     let refused = client.transfer_leader(Some(3)).await.unwrap_err();

@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use prkdb_proto::v1;
-use prkdb_storage::log::entry::LogId;
+use prkdb_storage::{bug::bug, log::entry::LogId};
 
 use super::{Group, Leadership, Replica};
 use crate::{
@@ -143,8 +143,13 @@ impl Group {
             Some(Transfer::Done(index)) => index.max(matched),
             None => matched,
         };
+        let (peers, node) = (&self.links.connections.peers, replica.member.node_id);
+        // A deleted replica stays a member until its successor has a copy, which may fit only after cleaning.
+        if peers.has_lost(node, self.options.shard, replica.id) && !bug!(LogKeptForLostReplica) {
+            return None;
+        }
         // The replica has no disk space for these entries, but it may have space for a copy of the cleaned log.
-        if self.links.connections.peers.is_blocked(replica.member.node_id, self.options.shard) {
+        if peers.is_blocked(node, self.options.shard) {
             return None;
         }
         // A full disk is no reason to send a snapshot to a replica that follows closely.
