@@ -15,6 +15,7 @@ use prkdb_storage::{
     Install, PreparedSnapshot, Shard, ShardCopy, SnapshotVersion, StorageError,
     disk::is_out_of_files, log::header::Lsn,
 };
+use tracing::info;
 
 use super::{
     membership::membership_from_bytes,
@@ -112,6 +113,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Checkpoints {
 /// Installs snapshots of other replicas.
 #[derive(Clone, Debug)]
 pub(super) struct Installer {
+    /// The number of the shard.
+    pub(super) number: u32,
     pub(super) shard: Arc<Shard>,
     pub(super) flusher: Flusher,
     pub(super) checkpointer: Checkpointer,
@@ -160,7 +163,7 @@ impl Installer {
         said: &SnapshotMetaOf<TypeConfig>,
         data: SnapshotData,
     ) -> Result<(), io::Error> {
-        let is = meta(data.version())?;
+        let (is, bytes) = (meta(data.version())?, data.version().bytes);
         if is != *said {
             let message = format!("the snapshot is that of {is:?}, not of {said:?}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -176,6 +179,7 @@ impl Installer {
             self.synced(mark).await?;
             match self.run(move |shard| shard.install(*prepared, mark)).await? {
                 Install::Done(installed) => {
+                    info!(shard = self.number, bytes, "a snapshot of the leader is installed");
                     // Nobody waits for it.
                     drop(self.checkpointer.run(move |shard| shard.clear_away(*installed)));
                     return Ok(());

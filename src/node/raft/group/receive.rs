@@ -9,7 +9,7 @@ use prkdb_storage::{ShardCopy, StorageError};
 use tokio::{sync::mpsc, time::interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::Group;
 use crate::raft::{
@@ -152,7 +152,7 @@ impl Group {
         let copy = off_runtime(move || ShardCopy::open(disk.as_ref(), &from, shard, cluster_id));
         let copy = copy.await?.map_err(damaged)?;
         let copy = copy.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no manifest"))?;
-        let (meta, bytes) = (meta(&copy.version)?, copy.version.bytes);
+        let meta = meta(&copy.version)?;
         if meta.last_log_id.as_ref().map(|id| **id.committed_leader_id())
             > Some(vote.leader_id.term)
         {
@@ -172,7 +172,6 @@ impl Group {
         })?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
         let installed = installed.map_err(io::Error::other)?;
-        info!(shard, bytes, "a snapshot of the leader is installed");
         Ok(messages::from_ballot(&installed.vote))
     }
 }
