@@ -107,15 +107,15 @@ impl Votes {
         self.voters.get(&node).map_or_else(|| self.voters.values().any(is_empty), is_empty)
     }
 
-    /// Returns whether so many nodes confirm that they have no replica that the shard can never elect a leader. Without
-    /// a leader the real voters are unknown, so every member counts. A member that is silent has no answer.
-    fn is_lost<'a>(&self, answers: impl Iterator<Item = Option<&'a v1::Introduction>>) -> bool {
+    /// Returns whether too few nodes may have a replica to ever elect a leader. One that is about to move away counts.
+    fn is_lost<'a>(&self, answers: impl Iterator<Item = &'a v1::Introduction>) -> bool {
         let may_vote = |node: &v1::Introduction| {
             let mut replicas = node.replicas.iter().filter(|it| it.shard == self.shard);
             // A new replica gets its vote before its repair ends.
             node.is_opening || replicas.any(|it| it.last_index > 0 || has_log(node, it))
         };
-        answers.filter(|answer| answer.is_none_or(may_vote)).count() <= self.voters.len() / 2
+        let silent = self.voters.keys().filter(|voter| self.has(**voter, Fault::Silent));
+        silent.count() + answers.filter(|node| may_vote(node)).count() <= self.voters.len() / 2
     }
 
     fn has(&self, node: u64, fault: Fault) -> bool {
@@ -188,8 +188,6 @@ impl Cluster<'_> {
     /// Keeps those of some shards that count on this node, and in which it could not stand in for another voter yet.
     pub(crate) async fn keep_lacking(self, shards: &mut BTreeSet<u32>) {
         let (survey, own) = (self.survey().await, self.node.node_id());
-        let members = self.members();
-        let answers = || members.iter().map(|member| survey.of(member.node_id));
         for shard in shards.clone() {
             let lacks = match self.votes(&survey, shard) {
                 Some(votes) if survey.led(shard).is_some() => {
@@ -197,7 +195,7 @@ impl Cluster<'_> {
                         && (votes.has(own, Fault::Empty) || !self.has_applied_all(shard).await)
                 }
                 // Voters that are silent may return. If the shard is lost, waiting only takes one more node out of service.
-                Some(votes) => votes.may_count_on_empty(own) && !votes.is_lost(answers()),
+                Some(votes) => votes.may_count_on_empty(own) && !votes.is_lost(survey.nodes()),
                 None => false,
             };
             if !lacks {
@@ -249,15 +247,16 @@ mod tests {
 
     #[test]
     fn a_shard_is_lost_only_if_the_nodes_confirm_that_they_have_no_replica() {
-        let voters = [(1, None), (2, Some(Empty)), (3, Some(Empty))].into();
-        let votes = Votes { shard: 1, is_placed: true, voters };
         let node = |shard, last_index, is_filling| {
             let report = v1::ReplicaReport { shard, last_index, is_filling, ..Default::default() };
             v1::Introduction { level: 9, replicas: vec![report], ..Default::default() }
         };
         let (complete, empty) = (node(1, 50, false), node(0, 50, false));
         let is_lost = |third: Option<v1::Introduction>| {
-            votes.is_lost([Some(&complete), Some(&empty), third.as_ref()].into_iter())
+            let fault = if third.is_some() { Empty } else { Silent };
+            let voters = [(1, None), (2, Some(Empty)), (3, Some(fault))].into();
+            let votes = Votes { shard: 1, is_placed: true, voters };
+            votes.is_lost([&complete, &empty].into_iter().chain(third.as_ref()))
         };
         assert!(is_lost(Some(empty.clone())));
         assert!(is_lost(Some(node(1, 0, true))));

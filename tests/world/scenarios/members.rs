@@ -156,6 +156,24 @@ pub(super) async fn disks_in_turn(run: &Run) {
     assert!(read.value.is_some(), "the key is lost");
 }
 
+/// The only replica of a shard is lost, and an unrelated node is down. A third node restarts, and must become ready.
+pub(super) async fn restart_beside_a_lost_shard(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    let lost = u8::try_from(rebalance(run, &client, 1).await[1].replicas[0].node).unwrap();
+    let (down, restarted) = (lost % 5 + 1, (lost + 1) % 5 + 1);
+    let mut tail = log::Tail::new();
+    run.hosts.renew(lost);
+    tail.next(&[&format!("ready node={lost}")]).await;
+    run.hosts.kill(down, None);
+    run.hosts.kill(restarted, None);
+    run.hosts.start(restarted, false);
+    tail.next(&[&format!("ready node={restarted}")]).await;
+    let asked = client_without_retries(restarted).await;
+    while asked.latest().is_catching_up().await.unwrap() {
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
 async fn await_reason(host: u8, code: &str) {
     while !operator::reasons_of(host).await.unwrap_or_default().iter().any(|it| it.code == code) {
         sleep(Duration::from_millis(500)).await;
