@@ -3,6 +3,8 @@
 //! Knows where an error's detail is sent (`grpc-status-details-bin`, or inside a stream) and the table of gRPC codes
 //! for answers without one. Decides nothing about retries.
 
+use std::{error::Error, iter::successors};
+
 use prkdb_proto::{
     RpcStatus,
     v1::{ErrorDetail, Outcome as WireOutcome},
@@ -111,6 +113,11 @@ pub(crate) fn is_transport(status: &Status) -> bool {
         Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled
     );
     code && in_status(status).is_none()
+}
+
+/// Returns whether a call failed because the transport could not reconnect, so that nothing was sent.
+pub(crate) fn is_connect_error(status: &Status) -> bool {
+    successors(status.source(), |&cause| cause.source()).any(<dyn Error>::is::<tonic::ConnectError>)
 }
 
 fn bare_message(status: &Status) -> String {

@@ -8,6 +8,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     attempts::{Attempts, Effect, Fault, Next},
+    detail,
     error::ClientError,
     failing::FailingServers,
     lanes::{LaneGuard, Lanes},
@@ -179,6 +180,7 @@ impl Shared {
         let answer = pin!(async {
             match call(Arc::clone(&link), request).await {
                 Ok(response) => Ok(response.into_inner()),
+                Err(status) if detail::is_connect_error(&status) => Err(link.unsent(status)),
                 Err(status) => Err(link.fault(status)),
             }
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prkdb::storage::disk::Disk as _;
-use prkdb_client::{Client, ErrorCode, Get, Put, latest::wire};
+use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put, latest::wire};
 use tokio::time::sleep;
 
 use super::{rebalance, start_with_shards};
@@ -16,6 +16,20 @@ use crate::{
 /// Connects to one node. The client does not retry, so that it cannot hide a timeout between nodes.
 async fn client_without_retries(host: u8) -> Client {
     hosts::Hosts::hasty_client_of(host, Duration::from_secs(50)).await.unwrap()
+}
+
+/// Connects to one node, from which the client learns of the others.
+async fn client_of(host: u8) -> Client {
+    Client::connect(ClientOptions::at(&hosts::address(host)).unwrap()).await.unwrap()
+}
+
+/// The node of an idle client dies. The client's next change is never sent there, so its outcome is not in doubt.
+pub(super) async fn change_after_a_closed_connection(run: &Run) {
+    start_with_shards(run, 1).await.transfer_leader(Some(1)).await.unwrap();
+    let client = client_of(4).await;
+    run.hosts.kill(4, None);
+    sleep(Duration::from_secs(1)).await;
+    client.remove_member(4, false).await.unwrap();
 }
 
 /// Every link between nodes has a delay of 600 ms, and the operator has raised only the election timeout.
