@@ -1,7 +1,10 @@
 //! Lets any thread end the node with an error. The first error wins.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -53,11 +56,24 @@ pub(crate) struct Fatal(Arc<Inner>);
 struct Inner {
     error: Mutex<Option<NodeError>>,
     raised: Notify,
+    /// Some error other than the node's removal was raised.
+    has_failed: AtomicBool,
 }
 
 impl Fatal {
     /// Ends the node with `error`, unless another one did.
     pub(crate) fn raise(&self, error: NodeError) {
+        self.0.has_failed.store(true, Ordering::SeqCst);
+        self.raise_removal(error);
+    }
+
+    /// Returns whether the node must end without answering its open requests.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.has_failed.load(Ordering::SeqCst)
+    }
+
+    /// As [`Fatal::raise`], for a healthy node that is no longer a member.
+    pub(crate) fn raise_removal(&self, error: NodeError) {
         let mut first = lock(&self.0.error);
         first.get_or_insert(error);
         drop(first);

@@ -205,6 +205,8 @@ pub enum Bug {
     ReadyWhileFilling,
     /// A leader keeps garbage in its log for a replica that its node has deleted.
     LogKeptForLostReplica,
+    /// A removed node exits without answering its open requests.
+    RemovedNodeDropsRequests,
     /// Only the metadata shard is asked whether it can spare a node.
     OnlyShardZeroAsked,
     /// The votes of the metadata shard are not spread over racks, and `status` does not warn of that.

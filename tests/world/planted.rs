@@ -60,6 +60,7 @@ fn scenarios_catch_their_injected_bugs() {
             "is ready before its repair has ended",
         ),
         ("a_deleted_replica_does_not_prevent_cleaning", "LogKeptForLostReplica", "a copy needs"),
+        ("a_removed_node_answers_its_open_requests", "RemovedNodeDropsRequests", "UnknownOutcome"),
     ] {
         let wrong = simulate_named(scenario, Some(Planted { bug, clients: "" })).expect_err(bug);
         assert!(wrong.contains(words), "{bug} fails otherwise: {wrong}");

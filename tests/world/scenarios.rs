@@ -102,6 +102,7 @@ scenarios! {
     the_plan_of_a_removal_includes_the_learner_that_takes_the_vote: 30, 6, members::removal_among_six;
     every_leader_replicates_to_the_new_address_of_a_member: 31, 3, members::new_addresses;
     a_change_that_was_never_sent_is_retried: 36, 4, members::change_after_a_closed_connection;
+    a_removed_node_answers_its_open_requests: 37, 5, members::removals_in_a_row;
     a_second_drain_is_refused_and_changes_nothing: 21, 3, members::second_drain;
     an_interrupted_promotion_reaches_every_shard: 22, 3, members::interrupted_promotion;
     two_coordinators_assign_different_member_ids: 23, 3, member_ids_of_two_coordinators;

@@ -2,7 +2,10 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 
-use prkdb_storage::dir::{DataDir, DirError, ReplicaDir};
+use prkdb_storage::{
+    bug::bug,
+    dir::{DataDir, DirError, ReplicaDir},
+};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     signal::unix::SignalKind,
@@ -25,10 +28,13 @@ use crate::{
     core::{Node, Phase},
     fatal::Fatal,
     security::{SecurityConfig, check_key, check_key_after_replay, record_key, upkeep},
+    timeouts::PeerTimeout,
 };
 
 /// The later phases of a shutdown get this much time, even if HTTP has used the whole timeout.
 const STOP_TIME_MIN: Duration = Duration::from_secs(1);
+/// How long a removed node waits for its open requests. Their read barriers time out sooner.
+const REMOVAL_DRAIN_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(3);
 
 /// The announcement of a ready node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +195,7 @@ async fn live(
     announce(&node, (grpc, http, kafka), on_ready)?;
     let signal = tokio::select! {
         signal = signals.next() => signal,
-        error = fatal.raised() => return Err(error),
+        error = fatal.raised() => return Err(end_with(error, &node, serving, &fatal).await),
     };
     on_stopping();
     dumps.abort();
@@ -280,6 +286,22 @@ pub(crate) async fn boot(
         warn!(%error, "cannot mark the data directory as started; will retry at the next start");
     }
     Ok(booted)
+}
+
+/// Closes the listeners, and returns the error. A removed node first answers its open requests, so that their clients can
+/// safely retry at a member.
+async fn end_with(error: NodeError, node: &Node, serving: Serving, fatal: &Fatal) -> NodeError {
+    if !fatal.has_failed() && !bug!(RemovedNodeDropsRequests) {
+        node.enter(Phase::Stopping);
+        let limit = node.timeouts().of(REMOVAL_DRAIN_TIME_MAX);
+        let drained =
+            futures_util::future::join(serving.http.drain(limit), serving.others.drain(limit));
+        tokio::select! {
+            _drained = drained => {}
+            _failure = fatal.raised() => {}
+        }
+    }
+    error
 }
 
 /// Finishes open requests, writes pending entries, and closes.

@@ -32,6 +32,19 @@ pub(super) async fn change_after_a_closed_connection(run: &Run) {
     client.remove_member(4, false).await.unwrap();
 }
 
+/// Each removal is sent to the node that was removed just before, and that has not exited yet.
+pub(super) async fn removals_in_a_row(run: &Run) {
+    let mut client = start_with_shards(run, 1).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    for host in (2..=5).rev() {
+        let next = client_of(host).await;
+        client.remove_member(host.into(), false).await.unwrap();
+        client = next;
+    }
+    let have_exited = async || (2..=5).all(|host| run.hosts.end_of(host).is_some());
+    assert_soon("a removed node keeps running", have_exited).await;
+}
+
 /// Every link between nodes has a delay of 600 ms, and the operator has raised only the election timeout.
 pub(super) async fn slow_links(run: &Run) {
     let election_timeout = (Duration::from_secs(8), Duration::from_secs(10));

@@ -251,7 +251,7 @@ async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
         && let Answer::Refused(error) =
             node.cluster().ask_for_admission(others, node.cluster().asks()).await
     {
-        fatal.raise(error);
+        fatal.raise_removal(error);
         return Ok(Next::Never);
     }
     Ok(if node.cluster().is_settled() { Next::After(PAUSE_OF_MEMBERS) } else { Next::Pause })
