@@ -54,6 +54,13 @@ fn scenarios_catch_their_injected_bugs() {
             "BacklogUnlimited",
             "bytes of entries in memory",
         ),
+        (
+            "all_disks_of_a_shard_are_replaced_in_turn",
+            "ReadyWhileFilling",
+            "is ready before its repair has ended",
+        ),
+        ("a_deleted_replica_does_not_prevent_cleaning", "LogKeptForLostReplica", "a copy needs"),
+        ("a_removed_node_answers_its_open_requests", "RemovedNodeDropsRequests", "UnknownOutcome"),
     ] {
         let wrong = simulate_named(scenario, Some(Planted { bug, clients: "" })).expect_err(bug);
         assert!(wrong.contains(words), "{bug} fails otherwise: {wrong}");

@@ -88,7 +88,10 @@ scenarios! {
     a_node_without_an_id_takes_its_old_place_with_a_new_disk: 17, 3, members::new_disk_without_an_id;
     a_standby_with_a_new_disk_takes_its_old_place: 18, 1, members::standby_with_a_new_disk;
     a_new_disk_with_many_shards_is_one_repair: 19, 4, members::new_disk_with_many_shards;
+    all_disks_of_a_shard_are_replaced_in_turn: 33, 5, members::disks_in_turn;
+    a_node_becomes_ready_beside_a_lost_shard_and_a_dead_node: 35, 5, members::restart_beside_a_lost_shard;
     a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
+    a_deleted_replica_does_not_prevent_cleaning: 34, 3, members::small_disk_after_a_drop;
     full_followers_refuse_records_but_allow_reads_and_a_drop: 24, 3, members::full_quorum;
     a_full_follower_of_two_voters_allows_reads_and_a_drop: 25, 2, members::full_quorum;
     a_node_that_ran_alone_refuses_join_and_standby: 26, 1, members::lone_node;
@@ -98,6 +101,8 @@ scenarios! {
     a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;
     the_plan_of_a_removal_includes_the_learner_that_takes_the_vote: 30, 6, members::removal_among_six;
     every_leader_replicates_to_the_new_address_of_a_member: 31, 3, members::new_addresses;
+    a_change_that_was_never_sent_is_retried: 36, 4, members::change_after_a_closed_connection;
+    a_removed_node_answers_its_open_requests: 37, 5, members::removals_in_a_row;
     a_second_drain_is_refused_and_changes_nothing: 21, 3, members::second_drain;
     an_interrupted_promotion_reaches_every_shard: 22, 3, members::interrupted_promotion;
     two_coordinators_assign_different_member_ids: 23, 3, member_ids_of_two_coordinators;

@@ -3,18 +3,46 @@
 use std::time::Duration;
 
 use prkdb::storage::disk::Disk as _;
-use prkdb_client::{Client, ErrorCode, Get, Put, latest::wire};
+use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put, latest::wire};
 use tokio::time::sleep;
 
-use super::start_with_shards;
+use super::{rebalance, start_with_shards};
 use crate::{
     hosts, log, network, operator,
     run::{Run, assert_soon},
+    scheduler,
 };
 
 /// Connects to one node. The client does not retry, so that it cannot hide a timeout between nodes.
 async fn client_without_retries(host: u8) -> Client {
     hosts::Hosts::hasty_client_of(host, Duration::from_secs(50)).await.unwrap()
+}
+
+/// Connects to one node, from which the client learns of the others.
+async fn client_of(host: u8) -> Client {
+    Client::connect(ClientOptions::at(&hosts::address(host)).unwrap()).await.unwrap()
+}
+
+/// The node of an idle client dies. The client's next change is never sent there, so its outcome is not in doubt.
+pub(super) async fn change_after_a_closed_connection(run: &Run) {
+    start_with_shards(run, 1).await.transfer_leader(Some(1)).await.unwrap();
+    let client = client_of(4).await;
+    run.hosts.kill(4, None);
+    sleep(Duration::from_secs(1)).await;
+    client.remove_member(4, false).await.unwrap();
+}
+
+/// Each removal is sent to the node that was removed just before, and that has not exited yet.
+pub(super) async fn removals_in_a_row(run: &Run) {
+    let mut client = start_with_shards(run, 1).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    for host in (2..=5).rev() {
+        let next = client_of(host).await;
+        client.remove_member(host.into(), false).await.unwrap();
+        client = next;
+    }
+    let have_exited = async || (2..=5).all(|host| run.hosts.end_of(host).is_some());
+    assert_soon("a removed node keeps running", have_exited).await;
 }
 
 /// Every link between nodes has a delay of 600 ms, and the operator has raised only the election timeout.
@@ -127,14 +155,60 @@ pub(super) async fn new_disk_with_many_shards(run: &Run) {
     operator::await_healthy(run).await;
 }
 
+/// The operator replaces all three disks of a shard, each as soon as every node is ready. The other disks are slow, so a
+/// new replica votes for some time before its repair ends.
+pub(super) async fn disks_in_turn(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    let shard = rebalance(run, &client, 3).await.swap_remove(1);
+    client.put(Put::new("default", "key", "kept")).await.unwrap();
+    for replica in shard.replicas {
+        let host = u8::try_from(replica.node).unwrap();
+        let (first_line, mut tail) = (log::len(), log::Tail::new());
+        run.hosts.renew(host);
+        tail.next(&["a new replica takes the place of the old one shard=1"]).await;
+        let others = || run.hosts.all().into_iter().filter(|other| *other != host);
+        let slow_sync = || scheduler::pause(Duration::from_millis(800));
+        others().for_each(|other| run.hosts.disk(other).before_each_sync(slow_sync));
+        while !operator::are_ready(run).await {
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert!(
+            log::lines(first_line).iter().any(|it| it.contains("a replica is repaired shard=1")),
+            "node {host} is ready before its repair has ended"
+        );
+        others().for_each(|other| run.hosts.disk(other).before_each_sync(hosts::wait_for_sync));
+    }
+    operator::await_healthy(run).await;
+    let read = run.hosts.client(None).await.get(Get::new("default", "key")).await.unwrap();
+    assert!(read.value.is_some(), "the key is lost");
+}
+
+/// The only replica of a shard is lost, and an unrelated node is down. A third node restarts, and must become ready.
+pub(super) async fn restart_beside_a_lost_shard(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    let lost = u8::try_from(rebalance(run, &client, 1).await[1].replicas[0].node).unwrap();
+    let (down, restarted) = (lost % 5 + 1, (lost + 1) % 5 + 1);
+    let mut tail = log::Tail::new();
+    run.hosts.renew(lost);
+    tail.next(&[&format!("ready node={lost}")]).await;
+    run.hosts.kill(down, None);
+    run.hosts.kill(restarted, None);
+    run.hosts.start(restarted, false);
+    tail.next(&[&format!("ready node={restarted}")]).await;
+    let asked = client_without_retries(restarted).await;
+    while asked.latest().is_catching_up().await.unwrap() {
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
 async fn await_reason(host: u8, code: &str) {
     while !operator::reasons_of(host).await.unwrap_or_default().iter().any(|it| it.code == code) {
         sleep(Duration::from_millis(500)).await;
     }
 }
 
-/// The disk of a follower fills before the others. It cannot write the entries that precede the drop which frees the space.
-pub(super) async fn full_follower(run: &Run) {
+/// Starts a cluster that node 1 leads, and that keeps its log for replicas that are behind.
+async fn start_for_large_values(run: &Run) -> Client {
     run.hosts.configure(|_, config| {
         (config.catch_up_bytes, config.segment_bytes) = (None, 1 << 20);
         config.checkpoint_bytes = 8 << 20;
@@ -142,14 +216,35 @@ pub(super) async fn full_follower(run: &Run) {
     let client = start_with_shards(run, 1).await;
     client.transfer_leader(Some(1)).await.unwrap();
     client.ensure_collection("large", 1).await.unwrap();
-    let disk = run.hosts.disk(3);
-    let space = disk.space(&hosts::data_dir()).unwrap();
-    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
-    // The node also uses up its reserve of 64 MiB.
+    client
+}
+
+async fn write_100_megabytes(client: &Client) {
     let value = vec![7; 1_000_000];
     for key in 0..100 {
         client.put(Put::new("large", key.to_string(), value.clone())).await.unwrap();
     }
+}
+
+/// A follower misses a load and its drop, and loses its replica. Its disk can hold only a copy of the cleaned log.
+pub(super) async fn small_disk_after_a_drop(run: &Run) {
+    let client = start_for_large_values(run).await;
+    run.hosts.kill(3, None);
+    write_100_megabytes(&client).await;
+    client.drop_collection("large").await.unwrap();
+    run.hosts.renew(3);
+    run.hosts.disk(3).set_capacity(Some(100 << 20));
+    operator::await_healthy(run).await;
+}
+
+/// The disk of a follower fills before the others. It cannot write the entries that precede the drop which frees the space.
+pub(super) async fn full_follower(run: &Run) {
+    let client = start_for_large_values(run).await;
+    let disk = run.hosts.disk(3);
+    let space = disk.space(&hosts::data_dir()).unwrap();
+    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
+    // The node also uses up its reserve of 64 MiB.
+    write_100_megabytes(&client).await;
     await_reason(3, "disk_full").await;
 
     let refused = client.transfer_leader(Some(3)).await.unwrap_err();
