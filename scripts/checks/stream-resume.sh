@@ -52,7 +52,7 @@ produce=(produce flights "$work/flights.csv" --key-column tailnum --timestamp-co
 
 # Small batches, many under way, slowed down: the kill meets it in the middle with answers missing. It
 # gives up after one refused connection, and the checkpoint stays.
-"$binary" "${produce[@]}" --rate 300000/s --timeout 60s --retries 1 >"$work/first" 2>&1 &
+"$binary" "${produce[@]}" --rate 300000/s --timeout 60s --retries 0 >"$work/first" 2>&1 &
 producer=$!
 acknowledged() { grep -o '"byte_offset": *[0-9]*' "$work/produce.json" | grep -o '[0-9]*$' | head -n 1; }
 a_third_is_acknowledged() { [ "$(acknowledged 2>/dev/null || true)" -gt "$third" ] 2>/dev/null; }

@@ -1,7 +1,7 @@
 //! Writes whose response is lost, and producers that the node has forgotten.
 
 use std::{
-    io::{Read as _, Write as _},
+    io::{BufRead as _, Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
     process::Stdio,
     thread,
@@ -118,4 +118,31 @@ fn quiet_pipe_continues_after_a_restart_and_eight_days() {
     drop(input);
     assert_eq!(produce.wait(), Some(0));
     assert_eq!(stored(&node, "alarms"), ["first", "second"]);
+}
+
+/// Loads gave up on a single node after three attempts, whatever their `--timeout` was.
+#[test]
+#[ignore = "slow"]
+fn loads_continue_after_a_restart_of_a_single_node() {
+    const FAILED_ATTEMPTS: usize = 6;
+    for load in ["produce c", "batch-put -c c", "batch-put -c c --if-absent"] {
+        let node = Node::start();
+        node.done("collection create c --partitions 1");
+        let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+        let (output, mut input) = std::io::pipe().unwrap();
+        command.args(load.split(' ')).args(["-vv", "-s", &node.address]);
+        let mut process = Process::spawn(command.stdin(output).stderr(Stdio::piped()));
+        writeln!(input, "a,first").unwrap();
+        wait_until("the line is stored", || stored(&node, "c").len() == 1);
+        let (address, home) = (node.address.clone(), node.killed());
+        writeln!(input, "b,second").unwrap();
+        drop(input);
+        let mut log = process.take_stderr().lines().map(Result::unwrap);
+        let waits = log.by_ref().filter(|line| line.contains("waiting for a server"));
+        assert_eq!(waits.take(FAILED_ATTEMPTS).count(), FAILED_ATTEMPTS, "{load}");
+        let node = Node::start_at(home, &address);
+        log.for_each(drop);
+        assert_eq!(process.wait(), Some(0), "{load}");
+        assert_eq!(stored(&node, "c").len(), 2, "{load}");
+    }
 }

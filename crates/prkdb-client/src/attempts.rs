@@ -109,6 +109,8 @@ pub(crate) struct Attempts {
     away_since: Option<Instant>,
     /// The cluster has other servers, which may take over.
     has_others: bool,
+    /// How long an operation without a deadline waits for a single node.
+    restart_time: Duration,
     follows: u32,
     pause: Duration,
     /// An attempt was sent whose outcome is not known.
@@ -152,6 +154,7 @@ impl Attempts {
                 .then(|| if deadline.is_some() { timeout } else { ELECTION_TIME_MAX }),
             away_since: None,
             has_others: false,
+            restart_time: Duration::ZERO,
             follows: 0,
             pause: PAUSE_MIN,
             in_doubt: false,
@@ -164,6 +167,16 @@ impl Attempts {
     /// Sets whether the cluster has several nodes: then a node that is down or starting causes a pause, not an error.
     pub(crate) fn among_several(mut self, has_others: bool) -> Self {
         self.has_others = has_others;
+        self
+    }
+
+    /// Makes an operation without a deadline wait for a single node that restarts, for at most `timeout`. This is for
+    /// writes with a sequence, because their callers cannot retry them without risking a duplicate.
+    pub(crate) fn outlasting_restart(mut self, timeout: Option<Duration>) -> Self {
+        if let (None, Some(timeout)) = (self.deadline, timeout) {
+            self.restart_time = timeout;
+            self.patience = self.patience.map(|patience| patience.max(timeout));
+        }
         self
     }
 
@@ -224,8 +237,9 @@ impl Attempts {
 
     /// Returns whether a server may be back, or another one take over, in a moment.
     fn is_away(&self, fault: &Fault) -> bool {
-        // A caller without a deadline decides by itself how long it waits for a single node.
-        let is_restart = self.has_others || self.deadline.is_some();
+        // A reader without a deadline has its own limit for reconnecting to a single node.
+        let away = self.away_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let is_restart = self.has_others || self.deadline.is_some() || away < self.restart_time;
         match fault {
             Fault::LeaderGone(_) => true,
             // A node that names a former leader does not know the new one yet.

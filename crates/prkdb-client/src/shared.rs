@@ -48,6 +48,7 @@ impl Shared {
     ) -> Attempts {
         Attempts::new(operation, effect, deadline, self.options.retries)
             .among_several(self.pool.knows_several())
+            .outlasting_restart(self.options.timeout.filter(|_| effect == Effect::Sequenced))
     }
 
     /// Takes a lane. The timer for the deadline is started only if none is free.

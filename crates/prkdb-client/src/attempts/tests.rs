@@ -42,3 +42,20 @@ async fn no_attempt_begins_so_late_that_it_would_lose_the_reason() {
     let error = attempts.next(Fault::Unreachable(vec![refused])).await.unwrap_err();
     assert_eq!(error.code().name(), "unreachable");
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_without_a_deadline_waits_for_a_single_node_until_the_timeout() {
+    for (retries, timeout_secs, waited_secs) in [(3, 10, 10), (3, 100, 100), (0, 10, 0)] {
+        let began = Instant::now();
+        let mut attempts = Attempts::new("put", Effect::Sequenced, None, retries)
+            .outlasting_restart(Some(Duration::from_secs(timeout_secs)));
+        let error = loop {
+            let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
+            if let Err(error) = attempts.next(Fault::Unreachable(vec![refused])).await {
+                break error;
+            }
+        };
+        assert_eq!(error.code().name(), "unreachable");
+        assert!((waited_secs..waited_secs + 5).contains(&began.elapsed().as_secs()));
+    }
+}

@@ -338,8 +338,10 @@ impl Driver {
 
     fn attempts(&self) -> Attempts {
         // The windows record for each batch whether to repeat it, and whether its outcome is unknown.
-        let operation = self.core.purpose.operation();
-        self.client.shared().attempts(operation, Effect::None, self.client.deadline())
+        let (operation, shared) = (self.core.purpose.operation(), self.client.shared());
+        shared
+            .attempts(operation, Effect::None, self.client.deadline())
+            .outlasting_restart(shared.options.timeout)
     }
 }
 
