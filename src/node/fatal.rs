@@ -92,6 +92,14 @@ impl Fatal {
         }
     }
 
+    /// As [`Fatal::raised`], but does not return for a removal alone.
+    pub(crate) async fn failed(&self) -> NodeError {
+        while !self.has_failed() {
+            self.0.raised.notified().await;
+        }
+        self.raised().await
+    }
+
     /// Takes the error, if there is one.
     pub(crate) fn take(&self) -> Option<NodeError> {
         lock(&self.0.error).take()

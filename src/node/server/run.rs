@@ -207,7 +207,7 @@ async fn live(
             None => stopped.map(|()| Stopped { signal }),
         },
         // The node must acknowledge nothing more, so end the drain.
-        error = fatal.raised() => Err(error),
+        error = fatal.failed() => Err(error),
         again = signals.second() => {
             warn!(signal = again, "second signal: stopping at once");
             exit_at_once(again)
@@ -298,8 +298,9 @@ async fn end_with(error: NodeError, node: &Node, serving: Serving, fatal: &Fatal
             futures_util::future::join(serving.http.drain(limit), serving.others.drain(limit));
         tokio::select! {
             _drained = drained => {}
-            _failure = fatal.raised() => {}
+            _failure = fatal.failed() => {}
         }
+        let _late = tokio::time::timeout(limit, upkeep::write_audit_log(node)).await;
     }
     error
 }

@@ -145,6 +145,23 @@ fn stopping_node_acknowledges_every_upload_and_does_not_wait_for_idle_clients() 
     assert_eq!(cluster.ok(&super::holder(&reader), "scan --count"), "3");
 }
 
+// The removal used to interrupt the shutdown, so that open requests got no response.
+#[test]
+fn stopping_node_answers_an_upload_although_it_is_removed() {
+    let mut cluster =
+        Cluster::configured(3, &format!("{WITH_KEY}shutdown_timeout = '1h'")).started();
+    let writer = cluster.user("writer", "writer:*");
+    let mut upload = Request::upload(&cluster, &writer, 0).expect_status("100");
+    cluster.signal(0, "TERM");
+    wait_until("the listener is closed", || TcpStream::connect(address(&cluster)).is_err());
+    cluster.ok(super::ADMIN, "member remove 1 --yes");
+    wait_until("the node knows of its removal", || cluster.has_logged(0, "no longer a member"));
+    upload.expect_open_for(Duration::from_millis(500));
+    upload.0.get_mut().write_all(b"body").unwrap();
+    assert!(upload.rest().starts_with("HTTP/1.1 "));
+    assert_eq!(cluster.ended(0), Some(7));
+}
+
 #[test]
 fn refusal_offers_basic_authentication_except_to_browsers() {
     let cluster = Cluster::secured(1);

@@ -251,6 +251,7 @@ async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
         && let Answer::Refused(error) =
             node.cluster().ask_for_admission(others, node.cluster().asks()).await
     {
+        warn!("this node is no longer a member: answering open requests, then exiting");
         fatal.raise_removal(error);
         return Ok(Next::Never);
     }
