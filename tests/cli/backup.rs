@@ -140,6 +140,32 @@ fn restores_with_a_gap_reuse_no_offset_or_version() {
     }
 }
 
+/// The search for a previous value visited every offset of the gap, so the watch never delivered the change.
+#[test]
+#[ignore = "slow"]
+fn resumed_watch_finds_previous_values_before_a_gap() {
+    let node = Node::start();
+    ok(&node.run("collection create c --partitions 1"));
+    ok(&node.run("put -c c old before"));
+    ok(&node.run("backup create b.prkdb"));
+    let home = node.killed();
+    fs::remove_dir_all(path(&home, "d")).unwrap();
+    ok(&home.run("backup restore b.prkdb --data-dir d --offset-gap --node-id 1"));
+    let node = Node::start_in(home);
+    ok(&node.run("put -c c later after"));
+    let token = ok(&node.run("watch -c c --events progress -n 1 --no-headers --columns token"));
+    for key in ["old", "later", "new"] {
+        ok(&node.run(&format!("put -c c {key} changed")));
+    }
+    let from = token.trim();
+    let changes = ok(&node.run(&format!("watch -c c --from {from} --prev-value -n 3 -o ndjson")));
+    let previous = changes.lines().map(|line| {
+        let change: Value = serde_json::from_str(line).unwrap();
+        change["prev_value"].as_str().map(str::to_owned)
+    });
+    assert!(previous.eq([Some("before".to_owned()), Some("after".to_owned()), None]), "{changes}");
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_backup_under_load_is_one_revision_of_each_shard() {

@@ -86,6 +86,12 @@ impl Previous {
             *searched = next.unwrap_or(*searched);
             return Ok(next.is_none());
         }
+        // The gap of a recovery has far too many offsets to search in steps.
+        let hidden = source.start_of_hidden(number, to)?;
+        if hidden < to {
+            *searched = (number, hidden.max(log_start));
+            return Ok(false);
+        }
         *searched = (number, from);
         let (mut found, mut gap_end) = (Vec::new(), 0);
         while from < to {

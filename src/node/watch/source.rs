@@ -247,6 +247,12 @@ impl Source {
         self.decode((number, partition, from), fetched, READ_BYTES, visit)
     }
 
+    /// Returns the offset from which a search backwards from `end` continues, because no later offset has a visible record.
+    pub(super) fn start_of_hidden(&self, number: u32, end: u64) -> Result<u64, Failure> {
+        let (shard, partition) = self.place_of_offset(number, end.saturating_sub(1))?;
+        Ok(shard.start_of_hidden(partition, end))
+    }
+
     fn place_of_offset(&self, number: u32, offset: u64) -> Result<(&Arc<Shard>, u32), Failure> {
         let (shard, partition) = self.place(number)?;
         let is_annex = self.annex_bounds(number).is_some_and(|annex| offset < annex.high_watermark);

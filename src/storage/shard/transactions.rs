@@ -22,6 +22,12 @@ impl Shard {
         offsets.saturating_sub(self.vacant_from(partition, offset, &mut 0))
     }
 
+    /// Returns where the aborted offsets or the gap just before `end` begin; `end` if there are none.
+    pub fn start_of_hidden(&self, partition: u32, end: u64) -> u64 {
+        let runs = self.stream().visibility.runs(partition, (end.saturating_sub(1), end));
+        runs.first().map_or(end, |(from, _)| *from)
+    }
+
     /// Returns the offsets that can be read, and how many follow them behind an open transaction.
     pub fn held_bounds(&self, partition: u32) -> (crate::Bounds, u64) {
         let stream = self.stream();
