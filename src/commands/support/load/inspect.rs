@@ -16,7 +16,9 @@ use super::{
     job::{Job, Kind},
     open::From,
     parsing::Parsing,
-    read::{BOM, Coding, ColumnName, Foreign, JsonLayout, foreign, starts_with_value},
+    read::{
+        BOM, Coding, ColumnName, Foreign, JsonLayout, foreign, starts_with_array, starts_with_value,
+    },
 };
 use prkdb_types::shell::quoted;
 
@@ -200,6 +202,8 @@ impl Judge<'_> {
                 )));
             }
             None | Some(JsonLayout::Lines { is_consumed: false }) if is_event => return Ok(None),
+            // The separator would cut the array in two.
+            None if starts_with_array(begin) => WHOLE_ARRAY,
             None => return Ok(None),
             Some(JsonLayout::Lines { .. }) if is_event => {
                 return Ok(Some(Warning::new(

@@ -42,7 +42,7 @@ pub(crate) use kind::{Foreign, foreign};
 pub(crate) use layout::{SAMPLE_ROWS, Sample, other_separator, rival_separator};
 pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};
 pub(crate) use row::has_quoted_field;
-pub(crate) use sniff::{JsonLayout, starts_with_value};
+pub(crate) use sniff::{JsonLayout, starts_with_array, starts_with_value};
 
 pub use prkdb_documents::envelope::{Header, Record};
 

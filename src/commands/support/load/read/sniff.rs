@@ -67,6 +67,12 @@ pub(crate) fn starts_with_value(begin: &[u8]) -> bool {
         || read.map_or_else(|error| error.is_eof() && line.len() == text.len(), |_| true)
 }
 
+/// Returns whether the first non-empty line is a JSON array.
+pub(crate) fn starts_with_array(begin: &[u8]) -> bool {
+    let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
+    text.starts_with(b"[") && starts_with_value(text)
+}
+
 fn is_consumed(object: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct Known<'a> {
