@@ -63,7 +63,7 @@ fn json_that_is_not_on_lines_is_refused_with_the_command_that_makes_lines() {
         ("one.json", "{\n  \"key\": \"a\",\n  \"value\": 1\n}\n", "jq -c . one.json | prkdb "),
     ] {
         node.write(name, bytes);
-        let put = format!("{command}batch-put -c default --format jsonl");
+        let put = format!("{command}batch-put --format jsonl");
         for (line, hint) in [
             (format!("batch-put {name}"), put),
             (format!("produce in {name}"), format!("{command}produce in")),
@@ -73,6 +73,11 @@ fn json_that_is_not_on_lines_is_refused_with_the_command_that_makes_lines() {
             assert!(said.stderr.contains(&hint), "{line}: {}", said.stderr);
         }
     }
+    // The hint used to omit the options, so that it overwrote keys of another cluster after a dry run.
+    let options = format!("-s {} --ttl 1h --dry-run", node.address);
+    let said = node.run(&format!("batch-put array.json --format csv {options}"));
+    let hint = format!("| prkdb batch-put {options} --format jsonl");
+    assert!(said.stderr.contains(&hint), "{}", said.stderr);
     for array in ["[{\"key\":\"a\",\"value\":\"1\"}]", "[\"a\",\"b\"]\n", "[\"a\",1]\n[\"b\",2]\n"]
     {
         let said = node.piped("batch-put", array.as_bytes());

@@ -77,7 +77,7 @@ fn row_4_compressed() {
     let hint = "xzcat notes.csv.xz | prkdb produce in --format csv";
     node.refuses("notes.csv.xz", b"\xfd7zXZ\0\0\x04", (2, hint));
     let said = node.run("batch-put notes.csv.xz");
-    assert!(said.stderr.contains("| prkdb batch-put -c default --format csv"), "{}", said.stderr);
+    assert!(said.stderr.contains("| prkdb batch-put --format csv"), "{}", said.stderr);
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Prints the command that continues a run.
+//! Prints commands that repeat a load with all its options.
 
 use std::ffi::OsString;
 
-use super::job::Job;
+use super::{args::Format, job::Job};
 use prkdb_types::shell::quoted;
 
 /// Returns the command line of this process with `--resume`, quoted for a shell.
@@ -12,14 +12,30 @@ pub(crate) fn resume_command(job: &Job<'_>) -> String {
     resuming(&words)
 }
 
-fn resuming(words: &[OsString]) -> String {
-    let mut line = String::from("prkdb");
-    for word in words.iter().filter(|word| *word != "--resume") {
-        line.push(' ');
-        line.push_str(&quoted(word));
+/// Returns the command line of this process for reading standard input. A format replaces the one that it specifies.
+pub(super) fn piped_command(job: &Job<'_>, format: Option<Format>) -> String {
+    let mut words: Vec<OsString> = std::env::args_os().skip(1).collect();
+    if !job.input.is_stdin()
+        && let Some(file) = words.iter().rposition(|word| word == job.input.file.as_os_str())
+    {
+        words.remove(file);
     }
-    line.push_str(" --resume");
-    line
+    if let Some(format) = format {
+        if let Some(option) = words.iter().position(|word| word == "--format") {
+            words.drain(option..words.len().min(option + 2));
+        }
+        words.retain(|word| !word.as_encoded_bytes().starts_with(b"--format="));
+        words.extend(["--format".into(), format.name().into()]);
+    }
+    line(&words)
+}
+
+fn resuming(words: &[OsString]) -> String {
+    line(words.iter().filter(|word| *word != "--resume")) + " --resume"
+}
+
+fn line<'a>(words: impl IntoIterator<Item = &'a OsString>) -> String {
+    words.into_iter().fold("prkdb".to_owned(), |line, word| line + " " + &quoted(word))
 }
 
 #[cfg(test)]

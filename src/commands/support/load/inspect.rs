@@ -12,6 +12,7 @@ use prkdb_documents::{
 
 use super::{
     args::Format,
+    command_line::piped_command,
     inspect_table,
     job::{Job, Kind},
     open::From,
@@ -239,18 +240,15 @@ impl Judge<'_> {
             From::Stdin | From::Bytes(_) => ("FILE".to_owned(), None),
         };
         let is_json = kind == WHOLE_ARRAY || kind == WHOLE_OBJECT;
-        let (to, format) = match job.kind {
-            Kind::Puts { .. } if is_json => ("batch-put -c", Some(Format::Jsonl)),
-            Kind::Puts { .. } => ("batch-put -c", format),
-            Kind::Events { .. } => ("produce", format.filter(|_| !is_json)),
+        let format = match job.kind {
+            Kind::Puts { .. } if is_json => Some(Format::Jsonl),
+            Kind::Events { .. } if is_json => None,
+            _ => format.filter(|_| !job.is_format_named),
         };
-        let to = format!("{to} {}", quoted(job.collection.as_ref()));
-        let format =
-            format.map(|format| format!(" --format {}", format.name())).unwrap_or_default();
         let mut steps = coding.commands().chain([convert]);
         let first = format!("{} {file}", steps.next().unwrap_or_default());
         let text = steps.fold(first, |line, step| line + " | " + step.trim_end_matches(" <"));
-        failure.hint(format!("{text} | prkdb {to}{format}"))
+        failure.hint(format!("{text} | {}", piped_command(job, format)))
     }
 }
 
