@@ -199,10 +199,10 @@ fn command_can_read_the_terminal() {
 fn key_of_somebody_else_is_neither_replaced_nor_deleted() {
     let node = Node::start();
     let binary = env!("CARGO_BIN_EXE_prkdb");
-    assert_eq!(
-        node.run_script("lock l --ttl 5m -- sh -c", &format!("{binary} put l other")).code,
-        0
-    );
+    for change in ["delete l", "put l other"] {
+        let said = node.run_script("lock l --ttl 5m -- sh -c", &format!("{binary} {change}"));
+        assert!(said.code == 0 && said.stderr.contains("deleted or replaced"), "{}", said.stderr);
+    }
     assert_eq!(node.run_script("lock l --wait 0 -- touch", "ran").code, 7);
     let said = node.run_script("lock l --wait 30ms --conflict-exit-code 0 -- touch", "ran");
     assert_eq!((said.code, said.stderr.matches("is not a lock").count()), (0, 1));

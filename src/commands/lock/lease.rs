@@ -145,18 +145,20 @@ impl Lease {
         }
     }
 
-    /// Deletes the key if it still has our value.
-    pub(super) async fn release(&mut self) -> std::result::Result<(), ClientError> {
+    /// Deletes the key if it still has our value. Returns `false` if somebody else has deleted or replaced it.
+    pub(super) async fn release(&mut self) -> std::result::Result<bool, ClientError> {
+        let mut is_refused = false;
         loop {
             if let Some(version) = self.version.take() {
                 let delete = Delete::new(self.collection.clone(), self.key.clone());
-                if Box::pin(self.client().delete(delete.if_version(version))).await.is_ok() {
-                    return Ok(());
+                match Box::pin(self.client().delete(delete.if_version(version))).await {
+                    Ok(_) => return Ok(true),
+                    Err(error) => is_refused = error.code() == ErrorCode::VersionMismatch,
                 }
             }
             match self.read().await? {
                 Some(found) if found.value == self.value => self.version = Some(found.version),
-                _ => return Ok(()),
+                _ => return Ok(!is_refused),
             }
             sleep(RETRY_PAUSE).await;
         }

@@ -130,11 +130,19 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         if let Some(error) = &lease.renewal_error {
             session.stderr.warning(&format!("cannot renew lock '{name}': {error}"));
         }
-        if !matches!(timeout(args.ttl / 3, lease.release()).await, Ok(Ok(()))) {
-            let ttl = humantime::format_duration(args.ttl);
-            session
-                .stderr
-                .warning(&format!("cannot release lock '{name}'; it expires within {ttl}"));
+        match timeout(args.ttl / 3, lease.release()).await {
+            Ok(Ok(false)) if !matches!(ended, Err(Stop::Failed(_))) => {
+                session.stderr.warning(&format!(
+                    "the key of lock '{name}' was deleted or replaced while the command ran, so another holder may have run beside it"
+                ));
+            }
+            Ok(Ok(_)) => {}
+            _ => {
+                let ttl = humantime::format_duration(args.ttl);
+                session
+                    .stderr
+                    .warning(&format!("cannot release lock '{name}'; it expires within {ttl}"));
+            }
         }
         ended
     });
