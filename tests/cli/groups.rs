@@ -123,6 +123,7 @@ fn a_collection_that_is_made_anew_is_read_anew() {
     node.done("collection drop t --confirm t");
     node.done("collection create t --partitions 2 --no-index");
     node.done("produce t numbers.jsonl");
+    assert_eq!(node.done("consumer list --no-headers --columns lag"), "-\n");
     assert_eq!(node.done(&format!("{READ} --exit-at-end")).lines().count(), 40);
 }
 

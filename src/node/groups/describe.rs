@@ -180,7 +180,7 @@ async fn describe(
         collections,
         lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
         out_of_range: partitions.iter().map(|partition| u32::from(partition.out_of_range)).sum(),
-        last_commit_ms: group.commits.values().map(|commit| commit.committed_ms).max(),
+        last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
     };
     Ok(v1::GroupDescription { group: Some(summary), partitions, members })
 }
