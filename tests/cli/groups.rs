@@ -86,7 +86,7 @@ fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
     let said = node.run(&format!("{READ} --exit-at-end --skip-trimmed"));
     assert_eq!((said.code, said.text().lines().count()), (0, 16), "{}", said.stderr);
     assert!(
-        said.stderr.contains("4 records were removed before they were read"),
+        said.stderr.contains("up to 4 records were removed before they were read"),
         "{}",
         said.stderr
     );

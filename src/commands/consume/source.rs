@@ -178,7 +178,8 @@ impl Outages {
             let lost = trimmed - std::mem::replace(&mut self.trimmed, trimmed);
             self.stderr.warning(&match lost {
                 1 => "1 record was removed before it was read".to_owned(),
-                _ => format!("{lost} records were removed before they were read"),
+                // The number includes offsets without a record, such as the gap of a recovery.
+                _ => format!("up to {lost} records were removed before they were read"),
             });
         }
     }
