@@ -449,7 +449,8 @@ fn check_current(
     let shown = |offset: Option<u64>| offset.map_or("no commit".to_owned(), |o| o.to_string());
     let (before, now) = (shown(planned.current), shown(current));
     let called = format!("{}/{}", route.collection.name.as_str(), planned.partition);
-    Err(moved(&format!("offset of {called} moved from {before} to {now} since the plan")))
+    Err(moved(&format!("offset of {called} moved from {before} to {now} since the plan"))
+        .with_hint("plan it again; if a reader keeps committing, stop it or pass --force-active"))
 }
 
 /// Refuses an offset whose record was removed.
