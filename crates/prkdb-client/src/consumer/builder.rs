@@ -173,7 +173,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Calls `callback` with newly assigned partitions, before their first record is returned.
+    /// Calls `callback` with newly assigned partitions, before their first record is returned. It is also called for
+    /// partitions that are read again after a failed transaction.
     pub fn on_assigned(
         mut self,
         callback: impl FnMut(&[CollectionPartition]) + Send + 'static,
