@@ -109,7 +109,7 @@ fn hint(place: &OpenDirectory, can_truncate: bool) -> String {
         "restore a backup: prkdb backup restore FILE --data-dir DIR --offset-gap".to_owned()
     };
     format!(
-        "if other nodes have the shard, start this node, which rebuilds it from them. Otherwise, restore a copy of the file, run prkdb archive restore --offset-gap if there is an archive, or {last_resort}"
+        "if other nodes have the shard, start this node, which rebuilds it from them. Otherwise, restore a copy of the file, run prkdb archive restore URL --data-dir DIR --offset-gap if there is an archive, or {last_resort}"
     )
 }
 
