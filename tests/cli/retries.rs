@@ -94,6 +94,8 @@ fn late_resume_continues_a_stopped_load_and_refuses_a_killed_one() {
     let node = eight_days_later(node);
     node.done(&format!("{} --resume", load("stopped")));
     assert_eq!(stored(&node, "stopped").len(), 30);
+    let again = node.run(&format!("{} --resume", load("stopped")));
+    assert!(again.code == 13 && again.stderr.contains("has finished"), "{}", again.stderr);
     let before = stored(&node, "killed");
     for _ in 0..2 {
         let said = node.run(&format!("{} --resume", load("killed")));

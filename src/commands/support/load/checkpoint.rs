@@ -246,6 +246,13 @@ impl State {
 /// # Errors
 /// 13 if it cannot be read, 7 if it is no checkpoint.
 pub(crate) fn read(path: &Path) -> Result<State> {
+    if let Err(error) = fs::metadata(path)
+        && error.kind() == io::ErrorKind::NotFound
+    {
+        let hint =
+            "a load removes its checkpoint when it succeeds, so check whether it has finished";
+        return Err(Failure::io(format_args!("open {}", path.display()), &error).hint(hint).into());
+    }
     State::parse(path, &crate::support::input::file(path, FILE_BYTES_MAX)?)
 }
 
