@@ -97,7 +97,7 @@ pub enum NodeError {
         hint: String,
     },
     /// The node did not finish its writes within its time.
-    #[error("stop took more than {} s: some writes were not applied", limit.as_secs())]
+    #[error("stop took more than {} s, and was interrupted; acknowledged writes are kept", limit.as_secs())]
     ShutdownTimeout {
         /// The time it had.
         limit: Duration,

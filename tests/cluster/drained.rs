@@ -56,3 +56,16 @@ async fn a_drained_node_leads_where_nobody_else_has_the_last_writes() {
     let put = tokio::task::block_in_place(put);
     assert!(put.status.success(), "{put:?}");
 }
+
+/// The stop waited for a read barrier of each shard in turn, and exceeded `--shutdown-timeout`.
+#[test]
+fn drained_node_stops_cleanly_although_its_leaders_do_not_respond() {
+    let options = ["--segment-bytes", "1MiB", "--shards", "12", "--shutdown-timeout", "15s"];
+    let mut cluster = Cluster::new(3).with(&options).started();
+    cluster.insist(0, "drain 3");
+    cluster.signal(0, "STOP");
+    cluster.signal(1, "STOP");
+    assert_ne!(cluster.prkdb(2, &["get", "k", "--timeout", "2s"]).status.code(), Some(0));
+    cluster.signal(2, "TERM");
+    assert_eq!(cluster.ended(2), Some(0));
+}

@@ -96,9 +96,9 @@ pub(crate) fn keep_leaderships(tasks: &mut Tasks) {
     tasks.repeat(Task::new("move leaderships", PAUSE), Returns::default(), |node, returns| {
         Box::pin(move_leaderships(node, returns))
     });
-    tasks.repeat(Task::new("lead as the last resort", PAUSE), BTreeMap::new(), |node, checks| {
-        Box::pin(lead_as_last_resort(node, checks))
-    });
+    // A step waits for a read barrier of each drained shard, and these time out in turn once the node stops.
+    let task = Task::new("lead as the last resort", PAUSE).cancellable();
+    tasks.repeat(task, BTreeMap::new(), |node, checks| Box::pin(lead_as_last_resort(node, checks)));
 }
 
 /// Transfers shards that this node leads to their intended leaders: the preferred leader, or else the node that leads the
