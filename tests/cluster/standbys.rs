@@ -53,6 +53,14 @@ fn the_hint_for_a_stopped_standby_keeps_its_role() {
 }
 
 #[test]
+fn hint_for_a_removed_standby_keeps_its_role() {
+    let mut cluster = node_with_standby();
+    cluster.insist(0, &format!("replication remove {} --yes", cluster.addresses[1]));
+    assert_eq!(cluster.ended(1), Some(7));
+    assert!(cluster.has_logged(1, "--standby, and run: prkdb replication add"));
+}
+
+#[test]
 fn removing_an_unknown_address_lists_the_standbys() {
     let cluster = node_with_standby();
     let printed = done(&cluster, 0, "replication remove 127.0.0.1:1 --if-exists");

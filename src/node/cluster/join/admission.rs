@@ -302,9 +302,14 @@ fn decide(
             duplicates::replacement_hint(members, id),
         )
     } else if asks.was_member {
+        let how = if asks.is_standby {
+            format!("--standby, and run: prkdb replication add {}", from.address)
+        } else {
+            "--join".to_owned()
+        };
         (
             format!("node {id} was removed from the cluster"),
-            "to join again, start it with an empty data directory and --join".to_owned(),
+            format!("to join again, start it with an empty data directory and {how}"),
         )
     } else if let Some(member) = duplicates::holder(members, &from.address, id) {
         duplicates::taken_address(member)
