@@ -80,7 +80,7 @@ fn json_that_is_not_on_lines_is_refused_with_the_command_that_makes_lines() {
     assert!(said.stderr.contains(&hint), "{}", said.stderr);
     for array in ["[{\"key\":\"a\",\"value\":\"1\"}]", "[\"a\",\"b\"]\n", "[\"a\",1]\n[\"b\",2]\n"]
     {
-        let said = node.piped("batch-put", array.as_bytes());
+        let said = node.piped("batch-put --separator=,", array.as_bytes());
         assert!(said.code == 2 && said.stderr.contains("JSON array"), "{array}: {}", said.stderr);
     }
     assert_eq!(node.piped("batch-put", b"[1],value\n").code, 0);

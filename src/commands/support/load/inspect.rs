@@ -109,6 +109,14 @@ impl Judge<'_> {
                     warnings = inspect_table::inspect(name, begin, options, job)?;
                 }
             },
+            // The separator would cut the array in two.
+            Parsing::Delimited { .. }
+                if !is_event
+                    && !job.is_format_named
+                    && (starts_with_array(begin) || layout == Some(JsonLayout::Array)) =>
+            {
+                return Err(self.refused(WHOLE_ARRAY).into());
+            }
             Parsing::Delimited { .. } if job.is_guessed && is_indented => {
                 let message = format!("{name}: it has records as rpk prints them");
                 return Err(Failure::usage(message).hint("pass --format jsonl").into());
@@ -203,8 +211,6 @@ impl Judge<'_> {
                 )));
             }
             None | Some(JsonLayout::Lines { is_consumed: false }) if is_event => return Ok(None),
-            // The separator would cut the array in two.
-            None if starts_with_array(begin) => WHOLE_ARRAY,
             None => return Ok(None),
             Some(JsonLayout::Lines { .. }) if is_event => {
                 return Ok(Some(Warning::new(
