@@ -75,7 +75,7 @@ fn json_that_is_not_on_lines_is_refused_with_the_command_that_makes_lines() {
     }
     // The hint used to omit the options, so that it overwrote keys of another cluster after a dry run.
     let options = format!("-s {} --ttl 1h --dry-run", node.address);
-    let said = node.run(&format!("batch-put array.json --format csv {options}"));
+    let said = node.run(&format!("batch-put --format csv --checkpoint=c {options} -- array.json"));
     let hint = format!("| prkdb batch-put {options} --format jsonl");
     assert!(said.stderr.contains(&hint), "{}", said.stderr);
     for array in ["[{\"key\":\"a\",\"value\":\"1\"}]", "[\"a\",\"b\"]\n", "[\"a\",1]\n[\"b\",2]\n"]

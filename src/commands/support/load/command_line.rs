@@ -12,22 +12,36 @@ pub(crate) fn resume_command(job: &Job<'_>) -> String {
     resuming(&words)
 }
 
-/// Returns the command line of this process for reading standard input. A format replaces the one that it specifies.
-pub(super) fn piped_command(job: &Job<'_>, format: Option<Format>) -> String {
+/// Returns the command line of this process for reading a converted input from a pipe.
+pub(super) fn piped_command(job: &Job<'_>, is_json: bool, format: Option<Format>) -> String {
     let mut words: Vec<OsString> = std::env::args_os().skip(1).collect();
     if !job.input.is_stdin()
         && let Some(file) = words.iter().rposition(|word| word == job.input.file.as_os_str())
     {
         words.remove(file);
     }
-    if let Some(format) = format {
-        if let Some(option) = words.iter().position(|word| word == "--format") {
-            words.drain(option..words.len().min(option + 2));
+    // A pipe cannot be resumed.
+    words.retain(|word| word != "--" && word != "--resume");
+    remove_option(&mut words, "--checkpoint");
+    if is_json {
+        words.retain(|word| word != "--header-row");
+        for name in ["--format", "--separator", "--escape", "--key-column", "--value-column"] {
+            remove_option(&mut words, name);
         }
-        words.retain(|word| !word.as_encoded_bytes().starts_with(b"--format="));
+    }
+    if let Some(format) = format {
         words.extend(["--format".into(), format.name().into()]);
     }
     line(&words)
+}
+
+/// Removes an option and its value.
+fn remove_option(words: &mut Vec<OsString>, name: &str) {
+    while let Some(at) = words.iter().position(|word| word == name) {
+        words.drain(at..words.len().min(at + 2));
+    }
+    let joined = format!("{name}=");
+    words.retain(|word| !word.as_encoded_bytes().starts_with(joined.as_bytes()));
 }
 
 fn resuming(words: &[OsString]) -> String {

@@ -254,7 +254,7 @@ impl Judge<'_> {
         let mut steps = coding.commands().chain([convert]);
         let first = format!("{} {file}", steps.next().unwrap_or_default());
         let text = steps.fold(first, |line, step| line + " | " + step.trim_end_matches(" <"));
-        failure.hint(format!("{text} | {}", piped_command(job, format)))
+        failure.hint(format!("{text} | {}", piped_command(job, is_json, format)))
     }
 }
 
