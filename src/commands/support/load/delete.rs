@@ -108,7 +108,11 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
         code = signals.next() => {
             drain(&mut pipeline).await;
             let deleted = pipeline.tally.written;
-            let failure = Failure::interrupted(code, format!("interrupted; {deleted} deleted"));
+            let message = match pipeline.unanswered() {
+                0 => format!("interrupted; {deleted} deleted"),
+                sent => format!("interrupted; {deleted} deleted, and {sent} more may be deleted"),
+            };
+            let failure = Failure::interrupted(code, message);
             return Err(doubted(failure, &pipeline).into());
         }
     };
