@@ -303,7 +303,11 @@ fn decide(
         )
     } else if asks.was_member {
         let how = if asks.is_standby {
-            format!("--standby, and run: prkdb replication add {}", from.address)
+            // A promoted standby may still have the option --standby.
+            format!(
+                "--join for a voter; for a standby, use --standby, and run: prkdb replication add {}",
+                from.address
+            )
         } else {
             "--join".to_owned()
         };
