@@ -302,3 +302,30 @@ fn a_watch_reports_the_time_to_live_of_a_key_whose_child_partition_has_moved() {
     let events = cluster.rows(0, &format!("watch -c users --from {token} --exit-at-end"));
     assert!(events[0]["key"] == "z" && events[0]["ttl_ms"].is_u64(), "{events:?}");
 }
+
+/// The node of the child does not store the parent, so it searches the annex, whose gap it visited offset by offset.
+#[test]
+fn resumed_watch_finds_an_inherited_previous_value_before_a_gap() {
+    let mut cluster = Cluster::new(2);
+    cluster.start_alone(0, &["--shards", "2"]);
+    cluster.must(0, "collection create users --partitioner range");
+    cluster.put_all(0, "users", "a,1\nx,before\n");
+    cluster.must(0, "backup create saved");
+    cluster.kill(&[0]);
+    std::fs::remove_dir_all(cluster.data(0)).unwrap();
+    cluster.must(0, "backup restore saved --data-dir d0 --offset-gap --node-id 1");
+    cluster.start_alone(0, &[]);
+    cluster.must(0, "put -c users z after");
+    cluster.split("users:0", "m");
+    for (partition, shard) in [(0, 1), (1, 2)] {
+        cluster.must(0, &format!("partition move users:{partition} --to-shard {shard} --wait"));
+    }
+    let first = cluster.addresses[0].to_string();
+    cluster.start_alone(1, &["--join", &first]);
+    cluster.insist(0, "rebalance --replicas 1 --wait --yes");
+    let progress = cluster.rows(0, "watch -c users --events progress -n 1");
+    let token = progress[0]["token"].as_str().unwrap();
+    cluster.must(0, "put -c users x changed");
+    let events = cluster.rows(0, &format!("watch -c users --from {token} --prev-value -n 1"));
+    assert_eq!(events[0]["prev_value"], "before", "{events:?}");
+}

@@ -250,7 +250,12 @@ impl Source {
     /// Returns the offset from which a search backwards from `end` continues, because no later offset has a visible record.
     pub(super) fn start_of_hidden(&self, number: u32, end: u64) -> Result<u64, Failure> {
         let (shard, partition) = self.place_of_offset(number, end.saturating_sub(1))?;
-        Ok(shard.start_of_hidden(partition, end))
+        if !is_annex(partition) {
+            return Ok(shard.start_of_hidden(partition, end));
+        }
+        // An annex has the offsets of its parent, but does not record which of them are a gap.
+        let found = shard.end_of_batches_before(partition, end);
+        found.map_err(|error| scrub::unreadable((self.name(), number, end), end, &error))
     }
 
     fn place_of_offset(&self, number: u32, offset: u64) -> Result<(&Arc<Shard>, u32), Failure> {

@@ -207,6 +207,24 @@ impl Shard {
         frames.frames.first().map_or(offset, FrameRef::next_offset)
     }
 
+    /// Returns the offset after the last batch of a partition that begins before `end`, but at most `end`.
+    ///
+    /// # Errors
+    /// A segment is damaged.
+    pub fn end_of_batches_before(&self, partition: u32, end: u64) -> Result<u64, StorageError> {
+        // The index can only be searched forwards, so bisect the offsets.
+        let (mut low, mut high) = (0, end);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let frames = self.look_up(|stream| stream.frames_from(partition, middle, 1))?;
+            match frames.frames.first().filter(|frame| frame.base_offset < end) {
+                Some(frame) => low = frame.next_offset().max(middle + 1),
+                None => high = middle,
+            }
+        }
+        Ok(low.min(end))
+    }
+
     /// Returns the first offset whose record has a timestamp of `time_ms` or later, and that timestamp;
     /// `None` if no record is so late.
     ///
