@@ -101,17 +101,26 @@ async fn forward(client: TcpStream, server: TcpStream, state: Arc<State>) {
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     tokio::select! {
-        () = requests(from_client, to_server, &state) => {}
+        () = requests(from_client, to_server, &state, cuts.clone()) => {}
         () = replies(from_server, to_client, &state, cuts.clone()) => {}
         _ = cuts.changed() => {}
     }
 }
 
-async fn requests(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State) {
+async fn requests(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    state: &State,
+    cuts: watch::Receiver<u64>,
+) {
     let mut bytes = vec![0; 64 << 10];
     // What was sent lately: a marker may come in two parts.
     let mut sent = Vec::new();
     while let Ok(read @ 1..) = from.read(&mut bytes).await {
+        // A request may come between the cut and the end of its connection.
+        if cuts.has_changed().unwrap_or(true) {
+            return;
+        }
         let part = bytes.get(..read).unwrap();
         sent.extend_from_slice(part);
         state.look(&sent);
