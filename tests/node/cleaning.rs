@@ -27,8 +27,16 @@ async fn starts(rig: &Rig, name: &str) -> Vec<u64> {
 }
 
 async fn keys(rig: &Rig, name: &str) -> u64 {
-    let request =
-        ScanRequest { collection: name.to_owned(), count_only: true, ..Default::default() };
+    keys_with_prefix(rig, name, "").await
+}
+
+async fn keys_with_prefix(rig: &Rig, name: &str, prefix: &'static str) -> u64 {
+    let request = ScanRequest {
+        collection: name.to_owned(),
+        prefix: prefix.into(),
+        count_only: true,
+        ..Default::default()
+    };
     let mut replies = rig.kv().scan(request).await.unwrap().into_inner();
     replies.message().await.unwrap().unwrap().count.unwrap()
 }
@@ -77,13 +85,15 @@ async fn records_of_an_age_go() {
     for number in 0..10 {
         rig.kv().put(put_in("c", &format!("old-{number}"), "v")).await.unwrap();
     }
-    // What is newest stays: the age of the others is known by it.
-    wait_until_async("the old ones go", async || {
+    // The retention may have appended tombstones between the puts, so they can end after offset 10.
+    let old_end = rig.log_ends("c").await[0];
+    // The newest batch is always kept, so the old records need a newer one.
+    wait_until_async("the old records are removed, and a new one is kept", async || {
         rig.kv().put(put_in("c", "new", "v")).await.unwrap();
-        starts(&rig, "c").await[0] >= 10
+        starts(&rig, "c").await[0] >= old_end && keys_with_prefix(&rig, "c", "new").await == 1
     })
     .await;
-    assert_eq!(keys(&rig, "c").await, 1);
+    assert_eq!(keys_with_prefix(&rig, "c", "old-").await, 0);
     rig.stop().await;
 }
 
