@@ -174,14 +174,14 @@ COMPARISONS = {
     "delay": Comparison("from due to consumed at 125 MB/s", {"prkdb": loads.delay, "loop": paced_loop}),
     "start": Comparison("time to start, and idle memory", beside_kafka(loads.start)),
     "waiting-64": franz_go("64 Kafka producers that wait for each answer", 16, HEADLINE_SECONDS, WAITING),
-    "waiting": franz_go("one Kafka producer that waits for each answer", 1, 1.5, "-one-by-one -linger 0s"),
+    "waiting": franz_go("one Kafka producer that waits for each answer", 1, HEADLINE_SECONDS, "-one-by-one -linger 0s"),
     "partitions": franz_go("10 MB/s into 100 partitions", 100, PARTITIONS_SECONDS, PACED),
     "followed": FOLLOWED,
     "batches": also_direct(franz_go("four Kafka producers with large batches", 16, HEADLINE_SECONDS, LARGE), "prkdb"),
     "librdkafka": Comparison("small records through librdkafka", beside_kafka(loads.librdkafka), brokers=1),
     "commit-8": commits("transactions of 8 clients", 8),
     "commit": commits("transactions of one client", 1),
-    "waiting-three": franz_go("64 Kafka producers that wait, on three nodes", 16, 2, WAITING, nodes=3),
+    "waiting-three": franz_go("64 Kafka producers that wait, on three nodes", 16, HEADLINE_SECONDS, WAITING, nodes=3),
     "commands": Comparison("a process for each put or get", {"prkdb": shell.prkdb_commands, "valkey": shell.valkey_commands}),
     "pipes": Comparison(
         "produce a file, and consume into a pipe", {side: partial(shell.pipes, side) for side in ("prkdb", "kcat")}

@@ -25,9 +25,9 @@ from .results import Figures
 from .servers import Servers
 
 KEYS, VALUE_BYTES = 10_000, 100
-# A load of the README lasts long enough to include new segments and checkpoints.
+# A load lasts long enough to include new segments and checkpoints.
 HEADLINE_SECONDS = 20
-WARMUP_SECONDS, COMMIT_SECONDS = 0.3, 1.5
+WARMUP_SECONDS = 0.3
 SUSTAINED_KEYS, SUSTAINED_CLIENTS = 5_000_000, 64
 # Time in which a collection of `prkdb bench` gets other settings.
 ALTER_SECONDS = 0.5
@@ -256,16 +256,17 @@ def librdkafka(system: str, setup: Setup) -> Figures:
 def kafka_commits(clients: int, system: str, setup: Setup) -> Figures:
     """Runs Kafka's transactions through librdkafka."""
     with topic(setup, system, 2) as new:
-        return client("rk", "commit", new.servers.addresses[0], new.name, clients, COMMIT_SECONDS * setup.scale)
+        return client("rk", "commit", new.servers.addresses[0], new.name, clients, HEADLINE_SECONDS * setup.scale)
 
 
 def native_commits(clients: int, setup: Setup) -> Figures:
     """Runs PrkDB's own transactions, and checks that their records are in the log."""
     with setup.prkdb() as (cluster, _):
         cluster.run("collection create events --partitions 2 --colocate")
-        options = ["-collection", "events", "-clients", clients, "-duration", setup.duration(COMMIT_SECONDS)]
+        options = ["-collection", "events", "-clients", clients, "-duration", setup.duration(HEADLINE_SECONDS)]
         figures = client("commit", "-server", cluster.addresses[0], *options)
-        if cluster.nodes[0].metric("prkdb_append_bytes_total") < figures["rate"] * COMMIT_SECONDS * setup.scale * 2 * VALUE_BYTES:
+        committed_bytes = figures["rate"] * HEADLINE_SECONDS * setup.scale * 2 * VALUE_BYTES
+        if cluster.nodes[0].metric("prkdb_append_bytes_total") < committed_bytes:
             raise Failure("the native transactions wrote too little: does clients/commit match proto/prkdb/v1/txn.proto?")
         return figures
 
