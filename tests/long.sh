@@ -7,8 +7,9 @@
 #   crash   cuts the power on a simulated disk, 20 times as often as each change does, or --rounds N times.
 #   groups  lets readers of a consumer group come, go, die and freeze for a minute, or --seconds N.
 #   power   cuts the power under a node, 500 times or --cuts N; needs root. --budget does not end it.
-#   world   simulates whole clusters under faults, from new seeds. Then it repeats seeds and plants defects, which --budget
-#           does not end. [seeds] [twice] [planted] only these parts.
+#   world   simulates whole clusters under faults, from new seeds, and goes past --budget until they have reached each step
+#           of a membership change. Then it repeats seeds and plants defects, which --budget does not end.
+#           [seeds] [twice] [planted] only these parts.
 #   soak    runs three nodes under steady churn for an hour or [MINUTES], and fails if they keep growing. [BINARY] saves the build.
 #   seeds   runs all tests, those of clusters too, with 3 new seeds or --rounds N.
 # Every run has a new seed, which it prints; PRKDB_SEED=N repeats a run.

@@ -204,11 +204,14 @@ fn assert_seeds_pass(kind: &str, count: u64) -> Totals {
 #[ignore = "it takes PRKDB_SECONDS; tests/long.sh world runs it"]
 #[expect(clippy::disallowed_methods, reason = "the budget is real time")]
 fn new_seeds_of_all_kinds_pass() {
+    // Some steps are rare, so the seeds that a slow machine runs within the budget may miss one.
+    const SEEDS_FOR_EVERY_STEP: u64 = 200;
     let end = Instant::now() + Duration::from_secs(number("PRKDB_SECONDS", 600));
-    let totals = Totals::default();
-    for_seeds(&chosen(1 << 30), |seed| {
+    let (seeds, totals) = (chosen(1 << 30), Totals::default());
+    for_seeds(&seeds, |seed| {
         totals.run(kind_of(seed), seed);
-        Instant::now() < end
+        let may_reach_more = seed - seeds.start < SEEDS_FOR_EVERY_STEP;
+        Instant::now() < end || (may_reach_more && totals.missed_step().is_some())
     });
     totals.assert_passed();
     totals.assert_reached_every_step();

@@ -138,13 +138,14 @@ impl Totals {
         assert!(missed.is_empty(), "no seed has reached {missed:?}");
     }
 
+    /// Returns a step that no seed has reached.
+    pub(crate) fn missed_step(&self) -> Option<&'static str> {
+        let reached = self.reached.lock().unwrap();
+        STEPS.into_iter().find(|step| !reached.contains(step))
+    }
+
     /// Fails if faults could not be aimed at a step, perhaps because nodes log it in other words by now.
     pub(crate) fn assert_reached_every_step(&self) {
-        let reached = self.reached.lock().unwrap();
-        assert_eq!(
-            STEPS.iter().find(|step| !reached.contains(*step)),
-            None,
-            "no seed has reached a step"
-        );
+        assert_eq!(self.missed_step(), None, "no seed has reached a step");
     }
 }
