@@ -87,7 +87,7 @@ TABLES = {
             short("64 producers, records/s; synced Kafka", "waiting-64", "prkdb kafka", "rate"),
             short("one producer, records/s; unsynced Kafka", "waiting", "prkdb kafka-cache", "rate"),
             short("large batches, MB/s; unsynced Kafka", "batches", "prkdb kafka-cache", "mb_s"),
-            short("three nodes, puts/s; etcd", "put-64", "three etcd-three", "rate"),
+            short("three nodes, pipelined puts/s; etcd", "put-64", "three etcd-three", "rate"),
             short("pipelined puts/s; synced Valkey", "put-64", "prkdb pipeline", "rate"),
             short("pipelined gets/s; Valkey", "get-64", "prkdb pipeline", "rate"),
             short("load a CSV file, s; SQLite", "load-csv", "prkdb sqlite", "load_s"),
