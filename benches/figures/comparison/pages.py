@@ -42,7 +42,7 @@ def blocks(results: Results) -> dict[str, str]:
         ["rounds", str(round_count(results))],
     ]
     return texts | {
-        "run": tables.markdown(["measured on", results.date], run),
+        "run": tables.markdown(["", "the run"], run),
         "machine": f"Clients and servers share {results.machine}.\n",
     }
 
