@@ -15,7 +15,7 @@ from xml.etree import ElementTree
 
 from .nodes import TIME_LIMIT_SECONDS, free_addresses, kill, wait_until
 
-INSTALL = Path(__file__).resolve().parents[1] / "checks/install.sh"
+INSTALL = Path(__file__).resolve().parents[2] / "tests/checks/install.sh"
 KEY_ID, SECRET, REGION = "made-up-id", "made-up-secret-7f3a", "us-east-1"
 BUCKET = "vault"
 

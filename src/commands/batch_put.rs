@@ -6,17 +6,13 @@ use prkdb_client::{Client, Ttl};
 use prkdb_documents::{failure::Result, values};
 use prkdb_types::Compression;
 
-use crate::support::{
-    collection_arg::CollectionArg,
-    load::{
-        self, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally,
-        args::BATCH_RECORDS_MAX,
-        column,
-        read::{ColumnName, ObjectFields, Shape},
-    },
-    session::Session,
-    warnings::Warned,
+use crate::load::{
+    self, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally,
+    args::BATCH_RECORDS_MAX,
+    column,
+    read::{ColumnName, ObjectFields, Shape},
 };
+use crate::support::{collection_arg::CollectionArg, session::Session, warnings::Warned};
 
 const EXAMPLES: &str = "\
 Examples:

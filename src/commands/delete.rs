@@ -12,10 +12,10 @@ use prkdb_types::ErrorCode;
 
 use crate::archive::RestorePointArg;
 use crate::get::{self, Level};
+use crate::load;
 use crate::support::{
     collection_arg::CollectionArg,
     input::{self, Encoding},
-    load,
     output::{Cell, Column, Kind, Listing, Object, escape_bytes},
     runtime::block_on_beside,
     session::{self, Session},

@@ -5,8 +5,8 @@ use crate::{apply, metrics, support::config::Config};
 pub use crate::{
     backup::fuzz::{archive, write_archive},
     consume::fuzz::{place, template},
+    load::fuzz::checkpoint,
     serve::fuzz::config as serve_config,
-    support::load::fuzz::checkpoint,
 };
 
 /// Parses a configuration file of the client.

@@ -39,6 +39,7 @@ pub mod get;
 pub mod health;
 pub mod help;
 pub mod leader;
+pub mod load;
 pub mod lock;
 pub mod man;
 pub mod member;

@@ -9,16 +9,12 @@ use prkdb_documents::{
 };
 use prkdb_types::Compression;
 
-use crate::support::{
-    complete,
-    load::{
-        self, Format, InputArgs, InputZone, Job, JsonLines, Kind, Parsing, RunArgs, Sending, Tally,
-        column,
-        read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
-    },
-    session::Session,
-    warnings::Warned,
+use crate::load::{
+    self, Format, InputArgs, InputZone, Job, JsonLines, Kind, Parsing, RunArgs, Sending, Tally,
+    column,
+    read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
 };
+use crate::support::{complete, session::Session, warnings::Warned};
 
 const EXAMPLES: &str = "\
 Examples:

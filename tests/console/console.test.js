@@ -1,4 +1,4 @@
-// The console in Chromium. `scripts/checks/http-check.sh` runs it; PRKDB_PICTURES names a directory for the screenshots.
+// The console in Chromium. `tests/checks/http-check.sh` runs it; PRKDB_PICTURES names a directory for the screenshots.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-// The HTTP API, through clients that are not ours. `scripts/checks/http-check.sh` runs it.
+// The HTTP API, through clients that are not ours. `tests/checks/http-check.sh` runs it.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Runs unmodified Kafka clients against nodes of its own. Needs Python, Node.js, Go, and a JDK with Maven; installs the
-# clients with scripts/checks/install.sh.
+# clients with tests/checks/install.sh.
 # usage: run.sh PRKDB-BINARY [PYTEST-OPTION...]
 set -euo pipefail
 PRKDB=$(realpath "$1")
 shift
 cd "$(dirname "$0")"
-source ../../scripts/checks/install.sh
+source ../checks/install.sh
 need kafka
 clients=$tools
 

@@ -4,4 +4,4 @@
 set -euo pipefail
 shift
 cargo build --release --locked --quiet
-exec scripts/checks/power-cuts.sh "${CARGO_TARGET_DIR:-target}/release/prkdb" --cuts 500 "$@"
+exec tests/checks/power-cuts.sh "${CARGO_TARGET_DIR:-target}/release/prkdb" --cuts 500 "$@"

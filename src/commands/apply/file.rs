@@ -8,11 +8,8 @@ use std::{
 
 use prkdb_documents::failure::{Failure, Result};
 
-use crate::support::{
-    config::place,
-    input,
-    load::read::{buffered, decoded, with_line_feeds},
-};
+use crate::load::read::{buffered, decoded, with_line_feeds};
+use crate::support::{config::place, input};
 
 /// Largest file that is read (`settings-file`).
 const BYTES_MAX: u64 = 16 << 20;

@@ -7,8 +7,8 @@ use prkdb_types::ErrorCode;
 use super::{
     Source, choice::check_clocks, failure, folders, mention_other_clusters, moment, of_server,
 };
+use crate::load::progress::Progress;
 use crate::support::{
-    load::progress::Progress,
     moment::{Moment, time_text, understood, zone_of},
     output::{Cell, Column, Kind, Listing},
     session::Session,

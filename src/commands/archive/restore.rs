@@ -22,6 +22,7 @@ use super::{
     choice::{self, Wanted},
     failure, moment,
 };
+use crate::load::progress::Progress;
 use crate::{
     backup::{
         collection,
@@ -29,7 +30,6 @@ use crate::{
         directory::{self, Guard, NewNode},
     },
     support::{
-        load::progress::Progress,
         moment::{Moment, time_text},
         output::{Object, readable_size},
         session::Session,

@@ -21,9 +21,9 @@ use super::{
     inspect::{checked_in, failure, open},
     records::Records,
 };
+use crate::load::progress::Progress;
 use crate::support::{
     input,
-    load::progress::Progress,
     output::{Object, readable_size},
     session::Session,
 };

@@ -15,12 +15,10 @@ use prkdb_documents::{
 use serde::Deserialize;
 
 use super::show::SCHEMA;
-use crate::support::{
-    load::read::{
-        Dialect, InputPosition, Scanner, Table, TableOptions, buffered, decoded, with_line_feeds,
-    },
-    output::formula,
+use crate::load::read::{
+    Dialect, InputPosition, Scanner, Table, TableOptions, buffered, decoded, with_line_feeds,
 };
+use crate::support::output::formula;
 
 /// Largest file that is read.
 const BYTES_MAX: u64 = 16 << 20;

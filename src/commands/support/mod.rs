@@ -1,4 +1,4 @@
-//! What commands share: settings and connection, input and output, loading files, signals.
+//! What commands share: settings and connection, input and output, signals.
 
 pub(crate) mod child_node;
 pub mod collection_arg;
@@ -9,7 +9,6 @@ pub(crate) mod diagnosis;
 pub mod global;
 pub mod input;
 pub(crate) mod job;
-pub mod load;
 pub(crate) mod logging;
 pub(crate) mod moment;
 pub mod output;

@@ -1,8 +1,6 @@
 //! JSON lines: keys and values, envelopes of events, whole objects as values.
 
-use prkdb::commands::support::load::read::{
-    JsonLines, LineFormat, ObjectFields, Scanner, TimestampFormat,
-};
+use prkdb::commands::load::read::{JsonLines, LineFormat, ObjectFields, Scanner, TimestampFormat};
 
 use super::{
     readers,

@@ -1,6 +1,6 @@
 //! Keys and values on lines, lines alone, and binary frames.
 
-use prkdb::commands::support::load::read::{Delimited, Frames, Scanner};
+use prkdb::commands::load::read::{Delimited, Frames, Scanner};
 
 use super::{readers, source::Source};
 

@@ -3,7 +3,7 @@
 
 use std::io::{self, BufReader, Cursor};
 
-use prkdb::commands::support::load::read::{Input, InputPosition, Item, Reader};
+use prkdb::commands::load::read::{Input, InputPosition, Item, Reader};
 
 /// Makes a reader of an input that goes on at a place, where it has to be another than at the start.
 pub type Make<'a> = &'a dyn Fn(Input, InputPosition) -> io::Result<Box<dyn Reader>>;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use prkdb::commands::support::load::read::{
+use prkdb::commands::load::read::{
     ColumnName, Input, InputPosition, Reader, Scanner, Table, TableOptions, TimestampFormat,
 };
 

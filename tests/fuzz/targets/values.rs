@@ -5,10 +5,8 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 use prkdb::{
     commands::{
         fuzz,
-        support::{
-            input::{Encoding, decode, unescape, unescape_before},
-            load::read::TimestampFormat,
-        },
+        load::read::TimestampFormat,
+        support::input::{Encoding, decode, unescape, unescape_before},
     },
     documents::values,
 };

@@ -1,9 +1,0 @@
-#!/usr/bin/env bash
-# Checks the types and lints of the console. Needs Node.js 20; install.sh installs the rest.
-# usage: console-lints.sh
-set -euo pipefail
-cd "$(dirname "$0")/../.."
-source scripts/checks/install.sh
-need console
-tsc --project tests/console
-eslint --config tests/console/eslint.config.js src/http/console

@@ -1,8 +1,0 @@
-#!/usr/bin/env bash
-# Installs what power-cuts.py needs, and runs it.
-# usage: power-cuts.sh PRKDB-BINARY [--cuts N] [--seed N] [--direct-writes]
-set -euo pipefail
-here=$(cd "$(dirname "$0")" && pwd)
-source "$here/install.sh"
-need root
-exec python3 "$here/power-cuts.py" "$@"

@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Lints the Python programs and checks their types. Tests need no types, and the older scripts named here are left out.
+# usage: python-check.sh
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+source tests/checks/install.sh
+need python
+older='batches_check|cleaning_figures|power_cuts|prkdb_log|programs_check'
+older="$older|startup_figures|stream_check"
+older="^((tests/checks|benches/figures)/($older)|benches/figures/rebuild_figures)\.py$"
+untyped='^tests/(http|kafka)/'
+files() { git ls-files --cached --others --exclude-standard '*.py' | grep -Ev "$older"; }
+mapfile -t typed < <(files | grep -Ev "$untyped")
+mapfile -t tests < <(files | grep -E "$untyped")
+ruff=(--no-cache --line-length 130)
+ruff check "${ruff[@]}" --select E,F,I,B,UP,ANN,D1 --ignore D107 "${typed[@]}"
+ruff check "${ruff[@]}" --select E,F,I,B,UP "${tests[@]}"
+ruff format "${ruff[@]}" --check "${typed[@]}" "${tests[@]}"
+mypy --strict --cache-dir=/dev/null "${typed[@]}"
