@@ -12,7 +12,7 @@ use prkdb_node::{
     scrub,
     security::Action,
 };
-use prkdb_storage::{Fetch, bug::bug};
+use prkdb_storage::{Bounds, Fetch, bug::bug, sequencer::GAP_MIN};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -28,6 +28,10 @@ const FETCH_BYTES_MAX: usize = 50 << 20;
 /// A fetch that has waited this long for its user's rate is answered without records. Clients give up on a request
 /// after 30 s, and some send their heartbeats behind it.
 const THROTTLE_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Clients with an older version of `Fetch`, such as kafka-go, misread a batch without records. Kafka does not send one in a
+/// plain topic, so they must not get one for a gap.
+const PASSES_GAPS: i16 = 11;
 
 /// The isolation level `read_committed`.
 pub(super) const READ_COMMITTED: i8 = 1;
@@ -232,6 +236,15 @@ impl Cursor<'_> {
         }
     }
 
+    /// Reports that the partition ends where its last gap begins, so that the client waits there for the next record.
+    fn end_before_gap(&mut self, gap_start: u64, bounds: Bounds) {
+        if self.data.log_end == self.next_offset {
+            self.data.log_end = gap_start;
+        }
+        self.data.bounds = Some(Bounds { high_watermark: gap_start, ..bounds });
+        self.next_offset = gap_start;
+    }
+
     /// Adds batches to the answer. Returns whether the partition was read to its end.
     async fn try_read(&mut self, call: &Call, budget: &mut Budget) -> Result<bool> {
         // The right may have been revoked while the fetch waited.
@@ -239,8 +252,8 @@ impl Cursor<'_> {
         let PartitionPlace { partition, number, shard } = self.place;
         let handle = call.node().shard(shard)?;
         let shard = &handle.shard;
-        // Set while the last offsets that were passed have no batch: whether one of them was aborted.
-        let mut skipped = None;
+        // Set while the last offsets that were passed have no batch: the first of them, and whether one was aborted.
+        let mut skipped: Option<(u64, bool)> = None;
         loop {
             let (from, bounds) = (self.next_offset, shard.stream_bounds(partition));
             if !shard.hosts(partition) {
@@ -263,7 +276,12 @@ impl Cursor<'_> {
                 let at = (self.route.collection.name.as_str(), number, from);
                 scrub::unreadable(at, shard.offset_behind(partition, from), &error)
             };
-            if let Some(is_aborted) = skipped.filter(|_| from >= end) {
+            if let Some((first, is_aborted)) = skipped.filter(|_| from >= end) {
+                let is_gap = from - shard.start_of_hidden(partition, from) >= GAP_MIN;
+                if is_gap && call.version < PASSES_GAPS {
+                    self.end_before_gap(first, bounds);
+                    return Ok(true);
+                }
                 // Clients advance by batches alone, and order their positions by leader epoch first.
                 let filler = if is_aborted { commit_marker } else { empty_batch };
                 let epoch = shard.epoch_before(partition, from).map_err(unreadable)?;
@@ -299,7 +317,8 @@ impl Cursor<'_> {
                 if fetched.next_offset == from {
                     return Ok(false);
                 }
-                skipped = Some(skipped == Some(true) || fetched.aborted > 0);
+                let (first, was_aborted) = skipped.unwrap_or((from, false));
+                skipped = Some((first, was_aborted || fetched.aborted > 0));
                 continue;
             }
             skipped = None;

@@ -78,6 +78,7 @@ need_kafka() {
   debian kcat
   once "$kafkajs $(cat "$clients/requirements.txt" "$clients"/*pom.xml | sha256sum)" kafka_clients $kafkajs
   go build -C "$clients" -o "$tools/bin/franz-worker" worker.go
+  go build -C "$clients" -o "$tools/bin/go-reader" ./reader
 }
 
 compose_plugin() {
