@@ -1,7 +1,5 @@
 //! `prkdb collection truncate`: deletes the oldest records of a collection.
 
-use std::ops::Range;
-
 use prkdb_client::{
     Client, ErrorKind, Scan,
     latest::wire::{Position, list_offsets_request::Item, position::Place},
@@ -15,13 +13,11 @@ use crate::{
         complete,
         output::{Cell, Column, Format, Kind, Listing, Object},
         session::{self, Session},
+        unix_time,
         warnings::Warned,
     },
     transaction::warn_open,
 };
-
-/// The years 2008 to 2033, in seconds since 1970. Round numbers that scripts use for "everything" are outside.
-const UNIX_TIMES: Range<u64> = 1_200_000_000..1_999_999_999;
 
 const LISTING: Listing = Listing {
     schema: "prkdb.collection-truncate/1",
@@ -123,12 +119,17 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
 
 /// Warns of an offset that deletes all records, and refuses one that is probably a time.
 async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u64) -> Result {
-    let is_like_time = UNIX_TIMES.contains(&offset) || UNIX_TIMES.contains(&(offset / 1000));
+    let is_time = unix_time::is_meant(client, &args.name, args.partition.as_slice(), offset).await;
+    if is_time.map_err(|error| session::failure(&error))? {
+        let message =
+            format!("--before {offset}: no record has this offset, which looks like a Unix time");
+        let hint = format!("write @{offset} for a time, or latest to delete all records");
+        return Err(Failure::usage(message).hint(hint).into());
+    }
     let position = Some(Position { place: Some(Place::Latest(true)) });
     let wanted = args.partition.map(|partition| Item { partition, position });
     let ends = match client.latest().list_offsets(&args.name, wanted.into_iter().collect()).await {
         Ok(ends) => ends,
-        Err(error) if is_like_time => return Err(session::failure(&error).into()),
         // The truncation reports a missing collection or partition.
         Err(error) if error.code().kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => {
@@ -145,12 +146,9 @@ async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u
     {
         return Ok(());
     }
-    let message = format!("--before {offset}: this offset is after the last record");
-    if is_like_time {
-        let hint = format!("write @{offset} for a time, or latest to delete all records");
-        return Err(Failure::usage(message).hint(hint).into());
-    }
-    session.stderr.warning(&format!("{message}, so all records are deleted"));
+    session.stderr.warning(&format!(
+        "--before {offset}: this offset is after the last record, so all records are deleted"
+    ));
     Ok(())
 }
 

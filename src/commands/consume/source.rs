@@ -9,7 +9,7 @@ use prkdb_client::{
 use prkdb_documents::failure::Result;
 use tokio::time::Instant;
 
-use super::{args::Args, ends::ends, group, last, stopping};
+use super::{args::Args, ends::ends, group, last, mistakes::warn_of_positions, stopping};
 use crate::support::{
     session::{self, RECONNECT_TIMEOUT, Session},
     stderr::Stderr,
@@ -26,6 +26,7 @@ pub(super) async fn open(
     let from = args.from.at(session, "--from")?;
     let until = args.until.map(|until| until.at(session, "--until")).transpose()?;
     let client = session.client().await?;
+    Box::pin(warn_of_positions(session, &client, args, (from, until))).await;
     let until = ends(&client, args, (from, until), session.stderr).await?;
     let start = from.start();
     let mut partitions: BTreeMap<u32, StartAt> =

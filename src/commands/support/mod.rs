@@ -18,6 +18,7 @@ pub mod runtime;
 pub mod session;
 pub(crate) mod settings;
 pub mod stderr;
+pub(crate) mod unix_time;
 pub(crate) mod usage;
 pub(crate) mod warnings;
 pub(crate) mod zone;
