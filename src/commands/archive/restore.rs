@@ -95,6 +95,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
     directory::check_unused(dir, args.dry_run)?;
     let chosen = choose(session, &args.source, wanted).await?;
+    directory::explain_options(session, "point", args.offset_gap, args.new_name.as_deref());
     let mut new = None;
     if !args.dry_run {
         let node = NewNode { node_id: args.node_id, has_gap: args.offset_gap };
@@ -104,7 +105,6 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     } else if let Err(Stop::Failed(failure)) = chosen.check_space(dir) {
         session.stderr.warning(&failure.message());
     }
-    directory::explain_options(session, "point", args.offset_gap, args.new_name.as_deref());
     let (mut document, point) = chosen.describe(session, "prkdb.archive-restore/1");
     document
         .add("data_dir", dir.display().to_string())

@@ -117,10 +117,10 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
             .output
             .done(&document, &format!("restored collection {target}, {records} records"));
     }
+    directory::explain_options(session, "backup", args.offset_gap, args.new_name.as_deref());
     let (archive, contents, new) =
         restored(session, args, args.data_dir.as_deref().unwrap_or(Path::new(""))).await?;
     let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
-    directory::explain_options(session, "backup", args.offset_gap, args.new_name.as_deref());
     announce(session, ("backup", archive.about.created_ms), &contents);
     report(session, args, &archive, new, bytes)
 }

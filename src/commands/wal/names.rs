@@ -100,6 +100,17 @@ impl Names {
         self.by_collection.get(&id).map_or_else(|| format!("ID {id}"), |name| format!("'{name}'"))
     }
 
+    /// Returns whether the node itself writes a collection.
+    pub(super) fn is_internal(&self, id: u32) -> bool {
+        self.by_collection.get(&id).is_some_and(|name| name.starts_with("__"))
+    }
+
+    /// Returns whether a collection has a partition in one of some shards.
+    pub(super) fn has_partitions(&self, collection: &str, shards: &[u32]) -> bool {
+        let mut names = self.by_partition.values();
+        names.any(|name| name.collection == collection && shards.contains(&name.shard))
+    }
+
     /// Returns the shards with partitions of collections, including dropped ones, in order.
     pub(super) fn shards(&self) -> Vec<u32> {
         let mut shards: Vec<u32> = self.by_partition.values().map(|name| name.shard).collect();

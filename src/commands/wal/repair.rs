@@ -79,7 +79,9 @@ pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
         logs.iter().filter_map(Log::damage).map(|damage| damage.following.records).sum();
     print_plan(session.stderr, &logs);
     let changed = logs.iter().filter_map(Log::damage).flat_map(|it| &it.following.collections);
-    warn_of_losses(session.stderr, &place, &changed.copied().collect());
+    let shards: Vec<u32> =
+        logs.iter().filter(|log| log.damage().is_some()).map(|log| log.shard).collect();
+    warn_of_losses(session.stderr, &place, &shards, &changed.copied().collect());
     if args.to.is_some() && place.dir().identity().kind == Kind::Node {
         session.stderr.notice(
             "to try the copy, start it with --archive none; otherwise it takes over the archive of the original",
@@ -191,8 +193,13 @@ fn print_plan(stderr: Stderr, logs: &[Log]) {
     }
 }
 
-/// Warns of the effects of a truncation. `changed` has the collections with a command in a removed entry.
-pub(super) fn warn_of_losses(stderr: Stderr, place: &OpenDirectory, changed: &BTreeSet<u32>) {
+/// Warns of the effects of a truncation. `changed` has the collections with a command in a removed entry of `shards`.
+pub(super) fn warn_of_losses(
+    stderr: Stderr,
+    place: &OpenDirectory,
+    shards: &[u32],
+    changed: &BTreeSet<u32>,
+) {
     let effect = if place.dir().identity().kind == Kind::Node {
         "A single node continues after a gap in its offsets. In a cluster, this replica does not vote until it has caught \
          up, so a shard without a quorum of intact replicas needs prkdb recover"
@@ -200,14 +207,23 @@ pub(super) fn warn_of_losses(stderr: Stderr, place: &OpenDirectory, changed: &BT
         "New writes will reuse their offsets, versions and revisions, so discard those that the program stores elsewhere"
     };
     stderr.warning(&format!("a truncated log loses acknowledged writes. {effect}"));
-    if !changed.is_empty() {
-        let names = Names::read(place);
-        let names: Vec<String> = changed.iter().map(|id| names.of_collection(*id)).collect();
+    let names = Names::read(place);
+    let of_users: Vec<&u32> = changed.iter().filter(|id| !names.is_internal(**id)).collect();
+    if !of_users.is_empty() {
+        let names: Vec<String> = of_users.iter().map(|id| names.of_collection(**id)).collect();
         stderr.warning(&format!(
             "the removed entries change these collections, which may lose settings, or all records of a partition that has \
              moved: {}",
             names.join(", ")
         ));
+    }
+    if names.has_partitions("__access", shards) {
+        stderr.warning("users, tokens and quotas may lose changes; afterwards, check them with: prkdb user list");
+    }
+    if names.has_partitions("__consumer_offsets", shards) {
+        stderr.warning(
+            "consumer groups may lose commits; afterwards, check them with: prkdb consumer lag",
+        );
     }
 }
 

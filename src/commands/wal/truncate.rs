@@ -110,7 +110,12 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         let what = kept.map_or("is set aside".to_owned(), |len| format!("is cut to {len} bytes"));
         session.stderr.notice(&format!("{} {what}", messages::file(path)));
     }
-    warn_of_losses(session.stderr, &place, &search.changed.iter().map(|(_, id)| *id).collect());
+    warn_of_losses(
+        session.stderr,
+        &place,
+        &[args.shard],
+        &search.changed.iter().map(|(_, id)| *id).collect(),
+    );
     let entries = messages::count(search.later.len() as u64, "entry", "entries");
     let lost = messages::count(records, "record", "records");
     session.confirmation.destructive(&format!(

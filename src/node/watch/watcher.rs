@@ -271,12 +271,12 @@ fn checked(mut token: Token, now: &Token, source: &Source) -> Result<Token, Fail
     let origin = |token: &Token| (token.cluster, token.collection, token.offsets.len());
     if origin(&token) != origin(now) || !now.has_reached(&token.offsets) {
         let message = format!(
-            "the watch token is not from collection '{}' of this cluster, or the collection was dropped or \
-             restored since",
+            "the watch token does not belong to the current history of collection '{}': it is from before a recovery, a \
+             restore, a truncated log or a drop, or from another collection or cluster",
             source.name()
         );
         return Err(Failure::new(ErrorCode::TokenTooOld, message)
-            .with_hint("specify the token's collection, or start again with --initial"));
+            .with_hint("start again with --initial, or specify the token's collection"));
     }
     for (number, offset) in (0..).zip(&token.offsets) {
         if *offset < source.bounds(number)?.log_start {
