@@ -18,6 +18,7 @@ pub const GROUPS: Listing = Listing {
         Column::new("COORDINATOR", "coordinator", Kind::Number),
         Column::new("LAST-COMMIT", "last_commit", Kind::Time),
         Column::new("OUT-OF-RANGE", "out_of_range", Kind::Number),
+        Column::new("MISSING-OFFSETS", "missing_offsets", Kind::Number),
     ],
     empty: "(no consumer groups)",
 };
@@ -36,6 +37,7 @@ pub const PARTITIONS: Listing = Listing {
         Column::new("MEMBER", "member", Kind::Text),
         Column::new("TRANSACTION", "transaction", Kind::Text),
         Column::new("OUT-OF-RANGE", "out_of_range", Kind::Text),
+        Column::new("MISSING-OFFSET", "missing_offset", Kind::Text),
     ],
     empty: "(no commits)",
 };
@@ -73,6 +75,7 @@ pub fn row(group: wire::Group) -> Vec<Cell> {
         coordinator,
         last_commit_ms,
         out_of_range,
+        missing_offsets,
     } = group;
     vec![
         Cell::Text(name),
@@ -86,6 +89,7 @@ pub fn row(group: wire::Group) -> Vec<Cell> {
         },
         last_commit_ms.map_or(Cell::Absent, Cell::Time),
         Cell::Number(out_of_range.into()),
+        Cell::Number(missing_offsets.into()),
     ]
 }
 
@@ -137,6 +141,7 @@ pub fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
                 Cell::Text(if id.is_empty() { "(open)".to_owned() } else { id })
             }),
             Cell::Flag(partition.out_of_range),
+            Cell::Flag(partition.missing_offset),
         ];
         rows.push(row);
     }

@@ -1,6 +1,6 @@
 //! The plan of a reset of offsets.
 
-use prkdb_client::wire::{PlanOffsetResetReply, PlannedOffset};
+use prkdb_client::latest::wire::{PlanOffsetResetReply, PlannedOffset};
 use serde::Serialize;
 
 use super::{
@@ -58,8 +58,10 @@ pub struct Item {
 
 impl From<&PlannedOffset> for Item {
     fn from(planned: &PlannedOffset) -> Self {
-        // Removed records do not count.
-        let lag = |at: u64| planned.log_end.saturating_sub(at.max(planned.log_start));
+        // Removed records do not count, and neither do offsets without a record.
+        let lag = |at: u64, vacant: u64| {
+            planned.log_end.saturating_sub(at.max(planned.log_start)).saturating_sub(vacant)
+        };
         let delta = |(current, new): (u64, u64)| {
             i64::try_from(i128::from(new) - i128::from(current)).unwrap_or_default()
         };
@@ -69,8 +71,8 @@ impl From<&PlannedOffset> for Item {
             current: planned.current,
             new: planned.new,
             delta: planned.current.zip(planned.new).map(delta),
-            lag_before: planned.current.map(lag),
-            lag_after: planned.new.map(lag),
+            lag_before: planned.current.map(|at| lag(at, planned.vacant_before)),
+            lag_after: planned.new.map(|at| lag(at, planned.vacant_after)),
             log_start: planned.log_start,
             log_end: planned.log_end,
             clamped_from: planned.clamped_from,

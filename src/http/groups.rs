@@ -157,7 +157,7 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         destination,
         ..Default::default()
     };
-    let planned = call.client().plan_offset_reset(request).await.map_err(|error| {
+    let planned = call.client().latest().plan_offset_reset(request).await.map_err(|error| {
         // With these targets, both codes mean that the group has no offsets. The node's hint is for the command line.
         let is_new = matches!(error.code(), ErrorCode::GroupNotFound | ErrorCode::ResetRefused);
         let error = Error::from(error);
@@ -189,16 +189,20 @@ async fn carry_out(call: &Call, plan: Plan) -> Result {
         log_end: step.log_end.0,
         ..Default::default()
     });
-    // The reset is refused unless the group is empty.
-    let planned = wire::PlanOffsetResetReply {
-        state: "empty".to_owned(),
+    let request = wire::ResetConsumerOffsetRequest {
+        group: plan.group.clone(),
+        created_ms: Some(plan.created_ms.0),
         offsets: steps.collect(),
         ..Default::default()
     };
-    let mut document = Document::new(&plan.group, &planned, false);
-    let (group, created_ms, offsets) = (plan.group, Some(plan.created_ms.0), planned.offsets);
-    let request =
-        wire::ResetConsumerOffsetRequest { group, created_ms, offsets, ..Default::default() };
-    document.changed = call.client().reset_consumer_offset(request).await?.changed > 0;
+    let reply = call.client().latest().reset_consumer_offset(request).await?;
+    // The reset is refused unless the group is empty.
+    let applied = wire::PlanOffsetResetReply {
+        state: "empty".to_owned(),
+        offsets: reply.offsets,
+        ..Default::default()
+    };
+    let document =
+        Document { changed: reply.changed > 0, ..Document::new(&plan.group, &applied, false) };
     Ok(call.done(&document))
 }

@@ -130,7 +130,8 @@ pub(super) fn checked(
         return Err(Code::OffsetMetadataTooLarge.into());
     }
     let is_earliest = offset == EARLIEST;
-    let note = CommitNote { metadata, leader_epoch: leader_epoch.try_into().ok(), is_earliest };
+    let leader_epoch = leader_epoch.try_into().ok();
+    let note = CommitNote { metadata, leader_epoch, is_earliest, is_unset: false };
     // Clients read any other negative offset as "none".
     let offset =
         offset.try_into().ok().or_else(|| is_earliest.then(|| log_start(call, route, index)));
@@ -254,6 +255,8 @@ async fn fetch_group(
                 Some(commit) => answer
                     .with_committed_offset(if commit.note.is_earliest {
                         EARLIEST
+                    } else if commit.note.is_unset {
+                        -1
                     } else {
                         commit.offset.cast_signed()
                     })
@@ -295,6 +298,7 @@ pub(super) async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetD
             indexes.iter().filter_map(|index| key_of(&route, *index).ok()).collect();
         let deleted = classic::delete_offsets(&call.context, &request.group_id, &keys)
             .await
+            .map(drop)
             .map_err(Error::from);
         if matches!(deleted, Err(Error::Node(_))) {
             return response.with_error_code(call.code(&deleted));

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use prkdb_client::wire::{PlannedOffset, plan_offset_reset_request::Target};
+use prkdb_client::latest::wire::{PlannedOffset, plan_offset_reset_request::Target};
 use prkdb_documents::{
     failure::{Failure, Result},
     lenient::Integer,
@@ -72,14 +72,16 @@ struct Row {
     new: Option<Integer<u64>>,
 }
 
+type Fields = serde_json::Map<String, serde_json::Value>;
+
 /// JSON output of a command: a document with rows, or a single row.
 #[derive(Deserialize)]
 struct Printed {
     #[serde(default)]
     schema: String,
-    items: Option<Vec<Row>>,
+    items: Option<Vec<Fields>>,
     #[serde(flatten)]
-    rest: serde_json::Map<String, serde_json::Value>,
+    rest: Fields,
 }
 
 /// Parses a plan, or the output of `consumer describe` or `consumer lag`.
@@ -91,14 +93,16 @@ fn printed(text: &str, group: &str) -> std::result::Result<Wanted, String> {
         if !is_plan && !OFFSETS.contains(&schema.as_str()) {
             return Err(format!("this is '{schema}', neither a plan nor the offsets of a group"));
         }
-        let rows = match items {
-            Some(rows) => rows,
-            None => {
-                let row = serde_json::from_value(rest.into());
-                vec![row.map_err(|error: serde_json::Error| error.to_string())?]
+        // A plan has its group at the top.
+        check_group(rest.get("group").and_then(serde_json::Value::as_str), group)?;
+        let needed: &[&str] = if is_plan { &["current", "new"] } else { &["current"] };
+        for fields in items.unwrap_or_else(|| vec![rest]) {
+            // Only an explicit null removes an offset.
+            if let Some(name) = needed.iter().find(|name| !fields.contains_key(**name)) {
+                return Err(format!("a partition has no field '{name}'; save the output without --columns"));
             }
-        };
-        for Row { group: of, collection, partition, current, new } in rows {
+            let Row { group: of, collection, partition, current, new } =
+                serde_json::from_value(fields.into()).map_err(|error| error.to_string())?;
             check_group(of.as_deref(), group)?;
             let (partition, current) = (partition.0, current.map(|offset| offset.0));
             let offset = if is_plan { new.map(|offset| offset.0) } else { current };
@@ -320,6 +324,28 @@ mod tests {
             ("\n", "no offset"),
         ] {
             assert!(targets(text).unwrap_err().contains(why), "{text}");
+        }
+    }
+
+    #[test]
+    fn json_is_refused_for_another_group_or_without_its_offsets() {
+        let document = |schema: &str, top: &str, fields: &str| {
+            format!(r#"{{"schema":"{schema}",{top}"items":[{{"collection":"t","partition":0{fields}}}]}}"#)
+        };
+        let offsets = |text: String| {
+            printed(&text, "g").map(|it| it.targets.iter().map(|it| it.offset).collect::<Vec<_>>())
+        };
+        let both = r#","current":3,"new":null"#;
+        assert_eq!(offsets(document(SCHEMA, r#""group":"g","#, both)), Ok(vec![None]));
+        assert_eq!(offsets(document(OFFSETS[0], "", both)), Ok(vec![Some(3)]));
+        for (text, why) in [
+            (document(SCHEMA, r#""group":"h","#, both), "group 'h'"),
+            (document(SCHEMA, "", r#","current":3"#), "no field 'new'"),
+            (document(SCHEMA, "", r#","new":3"#), "no field 'current'"),
+            (document(OFFSETS[0], "", r#","lag":3"#), "no field 'current'"),
+            (format!(r#"{{"schema":"{}","collection":"t","partition":0}}"#, OFFSETS[1]), "no field"),
+        ] {
+            assert!(offsets(text.clone()).unwrap_err().contains(why), "{text}");
         }
     }
 

@@ -77,6 +77,55 @@ pub(crate) fn time_at(shard: &Shard, partition: u32, offset: u64) -> Option<i64>
     Some(BatchHeader::peek(&header)?.base_timestamp).filter(|ms| *ms >= 0)
 }
 
+/// Returns when the batch that has an offset was appended. If the replica does not know that, the batch's own time stands in.
+pub(crate) fn appended_at(shard: &Shard, partition: u32, offset: u64) -> Option<i64> {
+    shard.appended_ms(partition, offset).or_else(|| time_at(shard, partition, offset))
+}
+
+/// As [`appended_at`], for the newest batch that can be read.
+pub(crate) fn newest_ms(shard: &Shard, partition: u32) -> Option<i64> {
+    let Bounds { log_start, high_watermark } = shard.stream_bounds(partition);
+    let end = shard.start_of_hidden(partition, high_watermark);
+    (end > log_start).then(|| appended_at(shard, partition, end - 1))?
+}
+
+/// Answers the parts of a request that need no read barrier. Counting compacted records is taken from `bytes_left`.
+fn answer_item(handle: &ShardHandle, asked: &figures_request::Item, bytes_left: &mut usize) -> Item {
+    let (shard, partition) = (&handle.shard, asked.partition);
+    Item {
+        timestamp_ms: asked.offset.and_then(|offset| time_at(shard, partition, offset)),
+        appended_ms: asked.offset.and_then(|offset| shard.appended_ms(partition, offset)),
+        newest_ms: asked.with_newest.then(|| newest_ms(shard, partition)).flatten(),
+        vacant: asked.count_from.map_or(0, |from| shard.vacant_from(partition, from, bytes_left)),
+        ..own_item(handle, partition)
+    }
+}
+
+/// Answers requests about partitions in any shards, by number in frames. The answers may be outdated, and a shard that does not
+/// respond is left out.
+pub(crate) async fn look_up(
+    node: &Node,
+    asked: Vec<(u32, figures_request::Item)>,
+    bytes_left: &mut usize,
+) -> BTreeMap<u32, Item> {
+    let (mut found, mut elsewhere) = (BTreeMap::new(), BTreeMap::<u32, Vec<_>>::new());
+    for (shard, item) in asked {
+        if let Some(handle) = node.shards().get(shard) {
+            found.insert(item.partition, answer_item(&handle, &item, bytes_left));
+        } else {
+            elsewhere.entry(shard).or_default().push(item);
+        }
+    }
+    for (shard, items) in elsewhere {
+        let Ok(Some(holder)) = node.holder_elsewhere(shard) else { continue };
+        let asks =
+            FiguresRequest { shard, items: items.clone(), is_stale: true, ..Default::default() };
+        let answers = ask(node, &holder, asks).await.unwrap_or_default();
+        found.extend(items.iter().map(|asked| asked.partition).zip(answers));
+    }
+    found
+}
+
 /// Answers another node about a shard that runs here.
 pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<FiguresReply, Failure> {
     let handle = node.shard(asks.shard)?;
@@ -91,19 +140,14 @@ pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<Figures
         BTreeMap::new()
     };
     for asked in &asks.items {
-        let mut item = own_item(&handle, asked.partition);
+        let mut item = answer_item(&handle, asked, &mut bytes_left);
         item.stored_bytes = stored.get(&asked.partition).copied();
         if !asks.is_stale {
             let place = PartitionPlace { partition: asked.partition, number: 0, shard: asks.shard };
             let found =
                 resolve(node, place, asked.timestamp_ms.map_or(Position::Latest, Position::Time))?;
-            (item.offset, item.timestamp_ms) = (found.offset, found.timestamp_ms);
-        }
-        if let Some(offset) = asked.offset {
-            item.timestamp_ms = time_at(&handle.shard, asked.partition, offset);
-        }
-        if let Some(from) = asked.count_from {
-            item.vacant = handle.shard.vacant_from(asked.partition, from, &mut bytes_left);
+            item.offset = found.offset;
+            item.timestamp_ms = item.timestamp_ms.or(found.timestamp_ms);
         }
         items.push(item);
     }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{
     COLLECTION, Change, Commit, CommitKey, Edit, Group, RowEdit, check_coordinates, check_name,
-    continues, settings, start::Start, store,
+    classic, continues, settings, start::Start, store,
 };
 use crate::{
     Node, catalog,
@@ -88,11 +88,15 @@ pub(super) fn check_inactive(name: &str, group: &Group) -> Result<(), Failure> {
         return Ok(());
     }
     let members = if count == 1 { "an active member" } else { "active members" };
+    Err(active(name, members))
+}
+
+fn active(name: &str, members: &str) -> Failure {
     let message = format!("group '{name}' has {members}; nothing was changed");
-    Err(Failure::new(ErrorCode::GroupActive, message).with_hint(format!(
+    Failure::new(ErrorCode::GroupActive, message).with_hint(format!(
         "stop the consumers, and wait: prkdb consumer wait {}",
         shell::name_with(name, "--state empty --timeout 1m")
-    )))
+    ))
 }
 
 /// Refuses a group whose offsets an open Kafka transaction may still change.
@@ -287,7 +291,7 @@ pub async fn delete(context: &Context, name: &str) -> Result<v1::DeleteGroupRepl
     }
 }
 
-/// Deletes commits of a group without members.
+/// Deletes the commits of a group in a collection that none of its members reads.
 ///
 /// # Errors
 /// [`ErrorCode::PermissionDenied`], [`ErrorCode::GroupNotFound`], [`ErrorCode::GroupActive`].
@@ -301,23 +305,18 @@ pub async fn delete_offsets(
     for partition in &partitions {
         route.place(*partition)?;
     }
-    let node = &context.node;
-    let group = read(node, &name).await?;
-    if group.version.is_none() {
-        return Err(not_found(&name));
+    let all = 0..route.table.partitions();
+    let asked = all.filter(|number| partitions.is_empty() || partitions.contains(number));
+    let keys: Vec<_> =
+        asked.map(|partition| CommitKey { collection: route.collection.id, partition }).collect();
+    match Box::pin(classic::delete_offsets(context, &name, &keys)).await {
+        Ok(deleted) => {
+            let partitions = deleted.iter().map(|key| key.partition).collect();
+            Ok(v1::DeleteOffsetsReply { partitions })
+        }
+        Err(classic::Refusal::Failed(failure)) => Err(failure),
+        Err(_) => Err(active(&name, &format!("active members that read '{collection}'"))),
     }
-    check_inactive(&name, &group)?;
-    let is_asked = |key: &&CommitKey| partitions.is_empty() || partitions.contains(&key.partition);
-    let committed = of_collection(&group, route.collection.id).map(|(key, _)| key);
-    let keys: Vec<CommitKey> = committed.filter(is_asked).copied().collect();
-    if !keys.is_empty() {
-        let commits: Vec<_> = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
-        let forgotten = group.emptied_by(&commits);
-        let edit = Edit { commits, forgotten, ..Edit::default() };
-        write(node, &name, (&group, &[]), edit).await?;
-    }
-    let partitions = keys.iter().map(|key| key.partition).collect();
-    Ok(v1::DeleteOffsetsReply { partitions })
 }
 
 /// Refuses a commit from a caller that does not own the partitions. Without members, anybody may commit.

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_proto::v1;
+use prkdb_proto::v1::{self, figures_request};
 
 use super::{
     CommitKey, Group, Member, Roster, check_coordinates,
@@ -14,6 +14,7 @@ use super::{
     commits::{catch_up, committed_to, not_found, read, routes_of},
     join::sets,
     lag::{lag, vacant},
+    missing::is_missing,
     start::Start,
     store, visible_part,
 };
@@ -180,6 +181,7 @@ async fn describe(
         collections,
         lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
         out_of_range: partitions.iter().map(|partition| u32::from(partition.out_of_range)).sum(),
+        missing_offsets: partitions.iter().map(|it| u32::from(it.missing_offset)).sum(),
         last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
     };
     Ok(v1::GroupDescription { group: Some(summary), partitions, members })
@@ -218,6 +220,8 @@ async fn partitions_of(
             committed_ms: commit.map(|commit| commit.committed_ms),
             open_transaction: (held > 0)
                 .then(|| holders.name(context, key.collection, key.partition)),
+            missing_offset: false,
+            is_empty: false,
         });
     }
     let vacant = vacant(node, behind, bytes_left).await;
@@ -225,5 +229,33 @@ async fn partitions_of(
         let vacant = vacant.get(&place.partition).copied().unwrap_or(0);
         described.lag = described.lag.map(|offsets| offsets.saturating_sub(vacant));
     }
+    describe_without_offset(node, group, route, &mut partitions).await;
     Ok(partitions)
+}
+
+/// Describes the records of the partitions in which a group has no position.
+async fn describe_without_offset(
+    node: &Node,
+    group: &Group,
+    route: &Route,
+    partitions: &mut [v1::GroupPartition],
+) {
+    let has_begun = partitions.iter().any(|described| described.committed.is_some());
+    let places = route.collection.partitions.iter();
+    let unplaced: Vec<_> = places.zip(partitions).filter(|(_, it)| it.lag.is_none()).collect();
+    let requests = unplaced.iter().map(|(place, described)| {
+        let item = figures_request::Item {
+            partition: place.partition,
+            count_from: Some(described.log_start),
+            with_newest: has_begun,
+            ..Default::default()
+        };
+        (place.shard, item)
+    });
+    let found = figures::look_up(node, requests.collect(), &mut 0).await;
+    for (place, described) in unplaced {
+        let Some(item) = found.get(&place.partition) else { continue };
+        described.missing_offset = is_missing(group.created_ms, item.newest_ms);
+        described.is_empty = item.log_start.saturating_add(item.vacant) >= item.log_end + item.held;
+    }
 }

@@ -10,6 +10,7 @@ use prkdb_proto::v1::{
     self,
     plan_offset_reset_request::{Destination, Scope, Target},
 };
+use prkdb_storage::Bounds;
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -19,7 +20,7 @@ use super::{
     is_visible,
     lag::vacant,
     plan::{OutOfRange, Wanted, add_note, plan},
-    start::Start,
+    start::{Start, first_offset},
     store, visible_part,
 };
 use crate::{
@@ -70,6 +71,7 @@ pub async fn plan_reset(
     }
     let out_of_range = if request.strict { OutOfRange::Refuse } else { OutOfRange::Clamp };
     let created_ms = group.created_ms;
+    let kafka_members = u32::try_from(group.roster.kafka_members().count()).unwrap_or(u32::MAX);
     let group = visible_part(context, group);
     let mut planner = Planner {
         context,
@@ -87,6 +89,7 @@ pub async fn plan_reset(
         }
         _ => None,
     };
+    let is_shift = matches!(destination, Destination::Shift(_));
     if let Destination::Targets(targets) = destination {
         planner.add_targets(targets.targets).await?;
     } else {
@@ -102,36 +105,42 @@ pub async fn plan_reset(
             planner.check_known(&request.group, &scopes)?;
         }
         planner.add_scopes(scopes, &destination, timestamp_ms).await?;
-        if matches!(destination, Destination::Shift(_)) {
-            Box::pin(note_vacant(node, &mut planner.offsets)).await?;
-        }
     }
-    Ok(v1::PlanOffsetResetReply {
-        state,
-        created_ms,
-        offsets: planner.offsets.into_values().collect(),
-        timestamp_ms,
-    })
+    let mut offsets: Vec<_> = planner.offsets.into_values().collect();
+    if is_shift {
+        Box::pin(note_vacant(node, &mut offsets)).await?;
+    }
+    Box::pin(count_vacant(node, &mut offsets, figures::COUNTED_BYTES_MAX / 2)).await?;
+    Ok(v1::PlanOffsetResetReply { state, created_ms, offsets, timestamp_ms, kafka_members })
 }
 
 /// Notes where a shift passes offsets without a record, because it then skips or repeats fewer records than it was asked to.
-async fn note_vacant(
+async fn note_vacant(node: &Node, offsets: &mut [v1::PlannedOffset]) -> Result<(), Failure> {
+    // Compacted records are not counted: that needs reads, whose limit would make the two counts incomparable.
+    count_vacant(node, offsets, 0).await?;
+    for planned in offsets.iter_mut().filter(|it| it.vacant_before != it.vacant_after) {
+        add_note(&mut planned.note, "the shift counts offsets that have no record");
+    }
+    Ok(())
+}
+
+/// Counts the offsets without a record after the old and the new position. Each count may read `bytes_max` of compacted batches.
+async fn count_vacant(
     node: &Node,
-    offsets: &mut BTreeMap<(String, u32), v1::PlannedOffset>,
+    offsets: &mut [v1::PlannedOffset],
+    bytes_max: usize,
 ) -> Result<(), Failure> {
     let (mut from, mut to) = (Vec::new(), Vec::new());
-    for planned in offsets.values() {
+    for planned in &*offsets {
         let place = node.route(&planned.collection)?.place(planned.partition)?;
         from.push((place, planned.current.unwrap_or(0)));
         to.push((place, planned.new.unwrap_or(0)));
     }
-    // Compacted records are not counted: that needs reads, whose limit would make the two counts incomparable.
-    let (before, after) =
-        (vacant(node, from, &mut 0).await, vacant(node, to.clone(), &mut 0).await);
-    for (planned, (place, _)) in offsets.values_mut().zip(to) {
-        let counts = before.get(&place.partition).zip(after.get(&place.partition));
-        if counts.is_some_and(|(before, after)| before != after) {
-            add_note(&mut planned.note, "the shift counts offsets that have no record");
+    let before = vacant(node, from, &mut { bytes_max }).await;
+    let after = vacant(node, to.clone(), &mut { bytes_max }).await;
+    for (planned, (place, _)) in offsets.iter_mut().zip(to) {
+        if let Some((before, after)) = before.get(&place.partition).zip(after.get(&place.partition)) {
+            (planned.vacant_before, planned.vacant_after) = (*before, *after);
         }
     }
     Ok(())
@@ -171,9 +180,14 @@ impl Planner<'_> {
         time_ms: Option<i64>,
     ) -> Result<(), Failure> {
         let node = &self.context.node;
-        let position = time_ms.map_or(Position::Latest, Position::Time);
-        let places = scopes.iter().map(|(route, number)| Ok((route.place(*number)?, position)));
-        let found = resolve_all(node, &places.collect::<Result<Vec<_>, Failure>>()?).await?;
+        let resolve = async |position: Position| {
+            let places = scopes.iter().map(|(route, number)| Ok((route.place(*number)?, position)));
+            resolve_all(node, &places.collect::<Result<Vec<_>, Failure>>()?).await
+        };
+        let found = resolve(time_ms.map_or(Position::Latest, Position::Time)).await?;
+        let oldest =
+            if time_ms.is_some() { resolve(Position::Time(i64::MIN)).await? } else { Vec::new() };
+        let mut oldest = oldest.into_iter();
         let like = match destination {
             Destination::GroupLike(name) => Some(offsets_of(self.context, name).await?),
             _ => None,
@@ -208,7 +222,10 @@ impl Planner<'_> {
                     }
                 }
             };
-            self.add(&route, partition, wanted, None)?;
+            let is_cut_off = oldest.next().is_some_and(|oldest| oldest.timestamp_ms > time_ms)
+                && has_lost_records(&route, partition, found.bounds);
+            let remark = is_cut_off.then_some("older records were removed");
+            self.add(&route, partition, wanted, remark)?;
         }
         Ok(())
     }
@@ -271,6 +288,14 @@ impl Planner<'_> {
         if let Some(remark) = remark {
             add_note(&mut planned.note, remark);
         }
+
+        let is_expiring = !route.collection.settings.retention.is_none()
+            && planned.new == Some(bounds.log_start)
+            && bounds.log_start < bounds.high_watermark
+            && has_lost_records(route, partition, bounds);
+        if is_expiring {
+            add_note(&mut planned.note, "the retention removes this offset next");
+        }
         let readable = figures::of(node, place);
         if readable.held > 0 && planned.new >= Some(readable.log_end) {
             planned.note_transaction(
@@ -288,6 +313,8 @@ impl Planner<'_> {
             log_end: bounds.high_watermark,
             clamped_from: planned.clamped_from,
             note: planned.note,
+            is_expiring,
+            ..Default::default()
         };
         if self.offsets.len() >= PARTITIONS_MAX {
             let message = format!("more than {PARTITIONS_MAX} partitions (reset-partitions)");
@@ -300,6 +327,11 @@ impl Planner<'_> {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns whether a retention or a truncation has removed the first records of a partition.
+fn has_lost_records(route: &Route, partition: u32, bounds: Bounds) -> bool {
+    first_offset(&route.collection, partition).is_some_and(|first| first < bounds.log_start)
 }
 
 /// Carries out a plan completely, or not at all.
@@ -342,16 +374,16 @@ pub async fn reset(
             if !request.force {
                 check_current(route, planned, current)?;
             }
-            check_there(node, route, planned)?;
+            let planned = &follow_log_start(node, route, planned)?;
             keys.push(key);
-            // A Kafka client's commit of "the beginning" is returned to clients in place of its offset.
-            let is_symbolic = group.commits.get(&key).is_some_and(|commit| commit.note.is_earliest);
+            let is_symbolic = group.commits.get(&key).is_some_and(|commit| commit.note.is_symbolic());
             let new = new_offset(planned, current);
             if new != current || is_symbolic {
                 changes.push(Change { key, offset: new });
             }
-            before.push(v1::PlannedOffset { current, new, ..(*planned).clone() });
+            before.push(v1::PlannedOffset { current, new, ..planned.clone() });
         }
+        Box::pin(count_vacant(node, &mut before, figures::COUNTED_BYTES_MAX / 2)).await?;
         let reply = v1::ResetConsumerOffsetReply {
             changed: u32::try_from(changes.len()).unwrap_or(u32::MAX),
             offsets: before,
@@ -453,11 +485,21 @@ fn check_current(
         .with_hint("plan it again; if a reader keeps committing, stop it or pass --force-active"))
 }
 
-/// Refuses an offset whose record was removed.
-fn check_there(node: &Node, route: &Route, planned: &v1::PlannedOffset) -> Result<(), Failure> {
-    let bounds = figures::all_bounds(node, route.place(planned.partition)?)?;
-    match planned.new.filter(|new| !is_in_range(*new, bounds.log_start, bounds.high_watermark)) {
-        None => Ok(()),
+/// Returns a plan whose target is still valid. A target that was planned as the log start moves with it, because a retention
+/// advances the log start while the operator reads the plan. Any other offset whose record was removed is refused.
+fn follow_log_start(
+    node: &Node,
+    route: &Route,
+    planned: &v1::PlannedOffset,
+) -> Result<v1::PlannedOffset, Failure> {
+    let Bounds { log_start, high_watermark } =
+        figures::all_bounds(node, route.place(planned.partition)?)?;
+    match planned.new.filter(|new| !is_in_range(*new, log_start, high_watermark)) {
+        None => Ok(planned.clone()),
+        Some(new) if new == planned.log_start && new < log_start => {
+            let log_end = planned.log_end.max(log_start);
+            Ok(v1::PlannedOffset { new: Some(log_start), log_start, log_end, ..planned.clone() })
+        }
         Some(new) => {
             let called = format!("{}/{}", route.collection.name.as_str(), planned.partition);
             Err(moved(&format!("{called} has no offset {new} any more")))

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Edit, Group, Roster, RowEdit, commits, store};
+use super::{CommitKey, Edit, Group, Roster, RowEdit, commits, store};
 use crate::{
     Node,
     catalog::{levels::LEVEL_OF_TOPIC_NAMES, require_level},
@@ -58,11 +58,11 @@ pub(super) fn reused<'a>(node: &Node, roster: &'a Roster) -> Option<&'a str> {
     roster.topics.iter().find(is_reused).map(|(name, _)| name.as_str())
 }
 
-/// Returns a group without its offsets. If an assigned name was reused, it first removes the members.
-pub(super) async fn read_checked(node: &Arc<Node>, name: &str) -> Result<Group, Failure> {
+/// Returns a group with some of its offsets. If an assigned name was reused, it first removes the members.
+pub(super) async fn read_checked(node: &Arc<Node>, name: &str, keys: &[CommitKey]) -> Result<Group, Failure> {
     let mut attempts = Attempts::default();
     loop {
-        let group = store::read_commits(node, name, &[]).await?;
+        let group = store::read_commits(node, name, keys).await?;
         if reused(node, &group.roster).is_none() {
             return Ok(group);
         }

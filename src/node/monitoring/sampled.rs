@@ -87,6 +87,10 @@ const TABLE: &[Metric] = &[
         |it| labelled(it.lags.by_collection.iter().map(|(names, records)| (names.each_ref(), *records)))),
     gauge("prkdb_group_lag_seconds", &["group"], "Age of the oldest unread batch of a group, by its first timestamp",
         |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.age)))),
+    gauge("prkdb_group_wait_seconds", &["group"], "Time since the oldest unread batch of a group was appended",
+        |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.wait)))),
+    gauge("prkdb_group_missing_offsets", &["group"], "Partitions without an offset of the group that have received records since the group was created",
+        |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.missing_offsets)))),
     gauge("prkdb_group_out_of_range", &["group"], "Partitions in which a group's unread records were removed, or its offset is beyond the end",
         |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.out_of_range)))),
 

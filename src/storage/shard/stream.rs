@@ -201,6 +201,15 @@ impl Shard {
         Ok(Fetched { parts, bytes, next_offset, bounds, aborted })
     }
 
+    /// Returns when the first committed batch at or after an offset was appended, if this replica knows that.
+    pub fn appended_ms(&self, partition: u32, offset: u64) -> Option<i64> {
+        let appended = self.look_up(|stream| {
+            let (from, _) = stream.visibility.next_run(partition, offset, u64::MAX);
+            stream.appended_ms(partition, from)
+        });
+        appended.ok()?
+    }
+
     /// Returns the offset after the batch that contains an offset of a partition.
     pub fn offset_behind(&self, partition: u32, offset: u64) -> u64 {
         let frames = self.look_up(|it| it.frames_from(partition, offset, 1)).unwrap_or_default();

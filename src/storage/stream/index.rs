@@ -13,6 +13,7 @@ use std::{
 };
 
 use super::{
+    append_times::AppendTimes,
     marks::Marks,
     obsolete::Marking,
     rate::Rate,
@@ -65,6 +66,7 @@ pub(crate) struct StreamIndex {
     pub(super) spared: BTreeMap<u32, Vec<Spared>>,
     /// The offsets of open and aborted transactions.
     pub(crate) visibility: Visibility,
+    pub(super) append_times: AppendTimes,
 }
 
 /// A partition.
@@ -75,6 +77,8 @@ pub(super) struct Partition {
     pub(super) segments: Vec<(u64, u64)>,
     /// Below this offset some may be missing: they were cleaned away.
     pub(super) cleaned_end: u64,
+    /// The end of the batches that a split or a move has copied here since the start.
+    pub(super) copied_end: u64,
     /// Append times, if retention needs them.
     pub(super) marks: Option<Marks>,
     /// Its obsolete records, if a pass marks them.
@@ -138,6 +142,7 @@ impl StreamIndex {
             usage: BTreeMap::new(),
             spared: BTreeMap::new(),
             visibility: Visibility::default(),
+            append_times: AppendTimes::default(),
         }
     }
 
@@ -153,6 +158,7 @@ impl StreamIndex {
             self.current = segment;
         }
         Self::track(&mut self.tracks, entry, place);
+        self.append_times.push(write, place);
         let usage = self.usage.entry(segment).or_default();
         usage.last_ms = usage.last_ms.max(write.append_time_ms);
         // The partition of the last note: its frames are copies, and may have fewer records than offsets.
@@ -166,6 +172,7 @@ impl StreamIndex {
             }
             if copied == Some(frame.partition) {
                 usage.records += u64::from(frame.batch.header().record_count());
+                partition.copied_end = frame.base_offset + u64::from(frame.record_count);
             } else {
                 usage.records += u64::from(frame.record_count);
                 partition.rate.count(write.append_time_ms, frame.record_count);

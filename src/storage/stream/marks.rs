@@ -77,6 +77,12 @@ impl Marks {
         self.marks.get(older.checked_sub(1)?).map(|mark| mark.offset)
     }
 
+    /// Returns the time of the mark that covers an offset.
+    pub(super) fn time_of(&self, offset: u64) -> Option<i64> {
+        let earlier = self.marks.partition_point(|mark| mark.offset <= offset);
+        self.marks.get(earlier).map(|mark| mark.time_ms)
+    }
+
     /// Records that a partition begins at `log_start`.
     pub(super) fn trimmed(&mut self, log_start: u64) {
         while self.marks.get(1).is_some_and(|next| next.offset <= log_start) {

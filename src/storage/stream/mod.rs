@@ -16,6 +16,7 @@
 //!
 //! Does not know: readers, or the source of the batches' bytes.
 
+mod append_times;
 mod clean;
 mod guarded;
 mod index;

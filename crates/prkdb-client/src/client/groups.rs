@@ -69,10 +69,7 @@ impl Client {
         &self,
         request: wire::PlanOffsetResetRequest,
     ) -> Result<wire::PlanOffsetResetReply, ClientError> {
-        let attempts = self.attempts("plan a reset", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.admin().plan_offset_reset(request).await };
-        self.shared.call(attempts, request, call).await
+        Ok(pinned(&self.latest().plan_offset_reset(request).await?))
     }
 
     /// Carries out a planned reset completely, or not at all.
@@ -83,14 +80,14 @@ impl Client {
         &self,
         request: wire::ResetConsumerOffsetRequest,
     ) -> Result<wire::ResetConsumerOffsetReply, ClientError> {
-        Ok(pinned(&self.latest().reset_consumer_offset(request).await?))
+        Ok(pinned(&self.latest().reset_consumer_offset(pinned(&request)).await?))
     }
 
-    /// Deletes committed offsets of a group without members, and returns the partitions that had one. Without
-    /// `partitions`, it deletes those of the whole collection.
+    /// Deletes committed offsets of a group, and returns the partitions that had one. Without `partitions`, it
+    /// deletes those of the whole collection.
     ///
     /// # Errors
-    /// `NotFound` if the group, the collection or a partition does not exist, `Conflict` if the group has members.
+    /// `NotFound` if the group, the collection or a partition does not exist, `Conflict` if a member reads the collection.
     pub async fn delete_offsets(
         &self,
         group: &str,

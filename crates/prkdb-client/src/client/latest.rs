@@ -337,6 +337,17 @@ impl Latest<'_> {
         self.0.shared.call(attempts, request, call).await.map(|_: wire::CommitOffsetsReply| ())
     }
 
+    /// As [`Client::plan_offset_reset`].
+    pub async fn plan_offset_reset(
+        self,
+        request: wire::PlanOffsetResetRequest,
+    ) -> Result<wire::PlanOffsetResetReply, ClientError> {
+        let attempts = self.0.attempts("plan a reset", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().plan_offset_reset(request).await };
+        self.0.shared.call(attempts, request, call).await
+    }
+
     /// As [`Client::reset_consumer_offset`].
     pub async fn reset_consumer_offset(
         self,

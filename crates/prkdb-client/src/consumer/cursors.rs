@@ -55,6 +55,13 @@ impl Cursors {
         self.cursors.insert(partition, cursor);
     }
 
+    /// Makes a partition that was just added start at its oldest record, even if that is after its cursor by then.
+    pub(super) fn start_at_earliest(&mut self, partition: u32) {
+        if let Some(cursor) = self.cursors.get_mut(&partition) {
+            cursor.start = Some(StartAt::Earliest);
+        }
+    }
+
     /// Removes a partition.
     pub(super) fn remove(&mut self, partition: u32) {
         if self.cursors.remove(&partition).is_some_and(|cursor| !cursor.has_ended()) {

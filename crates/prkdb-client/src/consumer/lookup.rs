@@ -37,6 +37,8 @@ pub(super) struct Found {
     pub(super) collection: Arc<str>,
     pub(super) collection_id: u32,
     pub(super) offsets: Vec<(u32, u64)>,
+    /// The partitions that a new group reads from their oldest record.
+    pub(super) from_oldest: BTreeSet<u32>,
     /// Number of offsets that were skipped because their records were removed.
     pub(super) skipped: u64,
     /// The splits that the group has still to pass before it reads these partitions.
@@ -90,6 +92,14 @@ impl GroupOffsets {
         let added = is_added.then(|| first.map_or(StartAt::Earliest, StartAt::Offset));
         known.copied().map(StartAt::Offset).or(added)
     }
+
+    /// Returns whether the group has no position in a partition, and `from` selects its oldest record. The first fetch must
+    /// then request the oldest record and not its offset, which a retention may have removed by then.
+    fn starts_at_oldest(&self, bound: &Bound, from: StartAt) -> bool {
+        self.start(bound.partition, None).is_none()
+            && matches!(from, StartAt::Earliest | StartAt::TimestampMs(_))
+            && bound.offset == bound.log_start
+    }
 }
 
 /// Returns where a member would start in each partition of a collection, before it skips removed records.
@@ -111,7 +121,8 @@ pub(crate) async fn preview(
     let (known, _, bounds) = asker.look_up(collection, &partitions, from).await?;
     let start = |bound: &Bound| {
         asker.check_start(collection, bound, &known)?;
-        Ok((bound.partition, StartAt::Offset(bound.offset)))
+        let is_oldest = known.starts_at_oldest(bound, from);
+        Ok((bound.partition, if is_oldest { StartAt::Earliest } else { StartAt::Offset(bound.offset) }))
     };
     bounds.iter().map(start).collect()
 }
@@ -159,7 +170,9 @@ impl Asker {
         if !new.is_empty() {
             self.commit_in(&collection, known.collection_id, &new).await?;
         }
-        Ok(Found { collection, collection_id: known.collection_id, offsets, skipped, holds })
+        let oldest = bounds.iter().filter(|bound| known.starts_at_oldest(bound, from));
+        let from_oldest = oldest.map(|bound| bound.partition).collect();
+        Ok(Found { collection, collection_id: known.collection_id, offsets, from_oldest, skipped, holds })
     }
 
     /// Returns the group's offsets, the splits that it has not passed, and the unchecked start of each partition.
@@ -221,12 +234,18 @@ impl Asker {
         let verb =
             if known.committed.contains_key(&partition) { "is at" } else { "would begin at" };
         self.check(collection, bound, verb, || {
-            let options = if known.committed.is_empty() {
-                format!("--topic {collection} --to-earliest --allow-new")
+            let (advice, target) = if bound.offset < bound.log_start {
+                ("to continue at the oldest record, consume with --skip-trimmed, or run", "--to-earliest")
             } else {
-                format!("--topic {collection}:{partition} --to-earliest")
+                ("to continue at the end, run", "--to-latest")
             };
-            format!("prkdb reset-offset {}", prkdb_types::shell::name_with(&self.group, &options))
+            let options = if known.committed.is_empty() {
+                format!("--topic {collection} {target} --allow-new")
+            } else {
+                format!("--topic {collection}:{partition} {target}")
+            };
+            let arguments = prkdb_types::shell::name_with(&self.group, &options);
+            format!("{advice}: prkdb reset-offset {arguments}")
         })
     }
 

@@ -152,7 +152,9 @@ async fn serve(
                 }
             }
         }
-        machine.tick(started.elapsed());
+        for member in machine.tick(started.elapsed()) {
+            tracing::info!(group = name, member, "removed a Kafka consumer whose session or rebalance timeout has expired");
+        }
         if std::mem::take(&mut machine.is_changed) {
             let roster = machine.group.roster(node, &stored.topics);
             replace(node, name, &mut stored, roster).await?;
@@ -173,7 +175,7 @@ async fn follow_catalog(
     machine: &mut Machine<Ticket>,
 ) -> Result<(), Failure> {
     if topics::reused(node, stored).is_some() {
-        topics::read_checked(node, name).await?;
+        topics::read_checked(node, name, &[]).await?;
         return Err(interrupted());
     }
     // The feature level or an assigned collection may be new to this node.

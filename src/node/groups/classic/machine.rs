@@ -94,8 +94,8 @@ impl<Ticket> Machine<Ticket> {
         self.finish_joining(false);
     }
 
-    /// Removes members whose session has ended, or that have not joined or synced in time.
-    pub(super) fn tick(&mut self, now: Duration) {
+    /// Removes members whose session has ended, or that have not joined or synced in time. Returns their IDs.
+    pub(super) fn tick(&mut self, now: Duration) -> Vec<String> {
         self.now = now;
         self.delay_end.take_if(|end| *end <= now);
         let is_late = self.phase_end.is_some_and(|end| end <= now);
@@ -105,12 +105,15 @@ impl<Ticket> Machine<Ticket> {
         let lapsed = self.sessions.iter().filter(|(id, end)| {
             **end <= now || (is_late && self.group.members.get(*id).is_some_and(holds_up))
         });
+        let mut removed = Vec::new();
         for id in lapsed.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
             if self.remove(&id, Refusal::UnknownMember).is_some() {
                 self.rebalance();
+                removed.push(id);
             }
         }
         self.finish_joining(is_late && is_joining);
+        removed
     }
 
     fn join(&mut self, caller: &Caller, join: Join) -> Result<Step, Refusal> {

@@ -11,6 +11,7 @@ mod machine;
 #[cfg(test)]
 mod model;
 mod offsets;
+mod out_of_range;
 mod state;
 
 use bytes::Bytes;

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Caller, Refusal, admit_member};
+use super::{Caller, Refusal, admit_member, out_of_range};
 use crate::{
+    Node,
     context::Context,
     groups::{
         COLLECTION, Change, CommitKey, CommitNote, Edit, Group,
@@ -40,20 +41,21 @@ pub async fn commit(
     context: &Context,
     name: &str,
     caller: &Caller,
-    offsets: BTreeMap<CommitKey, Offset>,
+    mut offsets: BTreeMap<CommitKey, Offset>,
 ) -> Result<(), Refusal> {
     admit_member(context, name).await?;
+    let node = &context.node;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
-    let mut edit = edit_of(offsets);
-    if edit.commits.iter().any(|change| change.offset.is_none()) {
-        edit.forgotten =
-            Box::pin(store::read(&context.node, name)).await?.emptied_by(&edit.commits);
-    }
-    write_if(context, name, edit, |group| {
+    let edit = edit_of(node, name, &mut offsets).await?;
+    let log_starts = out_of_range::log_starts(node, keys.iter().copied());
+    let trimmed: Vec<CommitKey> = log_starts.keys().copied().collect();
+    let before = write_if(context, (name, &trimmed), edit, |group| {
         check_not_dismissed(context, group)?;
         check_member(group, caller, &keys)
     })
-    .await
+    .await?;
+    out_of_range::report_skips(node, (name, &before), &log_starts, &offsets);
+    Ok(())
 }
 
 /// Returns the rows of offsets for a transaction, with the condition that the group stays as it is. A transaction may
@@ -62,18 +64,20 @@ pub(crate) async fn pending_rows(
     context: &Context,
     name: &str,
     caller: &Caller,
-    offsets: BTreeMap<CommitKey, Offset>,
+    mut offsets: BTreeMap<CommitKey, Offset>,
 ) -> Result<RowChanges, Refusal> {
     admit_member(context, name).await?;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
-    let mut group = topics::read_checked(&context.node, name).await?;
+    let log_starts = out_of_range::log_starts(&context.node, keys.iter().copied());
+    let trimmed: Vec<CommitKey> = log_starts.keys().copied().collect();
+    let mut group = topics::read_checked(&context.node, name, &trimmed).await?;
     let (begun, mut attempts) =
         (keys.iter().map(|key| key.collection).collect::<BTreeSet<_>>(), Attempts::default());
     // Written outside the transaction, because members cannot join while the group's own row is pending.
     while begun.iter().any(|id| group.begins_with_commit(*id)) {
         let edit = Edit { begun: begun.clone(), ..Edit::default() };
         let written = Box::pin(commits::write(&context.node, name, (&group, &[]), edit)).await;
-        group = topics::read_checked(&context.node, name).await?;
+        group = topics::read_checked(&context.node, name, &trimmed).await?;
         if attempts.is_applied(written)? {
             break;
         }
@@ -85,18 +89,30 @@ pub(crate) async fn pending_rows(
         Err(Refusal::StaleEpoch) => return Err(Refusal::IllegalGeneration),
         Err(refusal) => return Err(refusal),
     }
-    Ok(store::changes(&context.node, name, (&group, &[]), edit_of(offsets)))
+    // A transaction must not change the group's own row, so the group forgets no collection.
+    let edit = Edit { forgotten: BTreeSet::new(), ..edit_of(&context.node, name, &mut offsets).await? };
+    out_of_range::report_skips(&context.node, (name, &group), &log_starts, &offsets);
+    Ok(store::changes(&context.node, name, (&group, &[]), edit))
 }
 
-fn edit_of(offsets: BTreeMap<CommitKey, Offset>) -> Edit {
-    Edit {
-        commits: offsets
-            .iter()
-            .map(|(key, (offset, _))| Change { key: *key, offset: *offset })
-            .collect(),
-        notes: offsets.into_iter().map(|(key, (_, note))| (key, note)).collect(),
-        ..Edit::default()
+pub(super) fn changes_of(offsets: &BTreeMap<CommitKey, Offset>) -> Vec<Change> {
+    offsets.iter().map(|(key, (offset, _))| Change { key: *key, offset: *offset }).collect()
+}
+
+/// Returns the edit for a commit, which may remove offsets.
+async fn edit_of(
+    node: &Node,
+    name: &str,
+    offsets: &mut BTreeMap<CommitKey, Offset>,
+) -> Result<Edit, Failure> {
+    let mut forgotten = BTreeSet::new();
+    if offsets.values().any(|(offset, _)| offset.is_none()) {
+        let group = Box::pin(store::read(node, name)).await?;
+        Box::pin(out_of_range::keep_unset(node, &group, offsets)).await?;
+        forgotten = group.emptied_by(&changes_of(offsets));
     }
+    let notes = offsets.iter().map(|(key, (_, note))| (*key, note.clone())).collect();
+    Ok(Edit { commits: changes_of(offsets), notes, forgotten, ..Edit::default() })
 }
 
 /// Refuses commits to an empty group after a forced reset. Some consumers commit their old position once more when they
@@ -121,7 +137,7 @@ fn check_member(group: &Group, caller: &Caller, keys: &[CommitKey]) -> Result<()
     }
 }
 
-/// Deletes the commits of partitions whose collections no member reads.
+/// Deletes the commits of partitions whose collections no member reads, for every protocol. Returns those that had one.
 ///
 /// # Errors
 /// A [`Refusal`].
@@ -129,13 +145,14 @@ pub async fn delete_offsets(
     context: &Context,
     name: &str,
     keys: &[CommitKey],
-) -> Result<(), Refusal> {
+) -> Result<Vec<CommitKey>, Refusal> {
     admit(context, Action::Delete, name)?;
-    let group = store::read(&context.node, name).await?;
+    let group = commits::read(&context.node, name).await?;
     commits::check_none_pending(name, &group)?;
-    let commits: Vec<_> = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
+    let deleted: Vec<_> = group.commits.keys().copied().filter(|key| keys.contains(key)).collect();
+    let commits: Vec<_> = deleted.iter().map(|key| Change { key: *key, offset: None }).collect();
     let forgotten = group.emptied_by(&commits);
-    write_if(context, name, Edit { commits, forgotten, ..Edit::default() }, |group| {
+    write_if(context, (name, &[]), Edit { commits, forgotten, ..Edit::default() }, |group| {
         let mut read = group.roster.members.values().flat_map(|member| &member.collections);
         let is_read = read.any(|id| keys.iter().any(|key| key.collection == *id));
         match group.version {
@@ -144,27 +161,29 @@ pub async fn delete_offsets(
             Some(_) => Ok(()),
         }
     })
-    .await
+    .await?;
+    Ok(deleted)
 }
 
-/// Writes an edit on the condition that the row is still the one that passed the check.
+/// Writes an edit on the condition that the row is still the one that passed the check. Returns the group before the edit,
+/// with the offsets of `keys`.
 async fn write_if(
     context: &Context,
-    name: &str,
+    (name, keys): (&str, &[CommitKey]),
     edit: Edit,
     check: impl Fn(&Group) -> Result<(), Refusal>,
-) -> Result<(), Refusal> {
+) -> Result<Group, Refusal> {
     let mut attempts = Attempts::default();
     loop {
-        let group = topics::read_checked(&context.node, name).await?;
+        let group = topics::read_checked(&context.node, name, keys).await?;
         check(&group)?;
         if edit.commits.is_empty() {
-            return Ok(());
+            return Ok(group);
         }
         if attempts
             .is_applied(commits::write(&context.node, name, (&group, &[]), edit.clone()).await)?
         {
-            return Ok(());
+            return Ok(group);
         }
     }
 }

@@ -58,7 +58,7 @@ pub(super) async fn change<T>(
             store::read(node, name).await?
         };
         if topics::reused(node, &group.roster).is_some() {
-            Box::pin(topics::read_checked(node, name)).await?;
+            Box::pin(topics::read_checked(node, name, &[])).await?;
             continue;
         }
         if group.roster.classic.is_some() {

@@ -57,6 +57,15 @@ pub struct CommitNote {
     pub leader_epoch: Option<u32>,
     /// The client has committed "the beginning", and expects that back in place of the offset.
     pub is_earliest: bool,
+    /// The client has committed "no offset", and expects that back, so that it applies its own policy.
+    pub is_unset: bool,
+}
+
+impl CommitNote {
+    /// Returns whether Kafka clients get a negative number in place of the offset.
+    pub(in crate::groups) fn is_symbolic(&self) -> bool {
+        self.is_earliest || self.is_unset
+    }
 }
 
 /// Change of a committed offset.
@@ -97,8 +106,12 @@ impl Group {
     /// collection, because a consumer that never commits would read the added partitions again at every start.
     pub(in crate::groups) fn is_added(&self, key: CommitKey) -> bool {
         let all = CommitKey { partition: 0, ..key }..=CommitKey { partition: u32::MAX, ..key };
+        self.is_later(key) && self.commits.range(all).next().is_some()
+    }
+
+    /// As [`Group::is_added`], whether or not the group has an offset in the collection.
+    pub(in crate::groups) fn is_later(&self, key: CommitKey) -> bool {
         self.partitions_at_start.get(&key.collection).is_some_and(|count| key.partition >= *count)
-            && self.commits.range(all).next().is_some()
     }
 
     /// Returns whether a commit must store the partition count of a collection. Usually a join has done that.

@@ -114,10 +114,10 @@ pub(in crate::groups) fn changes(
     }));
     let (member, sequence) = edit.by;
     let commit = |key, offset| {
-        let CommitNote { metadata, leader_epoch, is_earliest } =
+        let CommitNote { metadata, leader_epoch, is_earliest, is_unset } =
             edit.notes.get(key).cloned().unwrap_or_default();
         let (committed_ms, member) = (timestamp_ms, member.clone());
-        CommitRow { offset, committed_ms, member, sequence, metadata, leader_epoch, is_earliest }
+        CommitRow { offset, committed_ms, member, sequence, metadata, leader_epoch, is_earliest, is_unset }
     };
     let mut values: Vec<(Bytes, Option<Bytes>)> = edit
         .commits
