@@ -308,6 +308,41 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: "{}", value: 2}]
 
+  - name: a group that reads records with old timestamps is not behind
+    interval: 1m
+    input_series:
+      - series: prkdb_group_lag_seconds{job="prkdb",instance="a",group="healthy"}
+        values: 3600+0x30
+      - series: prkdb_group_wait_seconds{job="prkdb",instance="a",group="healthy"}
+        values: 2+0x30
+      - series: prkdb_group_lag_seconds{job="prkdb",instance="a",group="stopped"}
+        values: 0+0x30
+      - series: prkdb_group_wait_seconds{job="prkdb",instance="a",group="stopped"}
+        values: 700+60x30
+    promql_expr_test:
+      - expr: count by (group) (ALERTS{alertname="PrkdbGroupBehind",alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{group="stopped"}', value: 1}]
+
+  - name: a missing offset counts only if it lasts, and a skip counts at once
+    interval: 1m
+    input_series:
+      - series: prkdb_group_missing_offsets{job="prkdb",instance="a",group="hangs"}
+        values: 1+0x15
+      - series: prkdb_group_missing_offsets{job="prkdb",instance="a",group="commits"}
+        values: 1 1 0x13
+      - series: prkdb_group_skips_total{job="prkdb",instance="a"}
+        values: 0x13 1 1
+      - series: prkdb_group_skips_total{job="prkdb",instance="b"}
+        values: 0x15
+    promql_expr_test:
+      - expr: count by (group) (ALERTS{alertname="PrkdbGroupMissesOffset",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{group="hangs"}', value: 1}]
+      - expr: count by (instance) (ALERTS{alertname="PrkdbGroupSkippedRecords",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{instance="a"}', value: 1}]
+
   - name: a group stays out of range across an election, until it is reset
     interval: 1m
     input_series:

@@ -14,8 +14,11 @@ groups:
           histogram_quantile(0.99, sum by (job, instance, le) (
             rate(prkdb_rpc_seconds_bucket{method=~"Kv/Get|Kv/Exchange.Get"}[5m]))) >= 0
       # Only a leader reports these. The last value counts for two minutes, which bridges an election.
+      # Nodes before version 0.1.8 report only the age by the records' timestamps.
       - record: prkdb:group_lag_seconds
-        expr: max by (job, group) (last_over_time(prkdb_group_lag_seconds[2m]))
+        expr: max by (job, group) (last_over_time(prkdb_group_wait_seconds[2m]) or last_over_time(prkdb_group_lag_seconds[2m]))
+      - record: prkdb:group_missing_offsets
+        expr: max by (job, group) (last_over_time(prkdb_group_missing_offsets[2m]))
       - record: prkdb:group_out_of_range
         expr: max by (job, group) (last_over_time(prkdb_group_out_of_range[2m]))
       - record: prkdb:replica_lag
@@ -131,6 +134,25 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.job }} has lost unread records, or its offset is beyond the end"
           description: Reset the group to the oldest remaining record, or delete the group if it is no longer used.
+          runbook: prkdb consumer lag
+          guide: docs/guide/runbooks.md#a-group-lags
+
+      - alert: PrkdbGroupMissesOffset
+        expr: prkdb:group_missing_offsets > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} has no offset in a partition with new records"
+          description: Check whether its consumers hang. Before they restart, reset that partition, or they may skip its records.
+          runbook: prkdb consumer lag
+          guide: docs/guide/runbooks.md#a-group-lags
+
+      - alert: PrkdbGroupSkippedRecords
+        expr: sum by (job, instance) (increase(prkdb_group_skips_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A Kafka consumer of {{ $labels.job }} may have skipped records that were removed before it had committed them"
+          description: The log of {{ $labels.instance }} has the group and the offsets. Raise the retention, or add consumers.
           runbook: prkdb consumer lag
           guide: docs/guide/runbooks.md#a-group-lags
 

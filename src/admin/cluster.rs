@@ -44,6 +44,8 @@ fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
             is_voter: replica.is_voter,
             is_leader,
             disk_is_full: node.cluster().has_full_disk(id),
+            is_unavailable: !node.cluster().is_up(id),
+            lacks_room: node.cluster().lacks_room(id),
             lag: match replica.matched {
                 _ if is_leader => Some(0),
                 matched => matched.map(|matched| last.saturating_sub(matched)),

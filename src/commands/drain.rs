@@ -51,6 +51,9 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let status = own.latest().status().await.map_err(failed)?;
     check_sender(node, &status).map_err(|failure| failure.hint("prkdb status"))?;
     session.writing(own.drain(undo)).await.map_err(failed)?;
+    if !undo {
+        warn_of_two_voters(session, &client, node).await;
+    }
     let mut document = Object::document("prkdb.drain/1");
     document.add("node", node).add("drained", !undo);
     let text = if undo {
@@ -60,4 +63,24 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         format!("node {node} leads no shard until it restarts, or until: {undo}")
     };
     session.output.done(&document, &text)
+}
+
+/// Warns of the shards that stop with the node. A drain is allowed there, because two voters never survive a stop.
+async fn warn_of_two_voters(session: &Session, client: &Client, node: u64) {
+    // The drain is done, also if this call fails.
+    let mut shards = client.list_shards().await.unwrap_or_default();
+    shards.retain(|shard| {
+        let voters: Vec<u64> =
+            shard.replicas.iter().filter(|it| it.is_voter).map(|it| it.node).collect();
+        voters.len() == 2 && voters.contains(&node)
+    });
+    let numbers: Vec<String> = shards.iter().map(|shard| shard.shard.to_string()).collect();
+    let subject = match numbers.as_slice() {
+        [] => return,
+        [one] => format!("shard {one} has"),
+        _ => format!("shards {} have", numbers.join(", ")),
+    };
+    session.stderr.warning(&format!(
+        "{subject} only two voters, so reads and writes there fail while node {node} is stopped"
+    ));
 }

@@ -245,7 +245,7 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
     let removed = session.writing(client.latest().remove_member(node, dry_run)).await;
     let removed = removed.map_err(|error| session::failure(&error))?;
     removed.warnings.iter().for_each(|warning| session.stderr.warning(warning));
-    if let Some(limit) = wait.filter(|_| !dry_run) {
+    if let Some(limit) = wait.filter(|_| !dry_run && removed.is_pending) {
         await_removal(&client, limit, &[node]).await?;
     }
     let text = if removed.is_pending && wait.is_none() {
@@ -375,7 +375,11 @@ async fn list(session: &mut Session) -> Result {
             Cell::from(role),
             lags.get(&member.node).copied().flatten().map_or(Cell::Absent, Cell::Number),
             if member.rack.is_empty() { Cell::Absent } else { Cell::Text(member.rack) },
-            Cell::from(if member.is_leaving { "leaving" } else { "active" }),
+            Cell::from(match (member.is_leaving, member.is_unavailable) {
+                (true, _) => "leaving",
+                (false, true) => "unavailable",
+                (false, false) => "active",
+            }),
         ]
     });
     session.output.list(MEMBERS, rows.collect(), &session.stderr)

@@ -68,10 +68,15 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     session.output.begin(MOVES)?;
     let Args { replicas, shards, dry_run, wait } = args;
+    let client = session.client().await?;
+    if let Some(replicas) = replicas {
+        warn_of_few_replicas(session, &client, replicas).await;
+    }
     if !dry_run {
         session.confirmation.routine("rebalance the cluster")?;
     }
-    let client = session.client().await?;
+    // The user may have taken some time to confirm.
+    let client = client.with_deadline(session.deadline());
     let asks =
         RebalanceRequest { dry_run, replicas: replicas.unwrap_or(0), shards: shards.unwrap_or(0) };
     let plan = session.writing(client.latest().rebalance(asks)).await;
@@ -84,6 +89,24 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let rows = plan.steps.iter().map(step_row).chain(plan.moves.iter().map(leader_row));
     session.output.list(MOVES, rows.collect(), &session.stderr)
+}
+
+/// Warns before a rebalance deletes so many copies that a shard no longer survives the loss of a node.
+async fn warn_of_few_replicas(session: &Session, client: &Client, replicas: u32) {
+    let (kept, effect) = match replicas {
+        1 => ("one replica", "the loss of a disk loses data"),
+        2 => ("two replicas", "a shard stops while one of its nodes is down"),
+        _ => return,
+    };
+    // The rebalance reports the failure of this call.
+    let shards = client.list_shards().await.unwrap_or_default();
+    let data = shards.iter().filter(|shard| shard.shard != 0);
+    let mut voters = data.map(|shard| shard.replicas.iter().filter(|it| it.is_voter).count());
+    if voters.any(|count| count > replicas as usize) {
+        session.stderr.warning(&format!(
+            "--replicas {replicas} keeps only {kept} of each data shard, and deletes the other copies, so {effect}"
+        ));
+    }
 }
 
 /// Waits until replicas and partitions are in their places, and the new leaders have taken over.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prkdb_client::{Client, Endpoint, ErrorCode, latest::wire::ClusterMember};
 use prkdb_documents::{
-    failure::{Failure, Result},
+    failure::{Failure, Result, Stop},
     values,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -198,11 +198,20 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
 /// silent may have lost what it had.
 async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duration>) -> Result {
     let client = client.with_deadline(None);
-    let (began, mut silent) = (Instant::now(), None);
+    let (began, mut silent, mut outage) = (Instant::now(), None, None);
     let caught_up = async {
         loop {
             let waited = began.elapsed();
-            let standbys = standbys(&client).await?;
+            let standbys = match standbys(&client).await {
+                // The only voter may be restarting.
+                Err(Stop::Failed(failure)) if failure.is_transient() => {
+                    outage = Some(failure);
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                standbys => standbys?,
+            };
+            outage = None;
             let mut asked =
                 standbys.iter().filter(|(member, _)| id.is_none_or(|id| member.node == id));
             if asked.clone().next().is_none() {
@@ -225,6 +234,9 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
     let Some(limit) = limit else { return caught_up.await };
     let ended = timeout(limit, caught_up).await;
     ended.unwrap_or_else(|_| {
+        if let Some(failure) = outage {
+            return Err(Stop::Failed(failure));
+        }
         let message = match silent {
             Some(id) => format!("standby {id} has not responded within {limit:?}"),
             None => format!("the standbys are still behind after {limit:?}"),
@@ -255,6 +267,9 @@ async fn list(session: &mut Session) -> Result {
     let standbys = standbys(&client).await?;
     let rows = standbys.into_iter().map(|(member, lag)| {
         let state = match member.silent_ms {
+            // After a recovery, a standby can lead until a voter has caught up.
+            _ if member.is_leader => "leading",
+            _ if member.lacks_room && !member.disk_is_full && !member.is_unavailable => "no_room",
             _ if member.is_getting_snapshot => "snapshot",
             None => "connecting",
             Some(silent_ms) if silent_ms > SILENCE_MAX_MS => "unreachable",

@@ -1,6 +1,7 @@
 //! The status of a cluster: asks all its nodes, and makes the document.
 
 mod reasons;
+mod servers;
 mod summary;
 
 use std::collections::BTreeMap;
@@ -116,7 +117,7 @@ fn has_cluster(reply: &wire::StatusReply) -> bool {
 pub async fn ask_others(
     options: &ClientOptions,
     client: &Client,
-    first: wire::StatusReply,
+    mut first: wire::StatusReply,
 ) -> Vec<Asked> {
     let own = first.node.clone().unwrap_or_default();
     let others = first.nodes.clone().into_iter().filter(|node| node.id != own.id);
@@ -135,7 +136,10 @@ pub async fn ask_others(
         }
         Err(failure) => Asked::new(node.id, node.address, Err(failure)),
     });
-    let mut asked = futures_util::future::join_all(asking).await;
+    let mixed = servers::of_other_clusters(options, (client.server(), &first));
+    let (mut asked, mixed) =
+        futures_util::future::join(futures_util::future::join_all(asking), mixed).await;
+    first.reasons.extend(mixed);
     let address = if own.address.is_empty() { client.server() } else { own.address };
     asked.push(Asked::new(own.id, address, Ok(first)).with_certificates(client).await);
     asked.sort_by_key(|asked| asked.id);

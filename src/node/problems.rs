@@ -57,7 +57,7 @@ pub const PROBLEMS: &[Problem] = &[
     critical("leaderless_shard", "Wait for the election. If no leader is elected, `prkdb status` lists the affected collections and what to do."),
     critical("recovering", "A [recovery](../guide/recover.md) was interrupted: run its command again."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
-    critical("another_cluster", "A node of another cluster has the address of a member: stop it."),
+    critical("another_cluster", "A node of another cluster has the address of a member, or an address of `--server`: stop it."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
     Problem {
         code: "disk_full",
@@ -277,7 +277,7 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
     let (cluster, layout) = (node.cluster(), node.shards().layout().unwrap_or_default());
     if node.check_leads(0).is_ok() {
         for message in cluster.rack_risks() {
-            let hint = "with nodes in three racks: prkdb rebalance --replicas 3";
+            let hint = cluster.rack_remedy();
             reasons.push(node.reason(Degraded, "rack_majority", None, message, hint));
         }
     }

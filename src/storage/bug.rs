@@ -213,6 +213,12 @@ pub enum Bug {
     RacksOfVotesIgnored,
     /// An empty node begins a cluster although a member of another one calls it.
     CallersIgnored,
+    /// An empty node forgets a member that has stopped contacting it, and bootstraps a cluster.
+    CallersForgotten,
+    /// A copy of a member's data directory is accepted while the original runs.
+    TwinsAccepted,
+    /// A node with a full disk does not transfer a leadership to another such node.
+    FullNodesKeepShards,
     /// A stale backup takes the node's own replicas however old they are, and a start waits for partitions that have left.
     BackupMixesTimes,
     /// A peer that is still opening its data directory counts as empty.

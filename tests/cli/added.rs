@@ -123,8 +123,11 @@ fn removed_records_are_reported_and_are_not_part_of_the_lag() {
         if group.starts_with("new") {
             assert_eq!(node.done("consumer list --no-headers --columns lag"), "5\n-\n");
         }
-        node.done(said.stderr.split_once("hint: prkdb ").unwrap().1.trim());
-        assert_eq!(node.done(&read).lines().count(), 5);
+        node.done(said.stderr.split_once("run: prkdb ").unwrap().1.trim());
+        // An offset beyond the end must not repeat all records.
+        let (is_removed, read) = (group.starts_with('g'), read.replace(" --from 99", ""));
+        assert_eq!(said.stderr.contains("--skip-trimmed"), is_removed, "{}", said.stderr);
+        assert_eq!(node.done(&read).lines().count(), if is_removed { 5 } else { 0 });
     }
     assert_eq!(node.done(&out_of_range), "0\n0\n");
 }

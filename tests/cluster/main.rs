@@ -53,6 +53,7 @@ mod relay;
 mod repair;
 mod reshape;
 mod restores;
+mod runbooks;
 mod scaling;
 mod security;
 mod settled;

@@ -5,19 +5,19 @@ use prkdb_testkit::wait_until;
 use crate::nodes::Cluster;
 
 /// Returns the exit code of a command and everything that it printed.
-fn run(cluster: &Cluster, node: usize, line: &str) -> (i32, String) {
+pub(crate) fn run(cluster: &Cluster, node: usize, line: &str) -> (i32, String) {
     let output = cluster.prkdb(node, &line.split(' ').collect::<Vec<_>>());
     let printed = [output.stdout, output.stderr].concat();
     (output.status.code().unwrap(), String::from_utf8(printed).unwrap())
 }
 
-fn done(cluster: &Cluster, node: usize, line: &str) -> String {
+pub(crate) fn done(cluster: &Cluster, node: usize, line: &str) -> String {
     let (code, printed) = run(cluster, node, line);
     assert_eq!(code, 0, "{line}: {printed}");
     printed
 }
 
-fn node_with_standby() -> Cluster {
+pub(crate) fn node_with_standby() -> Cluster {
     let mut cluster = Cluster::new(2);
     cluster.start_alone(0, &[]);
     cluster.start_alone(1, &["--standby"]);

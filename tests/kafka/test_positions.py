@@ -1,9 +1,12 @@
 """A group neither skips records nor loses a reset when its topics or members change."""
 
+import subprocess
+
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions
-from nodes import PATIENCE, read, result, until
+from nodes import PATIENCE, PRKDB, read, result, until
+from readers import CLIENTS, follow
 
 
 @pytest.fixture
@@ -124,3 +127,43 @@ def test_group_restarts_when_another_collection_gets_its_topic_name(node, outsid
     assert outsider.committed([TopicPartition("t", 0)], PATIENCE)[0].offset < 0
     member.resume(member.assignment())
     until("it reads the first record", lambda: (record := member.poll(0.1)) and record.value() == b"new-0")
+
+
+def skips(node):
+    return int(node.prkdb("metrics --match prkdb_group_skips --no-headers --columns value"))
+
+
+def test_kafkajs_continues_at_the_end_of_an_added_partition_after_its_records_were_removed(node, request):
+    """KafkaJS removes its commit and fetches the offset again. It got the removed first offset, and looped for ever."""
+    node.create("t")
+    node.prkdb("consume t --group g --exit-at-end")
+    result(node.admin.create_partitions([NewPartitions("t", 2)]))
+    node.prkdb("produce t --partition 0", input="first\n")
+    node.prkdb("produce t --partition 1", input="removed\nskipped\n")
+    node.prkdb("collection truncate t --partition 1 --before 1 --yes")
+    values = follow(request, ["node", CLIENTS / "reader.js", node.bootstrap, "t", "g"])
+    until("it reads both partitions", lambda: node.prkdb("produce t --partition 1", input="new\n") and {"first", "new"} <= {*values})
+    assert "skipped" not in values
+    assert skips(node) == 1
+
+
+def test_commit_after_removed_records_is_counted_once(node, outsider):
+    node.create("t")
+    node.produce("t", [{"value": "v"}] * 9)
+    commit(outsider, "t", 3)
+    node.prkdb("collection truncate t --before 3 --yes")
+    commit(outsider, "t", 4)
+    assert skips(node) == 0
+    node.prkdb("collection truncate t --before 6 --yes")
+    for offset in 5, 9, 9:
+        commit(outsider, "t", offset)
+    assert skips(node) == 1
+
+
+def test_dry_run_of_a_forced_reset_warns_of_kafka_members(node):
+    node.create("t")
+    node.produce("t", [{"value": "v"}])
+    member = node.member("t")
+    member.commit(read(member, 1)[-1], asynchronous=False)
+    line = [PRKDB, *"reset-offset g --topic t --to-earliest --force-active --dry-run".split()]
+    assert "has Kafka consumers" in subprocess.run(line, env=node.environment, capture_output=True, text=True).stderr

@@ -218,6 +218,21 @@ impl Hosts {
         number
     }
 
+    /// Starts a node with the options of another one, on a copy of its disk. Its host stays apart.
+    pub(crate) fn add_copy(&self, original: u8, disk: SimDisk) -> u8 {
+        let number = self.next_number();
+        let config =
+            Config { listen: network::address(number, 9090).into(), ..self.config(original) };
+        self.0.borrow_mut().push(Host { is_apart: true, ..Host::new(config, disk) });
+        self.start(number, false);
+        number
+    }
+
+    /// Leaves one more host out of [`Hosts::all`].
+    pub(crate) fn retire(&self, number: u8) {
+        self.with(number, |host| host.is_apart = true);
+    }
+
     /// Returns the number that the next new host gets.
     pub(crate) fn next_number(&self) -> u8 {
         u8::try_from(self.0.borrow().len()).unwrap() + 1

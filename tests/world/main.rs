@@ -42,6 +42,7 @@ mod retention;
 mod rewinds;
 mod roles;
 mod run;
+mod runbooks;
 mod scenarios;
 mod scheduler;
 mod seeds;
@@ -85,10 +86,12 @@ const MEMBERS: &str = "members-";
 const RESETS: &str = "resets-";
 /// Several restores, recoveries and truncations in one history.
 const REWINDS: &str = "rewinds-";
+/// Emptied, copied and full nodes, which an operator replaces.
+const RUNBOOKS: &str = "runbooks-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 12] = [
+    const KINDS: [&str; 13] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -101,8 +104,9 @@ fn kind_of(seed: u64) -> &'static str {
         MEMBERS,
         RESETS,
         REWINDS,
+        RUNBOOKS,
     ];
-    KINDS[usize::try_from(seed % 12).unwrap()]
+    KINDS[usize::try_from(seed % 13).unwrap()]
 }
 
 fn print(text: &str) {
@@ -139,6 +143,7 @@ fn one_seed() {
         MEMBERS => Story::Members { is_level_8: roles::choose_level(seed.parse().unwrap()) },
         RESETS => Story::Resets,
         REWINDS => Story::Rewinds,
+        RUNBOOKS => Story::Runbooks,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -168,6 +173,11 @@ fn resets_hold_among_running_readers() {
 #[test]
 fn offsets_keep_their_meaning_across_rewinds() {
     assert_seeds_pass(REWINDS, 8).assert_counted(&rewinds::SITUATIONS);
+}
+
+#[test]
+fn one_cluster_acknowledges_writes_while_emptied_copied_and_full_nodes_are_replaced() {
+    assert_seeds_pass(RUNBOOKS, 4).assert_counted(&runbooks::SITUATIONS);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, FAULTS, MEMBERS, RECOVERY, RESETS, REWINDS, WIDE, print, run,
+    ARCHIVE, FAULTS, MEMBERS, RECOVERY, RESETS, REWINDS, RUNBOOKS, WIDE, print, run,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -149,6 +149,9 @@ planted! {
     planted_rewind_without_the_clock_is_caught: REWINDS, "RewindIgnoresClock", "", ["an offset is reused"];
     planted_rewind_that_keeps_the_epochs_is_caught: REWINDS, "RewindKeepsEpochs", "", ["a leader epoch has fallen"];
     planted_rewind_by_truncated_voters_is_caught: REWINDS, "TruncatedReplicaVotes", "", ["an offset is reused"];
+    planted_bootstrap_after_a_silence_is_caught: RUNBOOKS, "CallersForgotten", "", ["a second cluster has acknowledged"];
+    planted_copy_of_a_member_is_caught: RUNBOOKS, "TwinsAccepted", "", ["a copy runs"];
+    planted_full_nodes_that_keep_their_shards_are_caught: RUNBOOKS, "FullNodesKeepShards", "", ["does not become a voter"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

@@ -21,7 +21,7 @@ use crate::{
     keys::Keys,
     log, membership, mistakes, network,
     operator::{self, Operator},
-    resets, rewinds, roles,
+    resets, rewinds, roles, runbooks,
     scenarios::Scenario,
     scheduler,
     streams::Streams,
@@ -50,6 +50,8 @@ pub(crate) enum Story {
     Resets,
     /// Several restores, recoveries and truncations.
     Rewinds,
+    /// Emptied, copied and full nodes.
+    Runbooks,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -125,6 +127,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Members { .. } => roles::sizes(seed),
             Story::Rewinds => rewinds::sizes(seed),
+            Story::Runbooks => &[3],
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes | Story::Resets => &[1, 1, 3],
             Story::Scenario(scenario) => &[scenario.nodes],
@@ -138,6 +141,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Rewinds => rewinds::live(&run, seed).boxed_local(),
+            Story::Runbooks => runbooks::live(&run).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),

@@ -37,7 +37,7 @@ pub(super) enum Command {
     RemoveMember(RemoveMemberArgs),
     /// Delete empty groups and their committed offsets
     Delete(DeleteArgs),
-    /// Delete committed offsets of an empty group
+    /// Delete a group's offsets in collections that none of its members reads
     DeleteOffsets(DeleteOffsetsArgs),
     /// List the recent offset resets of a group
     History(HistoryArgs),

@@ -99,7 +99,9 @@ fn printed(text: &str, group: &str) -> std::result::Result<Wanted, String> {
         for fields in items.unwrap_or_else(|| vec![rest]) {
             // Only an explicit null removes an offset.
             if let Some(name) = needed.iter().find(|name| !fields.contains_key(**name)) {
-                return Err(format!("a partition has no field '{name}'; save the output without --columns"));
+                return Err(format!(
+                    "a partition has no field '{name}'; save the output without --columns"
+                ));
             }
             let Row { group: of, collection, partition, current, new } =
                 serde_json::from_value(fields.into()).map_err(|error| error.to_string())?;
@@ -330,7 +332,9 @@ mod tests {
     #[test]
     fn json_is_refused_for_another_group_or_without_its_offsets() {
         let document = |schema: &str, top: &str, fields: &str| {
-            format!(r#"{{"schema":"{schema}",{top}"items":[{{"collection":"t","partition":0{fields}}}]}}"#)
+            format!(
+                r#"{{"schema":"{schema}",{top}"items":[{{"collection":"t","partition":0{fields}}}]}}"#
+            )
         };
         let offsets = |text: String| {
             printed(&text, "g").map(|it| it.targets.iter().map(|it| it.offset).collect::<Vec<_>>())
@@ -343,7 +347,10 @@ mod tests {
             (document(SCHEMA, "", r#","current":3"#), "no field 'new'"),
             (document(SCHEMA, "", r#","new":3"#), "no field 'current'"),
             (document(OFFSETS[0], "", r#","lag":3"#), "no field 'current'"),
-            (format!(r#"{{"schema":"{}","collection":"t","partition":0}}"#, OFFSETS[1]), "no field"),
+            (
+                format!(r#"{{"schema":"{}","collection":"t","partition":0}}"#, OFFSETS[1]),
+                "no field",
+            ),
         ] {
             assert!(offsets(text.clone()).unwrap_err().contains(why), "{text}");
         }

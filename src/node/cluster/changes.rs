@@ -15,10 +15,13 @@ use tracing::info;
 
 use super::{
     Cluster,
+    introduction::member_of,
     join::{
         admission::{VOTERS_MAX, node_of},
         duplicates,
         former::{Former, cluster_size},
+        intake::unreachable_advertised,
+        twins::Claim,
     },
     lead::leaders::leave,
     next_change::of_node,
@@ -272,6 +275,7 @@ impl<'a> Cluster<'a> {
         let voters = self.voters();
         let mut after = voters.clone();
         let is_member = from.replica != 0 && from.cluster_id == self.node.cluster_id().as_slice();
+        self.check_added_address(&from, is_member).await?;
         if is_member && !is_standby && self.is_leaving(from.node_id) {
             drop(turn);
             if !dry_run {
@@ -327,6 +331,30 @@ impl<'a> Cluster<'a> {
         }
         self.await_replica(&address, node_id, &lost).await?;
         Ok((node_id, voters, Added::New))
+    }
+
+    /// Refuses the copy of a member that runs, and a new node that the leader cannot reach at its advertised address.
+    async fn check_added_address(
+        self,
+        from: &v1::Introduction,
+        is_member: bool,
+    ) -> Result<(), Failure> {
+        let replicas = self.node.member_replicas();
+        let recorded = of_node(&replicas, from.node_id).map(|it| it.member.clone());
+        let known = self.node.connections().address(&recorded.unwrap_or_else(|| member_of(from)));
+        if is_member {
+            return Claim::of(from).check(self.node, &known).await;
+        }
+        if !from.awaits_adoption {
+            return Ok(());
+        }
+        for place in [&from.address, &known] {
+            let there = self.node_at(place).await;
+            if there.is_some_and(|it| it.address == from.address && it.awaits_adoption) {
+                return Ok(());
+            }
+        }
+        Err(unreachable_advertised(self.node, &from.address))
     }
 
     /// Returns the ID for a node that is to be added; `wanted` is 0 if nobody has chosen one. A node at the address of a

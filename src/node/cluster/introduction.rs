@@ -78,6 +78,7 @@ impl Cluster<'_> {
             is_opening: self.is_opening(),
             is_drained: self.node.shards().local().any(|handle| handle.is_drained()),
             led: self.led_shards(),
+            is_apart: self.is_apart(),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! An empty node bootstraps a cluster or finds one (`bootstrap`), and asks to join (`joining`). The leader of shard 0 decides
 //! (`admission`, `duplicates`, `former`), and records the member (`intake`). `callers` and `lone` stop a node that would serve
-//! a cluster of its own by mistake.
+//! a cluster of its own by mistake, and `twins` stops a second process of one member.
 
 pub(super) mod admission;
 pub(super) mod bootstrap;
@@ -12,3 +12,4 @@ pub(super) mod former;
 pub(super) mod intake;
 pub(super) mod joining;
 pub(super) mod lone;
+pub(super) mod twins;

@@ -41,6 +41,7 @@ pub(super) use join::{
     intake::admit_candidates,
     joining::stay_member,
     lone::{check_lone, warn_of_ignored_option},
+    twins::check_logged_address,
 };
 pub(super) use lead::leaders::{hand_over, keep_leaderships, leave};
 pub(super) use levels::{check_stored_level, keep_level};

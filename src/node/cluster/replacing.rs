@@ -7,7 +7,10 @@ use tokio::time::timeout;
 use tracing::{debug, info};
 
 use super::{
-    Cluster, addresses::find_replica, introduction::member_of, join::admission::node_of,
+    Cluster,
+    addresses::find_replica,
+    introduction::member_of,
+    join::{admission::node_of, twins::Claim},
     place::moving::Holding,
 };
 use crate::{
@@ -148,16 +151,8 @@ impl Cluster<'_> {
             return Ok(());
         };
         let known = self.node.connections().address(&old.member);
-        let there = self.node_at(&known).await;
-        if there.is_some_and(|there| {
-            (&there.cluster_id, there.node_id) == (&from.cluster_id, from.node_id)
-                && there.incarnation != from.incarnation
-                && there.replica != 0
-        }) {
-            let reason =
-                format!("node {} runs at {known}, with another data directory", from.node_id);
-            return Err(reply(State::Refused, reason));
-        }
+        let checked = Claim::of(from).check(self.node, &known).await;
+        checked.map_err(|failure| reply(State::Refused, failure.message.into_owned()))?;
         let found = self.reach(new, [known, from.address.clone()]).await?;
         self.node.peers().set_address(from.node_id, found);
         Ok(())

@@ -15,7 +15,7 @@ use crate::{
     Node,
     placement::Leader,
     raft::{Member, Replica},
-    shards::ShardHandle,
+    shards::{Cause, ShardHandle},
     tasks::{Next, Task, Tasks},
 };
 
@@ -108,6 +108,10 @@ impl Cluster<'_> {
                     is_damaged: handle.group.is_damaged(),
                     is_full: handle.shard.disk_is_full(),
                     is_blocked: handle.is_blocked(),
+                    is_truncated: handle.group.is_truncated(),
+                    lacks_room: self.repairs.of(handle.number).is_some_and(|repair| {
+                        repair.finding.cause == Cause::NoRoom && repair.obstacle.is_some()
+                    }),
                     log_bytes: if handle.is_leading() { handle.shard.written_bytes() } else { 0 },
                     is_filling: self.repairs.is_filling(&handle)
                         && self.repairs.of(handle.number).is_some(),
@@ -188,8 +192,21 @@ impl Cluster<'_> {
         up.any(|peer| serving(&peer.replicas, shard).is_some())
     }
 
+    /// Returns whether an operator has truncated a replica of a shard, on this node or on another that is up.
+    pub(crate) fn has_truncated_replica(self, shard: u32) -> bool {
+        let reports = self.node.peers().reports();
+        let up = reports.iter().filter(|peer| self.is_up(peer.node_id));
+        let mut replicas = up.flat_map(|peer| peer.replicas.clone()).chain(self.own_reports());
+        replicas.any(|replica| replica.shard == shard && replica.is_truncated)
+    }
+
+    /// Returns whether a node has reported that a new copy of a shard does not fit on its disk.
+    pub fn lacks_room(self, node_id: u64) -> bool {
+        self.report_of(node_id).replicas.iter().any(|replica| replica.lacks_room)
+    }
+
     /// Returns whether a node is a member, and answers this one.
-    pub(crate) fn is_up(self, node_id: u64) -> bool {
+    pub fn is_up(self, node_id: u64) -> bool {
         node_id == self.node.node_id()
             || (!self.node.peers().is_down(node_id)
                 && self.members().iter().any(|member| member.node_id == node_id))

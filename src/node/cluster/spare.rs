@@ -65,6 +65,10 @@ impl Votes {
             let words = match (*fault)? {
                 Fault::Silent => "does not respond",
                 Fault::Empty => "has not rebuilt its replica",
+                // Full voters still confirm a change of members, and the shard has no fewer voters with space afterwards.
+                Fault::Full if absence == Absence::Removal && self.has(node, Fault::Full) => {
+                    return None;
+                }
                 Fault::Full => "has a full disk",
                 Fault::Behind if absence == Absence::Stop => "is far behind",
                 Fault::Drained if absence == Absence::Stop => "is drained",
@@ -232,6 +236,8 @@ mod tests {
             assert_eq!(spares(is_placed, &[None, Some(Drained), None]), [false, true, true]);
             assert_eq!(spares(is_placed, &[None, Some(Full), None]), [false, is_placed, false]);
             assert_eq!(spares(is_placed, &[Some(Silent), Some(Silent), None]), [false; 3]);
+            let outgrown = [Some(Full), Some(Full), Some(Full), None, None];
+            assert_eq!(spares(is_placed, &outgrown), [false, true, false]);
             assert_eq!(spares(is_placed, &[None, Some(Empty), None, None, None]), [true; 3]);
         }
         assert_eq!(spares(false, &[None, Some(Empty), None]), [false; 3]);

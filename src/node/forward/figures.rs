@@ -90,7 +90,11 @@ pub(crate) fn newest_ms(shard: &Shard, partition: u32) -> Option<i64> {
 }
 
 /// Answers the parts of a request that need no read barrier. Counting compacted records is taken from `bytes_left`.
-fn answer_item(handle: &ShardHandle, asked: &figures_request::Item, bytes_left: &mut usize) -> Item {
+fn answer_item(
+    handle: &ShardHandle,
+    asked: &figures_request::Item,
+    bytes_left: &mut usize,
+) -> Item {
     let (shard, partition) = (&handle.shard, asked.partition);
     Item {
         timestamp_ms: asked.offset.and_then(|offset| time_at(shard, partition, offset)),

@@ -34,12 +34,11 @@ pub(super) fn count_by_group(node: &Node) -> BTreeMap<String, u64> {
     let mut newest = BTreeMap::new();
     let mut counts = BTreeMap::new();
     for Candidate { group, created_ms, place } in candidates(node) {
-        let newest_ms = newest.entry(place.partition).or_insert_with(|| {
-            match node.shards().get(place.shard) {
+        let newest_ms =
+            newest.entry(place.partition).or_insert_with(|| match node.shards().get(place.shard) {
                 Some(handle) => figures::newest_ms(&handle.shard, place.partition),
                 None => lock(&node.remote_times.newest).get(&place.partition).copied(),
-            }
-        });
+            });
         if is_missing(created_ms, *newest_ms) {
             *counts.entry(group).or_default() += 1;
         }

@@ -139,7 +139,8 @@ async fn count_vacant(
     let before = vacant(node, from, &mut { bytes_max }).await;
     let after = vacant(node, to.clone(), &mut { bytes_max }).await;
     for (planned, (place, _)) in offsets.iter_mut().zip(to) {
-        if let Some((before, after)) = before.get(&place.partition).zip(after.get(&place.partition)) {
+        if let Some((before, after)) = before.get(&place.partition).zip(after.get(&place.partition))
+        {
             (planned.vacant_before, planned.vacant_after) = (*before, *after);
         }
     }
@@ -376,7 +377,8 @@ pub async fn reset(
             }
             let planned = &follow_log_start(node, route, planned)?;
             keys.push(key);
-            let is_symbolic = group.commits.get(&key).is_some_and(|commit| commit.note.is_symbolic());
+            let is_symbolic =
+                group.commits.get(&key).is_some_and(|commit| commit.note.is_symbolic());
             let new = new_offset(planned, current);
             if new != current || is_symbolic {
                 changes.push(Change { key, offset: new });

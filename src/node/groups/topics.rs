@@ -59,7 +59,11 @@ pub(super) fn reused<'a>(node: &Node, roster: &'a Roster) -> Option<&'a str> {
 }
 
 /// Returns a group with some of its offsets. If an assigned name was reused, it first removes the members.
-pub(super) async fn read_checked(node: &Arc<Node>, name: &str, keys: &[CommitKey]) -> Result<Group, Failure> {
+pub(super) async fn read_checked(
+    node: &Arc<Node>,
+    name: &str,
+    keys: &[CommitKey],
+) -> Result<Group, Failure> {
     let mut attempts = Attempts::default();
     loop {
         let group = store::read_commits(node, name, keys).await?;

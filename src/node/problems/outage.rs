@@ -54,7 +54,7 @@ fn remedy_of(node: &Node, shard: u32) -> String {
             command(node, &Voters::default())
         );
     }
-    if node.shards().both(shard).any(|handle| handle.group.is_truncated()) {
+    if node.cluster().has_truncated_replica(shard) {
         return AFTER_TRUNCATION.to_owned();
     }
     let mut full = voters.up.clone();

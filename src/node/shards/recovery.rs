@@ -309,6 +309,16 @@ impl Replicas<JudgedShard> {
         known
     }
 
+    /// Returns the address that the log of shard 0 has for this node, if it has other members.
+    pub(crate) fn logged_address(&self, cluster_id: [u8; 16]) -> Option<String> {
+        let metadata = self.sound.iter().find(|found| found.dir.shard() == 0)?;
+        let bytes = metadata.log.membership();
+        let bytes =
+            bytes.filter(|bytes| !prkdb_proto::membership::is_of_other(bytes, cluster_id))?;
+        let set = membership_from_bytes(bytes).ok().filter(|set| set.nodes().count() > 1)?;
+        Some(set.get_node(&metadata.id)?.address.clone())
+    }
+
     /// Counts empty logs as lost. A node gets a vote only when it has entries of every shard.
     pub(crate) fn distrust_empty(&mut self) {
         self.retire(|found| {

@@ -429,7 +429,10 @@ pub(super) async fn replaced_first_node(run: &Run) {
 
     client.remove_member(1, false).await.unwrap();
     sleep(Duration::from_secs(20)).await;
-    assert!(accepts_put().await, "the address is free for a separate cluster");
+    assert!(!accepts_put().await, "clients of the old cluster may still have the address");
+    run.hosts.wipe(1);
+    sleep(Duration::from_secs(5)).await;
+    assert!(accepts_put().await, "after a restart, the address is free for a separate cluster");
 }
 
 pub(super) async fn former_ids(run: &Run) {

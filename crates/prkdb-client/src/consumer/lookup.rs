@@ -122,7 +122,10 @@ pub(crate) async fn preview(
     let start = |bound: &Bound| {
         asker.check_start(collection, bound, &known)?;
         let is_oldest = known.starts_at_oldest(bound, from);
-        Ok((bound.partition, if is_oldest { StartAt::Earliest } else { StartAt::Offset(bound.offset) }))
+        Ok((
+            bound.partition,
+            if is_oldest { StartAt::Earliest } else { StartAt::Offset(bound.offset) },
+        ))
     };
     bounds.iter().map(start).collect()
 }
@@ -172,7 +175,14 @@ impl Asker {
         }
         let oldest = bounds.iter().filter(|bound| known.starts_at_oldest(bound, from));
         let from_oldest = oldest.map(|bound| bound.partition).collect();
-        Ok(Found { collection, collection_id: known.collection_id, offsets, from_oldest, skipped, holds })
+        Ok(Found {
+            collection,
+            collection_id: known.collection_id,
+            offsets,
+            from_oldest,
+            skipped,
+            holds,
+        })
     }
 
     /// Returns the group's offsets, the splits that it has not passed, and the unchecked start of each partition.
@@ -235,7 +245,10 @@ impl Asker {
             if known.committed.contains_key(&partition) { "is at" } else { "would begin at" };
         self.check(collection, bound, verb, || {
             let (advice, target) = if bound.offset < bound.log_start {
-                ("to continue at the oldest record, consume with --skip-trimmed, or run", "--to-earliest")
+                (
+                    "to continue at the oldest record, consume with --skip-trimmed, or run",
+                    "--to-earliest",
+                )
             } else {
                 ("to continue at the end, run", "--to-latest")
             };

@@ -3379,12 +3379,57 @@ pub struct SyncArchiveReply {
     #[prost(uint64, tag = "3")]
     pub bases_from_page: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlannedOffset {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub collection_id: u32,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(uint64, optional, tag = "4")]
+    pub current: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub new: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "6")]
+    pub log_start: u64,
+    #[prost(uint64, tag = "7")]
+    pub log_end: u64,
+    #[prost(uint64, optional, tag = "8")]
+    pub clamped_from: ::core::option::Option<u64>,
+    #[prost(string, tag = "9")]
+    pub note: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanOffsetResetReply {
+    #[prost(string, tag = "1")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(int64, tag = "2")]
+    pub created_ms: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<PlannedOffset>,
+    #[prost(int64, optional, tag = "4")]
+    pub timestamp_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResetConsumerOffsetRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(int64, optional, tag = "2")]
+    pub created_ms: ::core::option::Option<i64>,
+    #[prost(message, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<PlannedOffset>,
+    #[prost(bool, tag = "4")]
+    pub force: bool,
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResetConsumerOffsetReply {
     #[prost(uint32, tag = "1")]
     pub changed: u32,
     #[prost(message, repeated, tag = "2")]
-    pub offsets: ::prost::alloc::vec::Vec<crate::v1::PlannedOffset>,
+    pub offsets: ::prost::alloc::vec::Vec<PlannedOffset>,
 }
 /// Generated client implementations.
 pub mod admin_client {
@@ -3628,7 +3673,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::PlanOffsetResetRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::PlanOffsetResetReply>,
+            tonic::Response<super::PlanOffsetResetReply>,
             tonic::Status,
         > {
             self.inner
@@ -3650,7 +3695,7 @@ pub mod admin_client {
         }
         pub async fn reset_consumer_offset(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::ResetConsumerOffsetRequest>,
+            request: impl tonic::IntoRequest<super::ResetConsumerOffsetRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ResetConsumerOffsetReply>,
             tonic::Status,
@@ -3785,12 +3830,12 @@ pub mod admin_server {
             &self,
             request: tonic::Request<crate::v1::PlanOffsetResetRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::PlanOffsetResetReply>,
+            tonic::Response<super::PlanOffsetResetReply>,
             tonic::Status,
         >;
         async fn reset_consumer_offset(
             &self,
-            request: tonic::Request<crate::v1::ResetConsumerOffsetRequest>,
+            request: tonic::Request<super::ResetConsumerOffsetRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ResetConsumerOffsetReply>,
             tonic::Status,
@@ -4203,7 +4248,7 @@ pub mod admin_server {
                         T: Admin,
                     > tonic::server::UnaryService<crate::v1::PlanOffsetResetRequest>
                     for PlanOffsetResetSvc<T> {
-                        type Response = crate::v1::PlanOffsetResetReply;
+                        type Response = super::PlanOffsetResetReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -4246,7 +4291,7 @@ pub mod admin_server {
                     struct ResetConsumerOffsetSvc<T: Admin>(pub Arc<T>);
                     impl<
                         T: Admin,
-                    > tonic::server::UnaryService<crate::v1::ResetConsumerOffsetRequest>
+                    > tonic::server::UnaryService<super::ResetConsumerOffsetRequest>
                     for ResetConsumerOffsetSvc<T> {
                         type Response = super::ResetConsumerOffsetReply;
                         type Future = BoxFuture<
@@ -4255,9 +4300,7 @@ pub mod admin_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<
-                                crate::v1::ResetConsumerOffsetRequest,
-                            >,
+                            request: tonic::Request<super::ResetConsumerOffsetRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {

@@ -29,6 +29,8 @@ use crate::{
 pub(crate) const VOTERS_MAX: usize = prkdb_types::limits::MAX_VOTERS;
 /// A candidate is forgotten if it does not ask again within this time.
 const CANDIDATE_TIME: Duration = Duration::from_secs(10);
+/// The check of an address counts for this long. Members repeat their request more often.
+const OBSTACLE_TIME: Duration = Duration::from_secs(3);
 /// Maximum number of logs of replicas whose end is remembered.
 const ENDS_MAX: usize = 4096;
 /// Maximum number of ids that are remembered for nodes that have none.
@@ -40,6 +42,8 @@ pub(in crate::cluster) struct Candidate {
     /// The ID of its replica of the metadata shard.
     pub(in crate::cluster) replica: u64,
     pub(in crate::cluster) member: Member,
+    /// The ID of its data directory.
+    pub(in crate::cluster) incarnation: u64,
     pub(in crate::cluster) asked: Instant,
     /// The term of the metadata shard in which this node accepted the request.
     pub(in crate::cluster) term: u64,
@@ -53,6 +57,8 @@ pub(crate) struct Candidates(Mutex<Known>);
 pub(in crate::cluster) struct Known {
     /// By node.
     asking: BTreeMap<u64, Candidate>,
+    /// Why the last request of a node, by ID and address, was not recorded, and when that was found.
+    obstacles: BTreeMap<(u64, String), (Failure, Instant)>,
     /// Ids that were given to nodes without a directory, by address.
     given: BTreeMap<String, u64>,
     /// Nodes that are being removed.
@@ -61,6 +67,8 @@ pub(in crate::cluster) struct Known {
     pub(in crate::cluster) ends: BTreeMap<(u32, u64), u64>,
     /// The last damage that a leader reported in its log.
     damage: String,
+    /// The last obstacle that a leader reported to this node.
+    own_obstacle: String,
 }
 
 /// Keeps a node from rejoining until this is dropped.
@@ -138,6 +146,24 @@ impl Candidates {
         is_new && !damage.is_empty()
     }
 
+    /// Stores a leader's report of why it does not record this node. Returns whether that has changed.
+    pub(in crate::cluster) fn is_new_obstacle(&self, obstacle: &str) -> bool {
+        std::mem::replace(&mut self.known().own_obstacle, obstacle.to_owned()) != obstacle
+    }
+
+    /// Keeps the result of checking a candidate's address, for the reply to its next request.
+    pub(in crate::cluster) fn note_check(&self, member: &Member, obstacle: Option<Failure>) {
+        let (mut known, key) = (self.known(), (member.node_id, member.address.clone()));
+        known.obstacles.retain(|other, (_, at)| *other != key && at.elapsed() < CANDIDATE_TIME);
+        known.obstacles.extend(obstacle.map(|failure| (key, (failure, Instant::now()))));
+    }
+
+    fn obstacle(&self, from: &v1::Introduction) -> Option<Failure> {
+        let known = self.known();
+        let (failure, at) = known.obstacles.get(&(from.node_id, from.address.clone()))?;
+        (at.elapsed() < OBSTACLE_TIME).then(|| failure.clone())
+    }
+
     /// Returns the recent candidates of a term. One of an earlier term may have been removed by another leader since.
     pub(in crate::cluster) fn current(&self, term: u64) -> Vec<Candidate> {
         let mut known = self.known();
@@ -162,7 +188,11 @@ impl Cluster<'_> {
         };
         let mut reply = v1::AdmitReply::default();
         match admitted {
-            Ok(node_id) => (reply.node_id, reply.damage) = (node_id, self.unreadable()),
+            Ok((node_id, obstacle)) => {
+                (reply.node_id, reply.damage) = (node_id, self.unreadable());
+                reply.obstacle =
+                    obstacle.map(|it| format!("{}; {}", it.message, it.hint)).unwrap_or_default();
+            }
             Err(failure) if failure.code == ErrorCode::IdentityMismatch => {
                 (reply.refused, reply.hint) = (failure.message.into(), failure.hint.into());
             }
@@ -181,12 +211,12 @@ impl Cluster<'_> {
         reply
     }
 
-    /// Decides whether a node is a member, or becomes one; returns its id. Only the leader knows.
+    /// Decides whether a node is a member, or becomes one; returns its id, and why it is not recorded yet. Only the leader knows.
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`]; [`ErrorCode::IdentityMismatch`] for a
     /// node that cannot be a member.
-    async fn admit(self, asks: &v1::AdmitRequest) -> Result<u64, Failure> {
+    async fn admit(self, asks: &v1::AdmitRequest) -> Result<(u64, Option<Failure>), Failure> {
         self.node.check_leads(0)?;
         let metadata = self.node.shard(0)?;
         let term = metadata.current_term();
@@ -202,27 +232,29 @@ impl Cluster<'_> {
         self.check_compatible(&from)?;
         if self.candidates.is_turned_away(id) {
             // The membership is not decided yet.
-            return Ok(id);
+            return Ok((id, None));
         }
         let members = metadata.group.replicas();
         let own_ids = members.iter().filter(|replica| node_of(self.node, replica) == id);
         let own_ids: Vec<u64> = own_ids.map(|replica| replica.id).collect();
         match decide(asks, &from, &self.members(), &own_ids)? {
             Decision::AssignId => {
-                return Ok(self.candidates.free_id(
-                    &from.address,
-                    self.node.node_id(),
-                    &members,
-                    &Former::read(self.node),
-                ));
+                let (own, former) = (self.node.node_id(), Former::read(self.node));
+                return Ok((self.candidates.free_id(&from.address, own, &members, &former), None));
             }
-            Decision::Confirm => return Ok(id),
+            Decision::Confirm => return Ok((id, None)),
             Decision::Record => {}
         }
+        // The check runs in the background, because a silent address takes longer than the node waits for this reply.
+        let obstacle = match self.candidates.obstacle(&from) {
+            Some(twin) if twin.code == ErrorCode::IdentityMismatch => return Err(twin),
+            obstacle => obstacle,
+        };
         let is_standby = asks.is_standby
             || (own_ids.is_empty() && Former::read(self.node).returns_as_standby(id));
         let member = Member { address: from.address, node_id: id, is_standby };
-        let candidate = Candidate { replica: asks.replica, member, asked: Instant::now(), term };
+        let (replica, incarnation) = (asks.replica, from.incarnation);
+        let candidate = Candidate { replica, member, incarnation, asked: Instant::now(), term };
         let mut known = self.candidates.known();
         if !known.leaving.contains(&id) {
             known.asking.insert(id, candidate);
@@ -232,7 +264,7 @@ impl Cluster<'_> {
         if has_joining_nodes(self.node) {
             self.node.wake.all();
         }
-        Ok(id)
+        Ok((id, obstacle))
     }
 
     /// Refuses a node of another cluster, or of a version that cannot be a member.
@@ -380,7 +412,10 @@ mod tests {
     fn a_node_that_leads_again_has_no_candidates_of_its_earlier_term() {
         let candidates = Candidates::default();
         let (member, asked) = (Member::default(), Instant::now());
-        candidates.known().asking.insert(2, Candidate { replica: 102, member, asked, term: 1 });
+        candidates
+            .known()
+            .asking
+            .insert(2, Candidate { replica: 102, member, incarnation: 102, asked, term: 1 });
         assert!(candidates.current(3).is_empty());
     }
 

@@ -21,6 +21,7 @@ use crate::{
         join::{
             duplicates::replacement_hint,
             joining::{find_cluster, wait_for_adoption},
+            twins::Claim,
         },
     },
 };
@@ -160,6 +161,7 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
                 let Some(reason) = node.cluster().expected_by_member() else {
                     return Ok(Role::Begin);
                 };
+                node.cluster().note_no_member_peer();
                 node.waits(reason);
             }
             Decision::Go(role) => {
@@ -167,6 +169,9 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
                 return Ok(role);
             }
             Decision::Wait(reason) => {
+                if replies(&peers).all(|reply| reply.members.is_empty()) {
+                    node.cluster().note_no_member_peer();
+                }
                 node.waits(node.cluster().expected_by_member().unwrap_or(reason));
             }
         }
@@ -202,25 +207,19 @@ pub(in crate::cluster) async fn refuse_twin(
     node: &Node,
     replies: impl Iterator<Item = &v1::IntroduceReply>,
 ) -> Result<(), NodeError> {
-    let (id, own) = (node.node_id(), node.cluster().own_replica());
-    let members = replies.flat_map(|reply| &reply.members);
-    let elsewhere =
-        members.filter(|it| id != 0 && it.node_id == id && it.address != node.advertised());
-    let addresses: BTreeSet<String> = elsewhere.map(|member| member.address.clone()).collect();
-    for address in addresses {
-        let there = node.cluster().node_at(&address).await;
-        let is_other =
-            |there: &v1::Introduction| ![there.replica, there.incarnation].contains(&own);
-        if there.is_some_and(|there| there.node_id == id && there.replica != 0 && is_other(&there))
-        {
-            let reason = format!(
-                "the cluster knows node {id} with another data directory, which runs at {address}"
-            );
-            let hint = format!(
-                "choose another --node-id, or stop that node and run: prkdb member replace {id}"
-            );
-            return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
-        }
+    let (id, mut places) = (node.node_id(), BTreeSet::new());
+    for reply in replies {
+        let Some(peer) = &reply.from else { continue };
+        let elsewhere = reply
+            .members
+            .iter()
+            .filter(|it| id != 0 && it.node_id == id && it.address != node.advertised());
+        places.extend(elsewhere.map(|member| (&peer.cluster_id, &member.address)));
+    }
+    for (cluster_id, address) in places {
+        Claim { cluster_id, ..Claim::of(&node.cluster().introduction()) }
+            .check_at_start(node, address)
+            .await?;
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Keeps an empty node from beginning a cluster at an address where the members of another one expect a node.
 //!
-//! Members call an absent member several times a second. An empty node listens for them before it begins. If
-//! they reach it later, it refuses clients for as long as they keep calling.
+//! Members call an absent member several times a second. An empty node listens for them before it begins, and never
+//! begins after a call. If they reach it later, it refuses clients: until it restarts if it has no writes yet, and otherwise for
+//! as long as they keep calling.
 
 use std::{
     sync::{
@@ -41,6 +42,8 @@ pub(in crate::cluster) struct Callers {
     empty_since: OnceLock<Instant>,
     /// The id and the address of the member that called last, and when.
     last: Mutex<Option<(u64, String, Instant)>>,
+    /// The node has asked its peers, and none of them is a member of a cluster.
+    has_no_member_peer: AtomicBool,
     /// This process has bootstrapped its cluster.
     has_bootstrapped: AtomicBool,
     has_client_writes: AtomicBool,
@@ -59,6 +62,17 @@ impl Cluster<'_> {
         self.callers.empty_since.get().is_none() && !self.node.shards().is_open()
     }
 
+    /// Notes that the node waits, because none of its peers is a member of a cluster.
+    pub(in crate::cluster) fn note_no_member_peer(self) {
+        self.callers.has_no_member_peer.store(true, Relaxed);
+    }
+
+    /// Returns whether the node has no data, and does not join a cluster without an operator's help.
+    pub(in crate::cluster) fn is_apart(self) -> bool {
+        self.node.identity().is_none()
+            && (self.callers.has_no_member_peer.load(Relaxed) || self.adoption.is_awaited())
+    }
+
     /// Notes that this process bootstraps a cluster.
     pub(crate) fn note_bootstrap(self) {
         self.callers.has_bootstrapped.store(true, Relaxed);
@@ -73,9 +87,13 @@ impl Cluster<'_> {
             is_new
         };
         // Only a leader can stop a cluster that may be in use, so a forgotten standby cannot.
-        let is_unused = is_new && !self.callers.has_client_writes.load(Relaxed);
         // No cluster knows a port that the system has just chosen.
-        self.node.config().listen.port() != 0 && is_lone && (by_leader || is_unused)
+        self.node.config().listen.port() != 0 && is_lone && (by_leader || self.is_unused())
+    }
+
+    /// Returns whether this process has bootstrapped its cluster, and no client has written to it.
+    fn is_unused(self) -> bool {
+        self.callers.has_bootstrapped.load(Relaxed) && !self.callers.has_client_writes.load(Relaxed)
     }
 
     /// Notes the request of a node that introduces itself.
@@ -123,13 +141,25 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns why the node must not begin a cluster, if a member calls it.
+    /// Returns why the node must not begin a cluster or serve one, if a member has called it.
+    ///
+    /// The end of the calls does not prove that the other cluster is gone: it may have removed this node, and its clients may still
+    /// have this address. So only a cluster that is already in use continues then.
     pub(in crate::cluster) fn expected_by_member(self) -> Option<String> {
-        let last = lock(&self.callers.last).clone();
-        let (id, address, _) = last.filter(|(.., at)| at.elapsed() < SILENCE_TIME)?;
-        Some(format!(
-            "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node with --offset-gap; to run a separate cluster here, remove that member there, or stop that node"
-        ))
+        let (id, address, at) = lock(&self.callers.last).clone()?;
+        let is_calling = at.elapsed() < SILENCE_TIME;
+        let is_empty =
+            !self.callers.has_bootstrapped.load(Relaxed) && !self.node.shards().is_open();
+        let is_final = (is_empty || self.is_unused()) && !bug!(CallersForgotten);
+        if is_calling {
+            Some(format!(
+                "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node with --offset-gap; to run a separate cluster here, remove that member there or stop that node, and restart this node"
+            ))
+        } else {
+            is_final.then(|| format!(
+                "node {id} ({address}) had data, and expected a member of its cluster at this address: stop this node, or start it with --join and an empty data directory; a restart with the same options creates a separate cluster"
+            ))
+        }
     }
 
     /// Calls the members that are down, and the replaced voters, again and again. Never returns.

@@ -137,6 +137,11 @@ impl Former {
         Self::change(node, Turn::take(node).await?, clear).await
     }
 
+    /// Returns whether this node was replaced or removed, and has joined again with its ID.
+    pub(in crate::cluster) fn has_rejoined(node: &Node) -> bool {
+        Self::read(node).nodes.contains_key(&node.node_id())
+    }
+
     pub(in crate::cluster) fn returns_as_standby(&self, id: u64) -> bool {
         self.nodes.get(&id).is_some_and(|entry| entry.returns_as_standby)
     }

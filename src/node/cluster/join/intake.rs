@@ -3,10 +3,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
+use prkdb_types::ErrorCode;
 
 use crate::{
     Node,
-    cluster::{addresses::find_replica, join::admission::Candidate, next_change::of_node},
+    cluster::{
+        addresses::find_replica,
+        join::{admission::Candidate, twins::Claim},
+        next_change::of_node,
+    },
+    outcome::Failure,
     raft::{Change, Member, Replica},
     tasks::{Next, Step, Task, Tasks},
 };
@@ -26,7 +32,7 @@ async fn admit(node: &Node) -> Step {
     if candidates.is_empty() {
         return Ok(Next::Change);
     }
-    let probes = candidates.into_iter().map(|candidate| if_reachable(node, candidate));
+    let probes = candidates.into_iter().map(|candidate| checked(node, candidate));
     let mut reached: Vec<Candidate> = join_all(probes).await.into_iter().flatten().collect();
     let metadata = node.shard(0)?;
     let guard = metadata.group.begin_change().await?;
@@ -53,13 +59,38 @@ fn unrecorded(node: &Node) -> Vec<Candidate> {
     candidates
 }
 
-async fn if_reachable(node: &Node, candidate: Candidate) -> Option<Candidate> {
-    // Another machine may now have the last known address.
-    let places = [node.connections().address(&candidate.member), candidate.member.address.clone()];
-    let found = find_replica(node, candidate.replica, &places).await?;
-    node.peers().set_address(candidate.member.node_id, found);
+/// Returns a candidate that may be recorded at its address. Otherwise, the node learns the reason with its next request.
+async fn checked(node: &Node, candidate: Candidate) -> Option<Candidate> {
+    let result = locate(node, &candidate).await;
+    node.cluster().candidates.note_check(&candidate.member, result.as_ref().err().cloned());
+    node.peers().set_address(candidate.member.node_id, result.ok()?);
     node.peers().set_down(candidate.member.node_id, false);
     Some(candidate)
+}
+
+/// Returns the address at which a candidate responds.
+async fn locate(node: &Node, candidate: &Candidate) -> Result<String, Failure> {
+    let Candidate { replica, member, incarnation, .. } = candidate;
+    let recorded = node.member_replicas().into_iter().find(|it| it.id == *replica);
+    let known = node.connections().address(recorded.as_ref().map_or(member, |it| &it.member));
+    if recorded.is_some() {
+        let (cluster_id, address) = (&node.cluster_id(), &member.address);
+        let claim =
+            Claim { cluster_id, node_id: member.node_id, address, incarnation: *incarnation };
+        claim.check(node, &known).await?;
+    }
+    // Another machine may now have the last known address.
+    let found = find_replica(node, *replica, &[known, member.address.clone()]).await;
+    found.ok_or_else(|| unreachable_advertised(node, &member.address))
+}
+
+/// Returns the failure for a node whose advertised address the leader cannot reach.
+pub(in crate::cluster) fn unreachable_advertised(node: &Node, advertised: &str) -> Failure {
+    let leader = node.node_id();
+    let message =
+        format!("the leader, node {leader}, cannot reach the advertised address {advertised}");
+    Failure::new(ErrorCode::NodeUnreachable, message)
+        .with_hint("start the node with an --advertise address that the other nodes can reach, or open that port")
 }
 
 /// Returns the next change of shard 0 for some candidates. A request never changes the role of a member.
@@ -101,7 +132,10 @@ mod tests {
         let standby = [Replica { id: 20, member: member(2, "b", true), ..Replica::default() }];
         let change = |replica, member| {
             let asked = tokio::time::Instant::now();
-            change_for(&standby, &[Candidate { replica, member, asked, term: 1 }])
+            change_for(
+                &standby,
+                &[Candidate { replica, member, incarnation: replica, asked, term: 1 }],
+            )
         };
         assert_eq!(change(20, member(2, "b", false)), None);
         assert_eq!(

@@ -1,6 +1,6 @@
 //! The other side of admission: a node finds its cluster, asks to be a member, and learns of its removal.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use prkdb_proto::v1;
 use prkdb_storage::dir::ClusterId;
@@ -199,12 +199,27 @@ impl Cluster<'_> {
                     let code = ErrorCode::IdentityMismatch;
                     return Answer::Refused(refuse(code, reply.refused, reply.hint));
                 }
-                Ok(reply) if reply.node_id != 0 => return Answer::Member(reply.node_id),
+                Ok(reply) if reply.node_id != 0 => {
+                    self.report_obstacle(reply.obstacle);
+                    return Answer::Member(reply.node_id);
+                }
                 Ok(_) => {}
                 Err(why) => reason = why,
             }
         }
         Answer::Nobody(reason)
+    }
+
+    /// Logs why the leader does not record this node, and shows it while the node is not ready.
+    fn report_obstacle(self, obstacle: String) {
+        if !self.candidates.is_new_obstacle(&obstacle) {
+            return;
+        }
+        let obstacle = Some(obstacle).filter(|it| !it.is_empty());
+        if let Some(reason) = &obstacle {
+            warn!(reason, "the cluster cannot use this node");
+        }
+        self.node.awaited_because.store(obstacle.map(Arc::new));
     }
 
     async fn ask_one(

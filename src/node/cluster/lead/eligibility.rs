@@ -4,6 +4,7 @@
 //! until the next election. Every transfer is therefore checked here first.
 
 use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
 
 use crate::{Node, outcome::Failure, raft::Replica, shards::ShardHandle, timeouts::PeerTimeout};
 
@@ -49,10 +50,10 @@ pub(in crate::cluster) fn check_report(
     let serving = report.replicas.iter().find(|replica| replica.shard == shard);
     if report.is_drained {
         Err(Ineligible::Drained)
-    } else if is_full(report) {
-        Err(Ineligible::DiskFull)
     } else if serving.is_some_and(|replica| replica.is_damaged) {
         Err(Ineligible::Damaged)
+    } else if is_full(report) {
+        Err(Ineligible::DiskFull)
     } else {
         Ok(())
     }
@@ -96,8 +97,22 @@ pub(in crate::cluster) fn check(
     if node.peers().is_down(id) && !has_responded {
         return Err(Ineligible::Down);
     }
-    check_last_report(node, id, handle.number)?;
+    match check_last_report(node, id, handle.number) {
+        Err(Ineligible::DiskFull) if may_gather_when_full(node, handle, id) => {}
+        checked => checked?,
+    }
     if handle.is_near(target) { Ok(()) } else { Err(Ineligible::Behind) }
+}
+
+/// Returns whether a node with a full disk may get a shard because it leads shard 0, and needs all shards to change the members.
+/// The shard loses nothing if its present leader is full too. No other transfer between full nodes is allowed, so the
+/// leadership does not circle among them.
+fn may_gather_when_full(node: &Node, handle: &ShardHandle, target: u64) -> bool {
+    node.leader_of_shard(0) == Some(target)
+        && !node.shards().has_row(handle.number)
+        && node.cluster().has_full_disk(node.node_id())
+        && !node.peers().is_blocked(target, handle.number)
+        && !bug!(FullNodesKeepShards)
 }
 
 #[cfg(test)]

@@ -107,7 +107,11 @@ pub(crate) fn keep_leaderships(tasks: &mut Tasks) {
 async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     ask_peers_for_time(node).await;
     let is_full = node.shards().local().any(|handle| handle.shard.disk_is_full());
-    if is_full && returns.left_at.is_none_or(|at| at.elapsed() > FULL_DISK_PAUSE) {
+    let has_successor = |it: Arc<ShardHandle>| it.leads_group() && next_leader(node, &it).is_some();
+    if is_full
+        && node.shards().local().any(has_successor)
+        && returns.left_at.is_none_or(|at| at.elapsed() > FULL_DISK_PAUSE)
+    {
         leave(node).await;
         returns.left_at = Some(Instant::now());
     }
@@ -248,7 +252,8 @@ pub(in crate::cluster) fn next_leader(node: &Node, handle: &ShardHandle) -> Opti
     let ranked = others.filter_map(|replica| {
         let (id, checked) = (replica.member.node_id, eligibility::check(node, handle, &replica));
         let is_best = checked.is_ok() && !node.peers().is_down(id);
-        let rank = (is_best, node.cluster().fitness(id, handle.number), replica.matched);
+        let has_space = !node.cluster().has_full_disk(id);
+        let rank = (has_space, is_best, node.cluster().fitness(id, handle.number), replica.matched);
         matches!(checked, Ok(()) | Err(Ineligible::Behind)).then_some((rank, id))
     });
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, id)| id)

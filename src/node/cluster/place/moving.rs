@@ -10,7 +10,7 @@ use tracing::info;
 
 use crate::{
     Node, NodeError,
-    cluster::{Cluster, repair::Question},
+    cluster::{Cluster, join::former::Former, repair::Question},
     shards::{Cause, Finding, ShardHandle, files},
     threads::off_runtime,
 };
@@ -34,7 +34,10 @@ pub(in crate::cluster) async fn check_place(
     match node.shards().get(shard) {
         None if cluster.founds(shard) => cluster.begin_repair(shard, &moved()),
         None if is_wanted => match cluster.ask_leader(shard, Question::Fill(0)).await {
-            Some(reply) if reply.is_repair => {
+            // After `member replace`, the operator has asked for the copy, so `--no-repair` does not apply.
+            Some(reply)
+                if reply.is_repair && (node.config().repairs || !Former::has_rejoined(node)) =>
+            {
                 cluster.begin_repair(
                     shard,
                     &Finding::new(Cause::Missing, &"its directory is missing"),

@@ -294,15 +294,7 @@ impl<'a> Cluster<'a> {
     ) -> Result<Retirement, Failure> {
         self.node.check_leads(0)?;
         if Former::expected(self.node).iter().any(|it| it.node_id == node_id) {
-            if !is_dry_run {
-                Former::stop_expecting(self.node, node_id).await?;
-            }
-            let voters = Voters { before: self.voters(), after: self.voters() };
-            let layout = self.node.shards().layout().unwrap_or_default();
-            let warning = layout.rows.values().any(|row| row.nodes.contains(&node_id)).then(|| {
-                format!("shards are still placed on node {node_id}: add a node if needed, and run: prkdb rebalance")
-            });
-            return Ok(Retirement { voters, is_pending: false, warnings: Vec::from_iter(warning) });
+            return Box::pin(self.retire_replaced(node_id, is_dry_run)).await;
         }
         self.replicas_of(node_id)?;
         let is_standby = self.is_standby(node_id);
@@ -334,6 +326,34 @@ impl<'a> Cluster<'a> {
         }
         let warnings = self.warnings_without(node_id, Some(&after));
         Ok(Retirement { voters, is_pending: true, warnings })
+    }
+
+    /// Stops expecting a node after `member replace`, and places its shards on other nodes if they have space.
+    async fn retire_replaced(self, node_id: u64, is_dry_run: bool) -> Result<Retirement, Failure> {
+        let voters = Voters { before: self.voters(), after: self.voters() };
+        let mut retirement = Retirement { voters, is_pending: false, warnings: Vec::new() };
+        let is_placed_there =
+            |layout: &Layout| layout.rows.values().any(|it| it.nodes.contains(&node_id));
+        if self.node.shards().layout().is_some_and(|layout| is_placed_there(&layout)) {
+            let turn =
+                if is_dry_run { Turn::take(self.node).await? } else { self.layout_turn().await? };
+            let layout = Layout::clone(&self.node.shards().layout().unwrap_or_default());
+            self.refresh_reports().await;
+            let after = self.without(self.picture(&layout), &[node_id].into());
+            retirement.is_pending = after.shards.values().all(|it| !it.nodes.contains(&node_id));
+            if !retirement.is_pending {
+                retirement.warnings.push(format!(
+                    "shards are still placed on node {node_id}: add a node, and run: prkdb rebalance"
+                ));
+            } else if !is_dry_run {
+                self.store_layout(&turn, layout, &after).await?;
+            }
+        }
+        // Last, so that an interrupted command can be repeated.
+        if !is_dry_run {
+            Former::stop_expecting(self.node, node_id).await?;
+        }
+        Ok(retirement)
     }
 
     /// Returns the warnings about racks once a node has left, and another has got its vote in the metadata shard.

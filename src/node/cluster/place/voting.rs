@@ -108,6 +108,13 @@ impl Cluster<'_> {
         self.racks().risks(&shards.map(voters).collect())
     }
 
+    /// Returns what to do about [`Cluster::rack_risks`].
+    pub(crate) fn rack_remedy(self) -> &'static str {
+        let members = self.members().into_iter().filter(|it| !it.is_standby);
+        let nodes = members.map(|it| it.node_id).collect();
+        self.racks().remedy(self.node.voters_of_shard(0), &nodes, self.node.node_id())
+    }
+
     /// Returns the warnings about a plan, in which `voters` vote in the metadata shard. Without a picture they vote in
     /// every shard.
     pub(in crate::cluster) fn rack_warnings(

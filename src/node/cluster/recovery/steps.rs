@@ -192,7 +192,8 @@ async fn answering(node: &Node, members: Vec<v1::Member>) -> Vec<u64> {
         let found = join_all(places.map(|place| node.cluster().node_at(place))).await;
         found.iter().flatten().find_map(|from| {
             let is_own = from.cluster_id.is_empty() || *from.cluster_id == node.cluster_id();
-            (is_own && from.node_id == node_id).then_some(node_id)
+            // A node that waits without data and without joining never gets its replicas back.
+            (is_own && from.node_id == node_id && !from.is_apart).then_some(node_id)
         })
     });
     join_all(asked).await.into_iter().flatten().collect()

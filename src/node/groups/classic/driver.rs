@@ -153,7 +153,11 @@ async fn serve(
             }
         }
         for member in machine.tick(started.elapsed()) {
-            tracing::info!(group = name, member, "removed a Kafka consumer whose session or rebalance timeout has expired");
+            tracing::info!(
+                group = name,
+                member,
+                "removed a Kafka consumer whose session or rebalance timeout has expired"
+            );
         }
         if std::mem::take(&mut machine.is_changed) {
             let roster = machine.group.roster(node, &stored.topics);

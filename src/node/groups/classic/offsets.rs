@@ -90,7 +90,8 @@ pub(crate) async fn pending_rows(
         Err(refusal) => return Err(refusal),
     }
     // A transaction must not change the group's own row, so the group forgets no collection.
-    let edit = Edit { forgotten: BTreeSet::new(), ..edit_of(&context.node, name, &mut offsets).await? };
+    let edit =
+        Edit { forgotten: BTreeSet::new(), ..edit_of(&context.node, name, &mut offsets).await? };
     out_of_range::report_skips(&context.node, (name, &group), &log_starts, &offsets);
     Ok(store::changes(&context.node, name, (&group, &[]), edit))
 }

@@ -46,7 +46,8 @@ pub(super) fn log_starts(
     node: &Node,
     keys: impl Iterator<Item = CommitKey>,
 ) -> BTreeMap<CommitKey, u64> {
-    let starts = keys.filter_map(|key| Some((key, figures::of(node, place_of(node, key)?).log_start)));
+    let starts =
+        keys.filter_map(|key| Some((key, figures::of(node, place_of(node, key)?).log_start)));
     starts.filter(|(_, log_start)| *log_start > 0).collect()
 }
 

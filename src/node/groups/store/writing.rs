@@ -117,7 +117,16 @@ pub(in crate::groups) fn changes(
         let CommitNote { metadata, leader_epoch, is_earliest, is_unset } =
             edit.notes.get(key).cloned().unwrap_or_default();
         let (committed_ms, member) = (timestamp_ms, member.clone());
-        CommitRow { offset, committed_ms, member, sequence, metadata, leader_epoch, is_earliest, is_unset }
+        CommitRow {
+            offset,
+            committed_ms,
+            member,
+            sequence,
+            metadata,
+            leader_epoch,
+            is_earliest,
+            is_unset,
+        }
     };
     let mut values: Vec<(Bytes, Option<Bytes>)> = edit
         .commits

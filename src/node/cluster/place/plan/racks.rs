@@ -67,6 +67,26 @@ impl Racks {
         racks.iter().filter(|_| racks.len() > 1).filter_map(risk).collect()
     }
 
+    /// Returns what to do about the risks. `voters` vote in the metadata shard, and `nodes` can get such a vote.
+    pub(in crate::cluster) fn remedy(
+        &self,
+        mut voters: BTreeSet<u64>,
+        nodes: &BTreeSet<u64>,
+        leader: u64,
+    ) -> &'static str {
+        self.spread(&mut voters, nodes, leader);
+        let count = voters.len();
+        if self.risks(&[(0, voters)].into()).is_empty() {
+            "prkdb rebalance --replicas 3"
+        } else if self.0.values().collect::<BTreeSet<_>>().len() < 3 {
+            "add nodes in a third rack, and run: prkdb rebalance --replicas 3"
+        } else if count == 4 {
+            "add a fifth node in a rack that has only one node"
+        } else {
+            "add a node in a rack that has only one node, and run: prkdb rebalance --replicas 3"
+        }
+    }
+
     /// Returns a warning for each node that gets every data shard because it is alone in its rack.
     pub(in crate::cluster) fn bottlenecks(
         &self,
@@ -129,6 +149,20 @@ mod tests {
         };
         assert_eq!(moves(&[1, 2, 3, 4, 6, 7]), [(5, 6)]);
         assert_eq!(moves(&[1, 2, 3, 4]), []);
+    }
+
+    #[test]
+    fn remedy_is_a_rebalance_only_if_that_can_spread_the_voters() {
+        for (letters, begins) in [
+            ("aaabbcc", "prkdb rebalance"),
+            ("aabc", "add a fifth node"),
+            ("aab", "add nodes in a third rack"),
+            ("aaabc", "add a node in a rack"),
+        ] {
+            let nodes: BTreeSet<u64> = (1..=letters.len() as u64).collect();
+            let remedy = racks(letters).remedy(nodes.iter().copied().take(5).collect(), &nodes, 1);
+            assert!(remedy.starts_with(begins), "{letters}: {remedy}");
+        }
     }
 
     #[test]

@@ -1,0 +1,66 @@
+//! Commands on partitions that have a gap in their offsets.
+
+use std::fs;
+
+use crate::{serve::Node, support::lines};
+
+/// Partition 0 of `t` has 100 records, a gap and 5 records. Partition 1 has only the gap. Returns a watch token from before it.
+fn with_gap() -> (Node, String) {
+    let node = Node::start();
+    node.done("collection create t --partitions 2 --no-index");
+    node.write("old", lines(100, |number| format!("old-{number}")));
+    node.done("produce t old --partition 0");
+    let token = node.done("watch --events progress -n 1 --no-headers --columns token");
+    node.done("backup create b.prkdb");
+    let home = node.killed();
+    fs::remove_dir_all(home.dir.path().join("d")).unwrap();
+    let refused = home.run("backup restore missing.prkdb --data-dir d");
+    assert!(refused.stderr.contains("--offset-gap"), "the warning comes first: {}", refused.stderr);
+    assert_eq!(home.run("backup restore b.prkdb --data-dir d --offset-gap --node-id 1").code, 0);
+    let node = Node::start_in(home);
+    node.write("new", lines(5, |number| format!("new-{number}")));
+    node.done("produce t new --partition 0");
+    (node, token.trim().to_owned())
+}
+
+/// A gap moved the end beyond every Unix time, so a time without `@` deleted all records before the gap.
+#[test]
+fn unix_time_is_not_taken_for_an_offset_in_a_gap() {
+    let (node, token) = with_gap();
+    node.done("consume t --group g --exit-at-end");
+    for time in ["1767225600", "1767225600000"] {
+        for scope in ["", "--partition 0", "--partition 1"] {
+            let said = node.run(&format!("collection truncate t --before {time} {scope} --yes"));
+            assert_eq!(said.code, 2, "{}", said.stderr);
+            assert!(said.stderr.contains(&format!("write @{time}")), "{}", said.stderr);
+        }
+        for line in [
+            format!("consume t --from {time} --exit-at-end"),
+            format!("consume t --until {time}"),
+            format!("reset-offset g --topic t --to-offset {time} --dry-run"),
+        ] {
+            let said = node.run(&line);
+            assert!(said.code == 0 && said.stderr.contains(&format!("@{time}")), "{}", said.stderr);
+        }
+    }
+    assert_eq!(node.done("consume t --exit-at-end --no-headers").lines().count(), 105);
+    // Readers hold other offsets in the gap.
+    let resumed = node.run("consume t --from 5000000 --exit-at-end --no-headers");
+    assert_eq!((resumed.text().lines().count(), resumed.stderr.as_str()), (5, ""));
+    let refused = node.run(&format!("watch --from {token}"));
+    assert!(refused.stderr.contains("from before a recovery"), "{}", refused.stderr);
+}
+
+#[test]
+#[ignore = "slow"]
+fn plan_of_a_reset_counts_records_and_not_the_gap() {
+    let (node, _) = with_gap();
+    node.done("reset-offset g --topic t:0 --to-latest --allow-new");
+    let check = node.run("consumer lag g --fail-above 10");
+    assert_eq!((check.code, check.stderr.as_str()), (0, ""), "partition 1 has never had a record");
+    let lags = "--topic t:0 --no-headers --columns lag_before,lag_after";
+    assert_eq!(node.done(&format!("reset-offset g {lags} --shift-by -50")), "0\t5\n");
+    let said = node.run(&format!("reset-offset g {lags} --to-earliest"));
+    assert_eq!(said.text(), "5\t105\n");
+    assert!(said.stderr.contains("(lag 5 -> 105)"), "{}", said.stderr);
+}
