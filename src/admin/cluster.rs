@@ -173,6 +173,18 @@ impl Members for MembersService {
         context.answer_read(Method::ListShards, listed).await
     }
 
+    async fn list_voters(
+        &self,
+        request: Request<v1::ListVotersRequest>,
+    ) -> Result<Response<v1::ListVotersReply>, Status> {
+        let context = self.admission.of(&request);
+        let listed = async {
+            context.authorise(Action::Observe, Resource::Cluster)?;
+            Box::pin(context.node.cluster().list_voters()).await
+        };
+        context.answer_read(Method::ListVoters, listed).await
+    }
+
     async fn rebalance(
         &self,
         request: Request<v1::RebalanceRequest>,

@@ -85,6 +85,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Members/TransferLeader", &["administer cluster"]),
     ("Members/Drain", &["administer cluster"]),
     ("Members/ListShards", &["observe cluster"]),
+    ("Members/ListVoters", &["observe cluster"]),
     ("Peer/Introduce", &["replicate cluster"]),
     ("Peer/Admit", &["replicate cluster"]),
     ("Peer/Replace", &["replicate cluster"]),

@@ -1,15 +1,18 @@
 //! `prkdb status`: shows all nodes and the problems of the cluster.
 
-use prkdb_client::{Client, ClientError, ClientOptions, latest::wire};
+use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode, latest::wire};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
-    status::{NODES, archive, ask_others, cluster, document, row},
+    status::{
+        NODES, archive, ask_others, check_safe_to_stop, cluster, document, failure_tolerance,
+        node_list, row,
+    },
 };
 
 use crate::support::{
     moment::time_text,
-    output::{Cell, Format, readable_duration},
+    output::{Cell, Format, Object, readable_duration},
     repeat::{WatchArgs, repeat},
     session::{self, Session},
 };
@@ -21,6 +24,7 @@ Examples:
   prkdb status -o json
   prkdb status --fail-on critical
   prkdb status --node 1
+  prkdb status --safe-to-stop 2,3
   prkdb status --watch 5s";
 
 /// Arguments of `status`.
@@ -33,6 +37,15 @@ pub struct Args {
     /// Show only this node, given as an ID or HOST:PORT
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
+    /// Only check that every shard keeps a quorum without these nodes, and exit with code 7 if one does not
+    #[arg(
+        long,
+        value_name = "NODES",
+        value_delimiter = ',',
+        value_parser = clap::value_parser!(u64).range(1..),
+        conflicts_with_all = ["fail_on", "node", "watch"]
+    )]
+    safe_to_stop: Vec<u64>,
     #[command(flatten)]
     watch: WatchArgs,
 }
@@ -50,9 +63,33 @@ enum FailOn {
 /// Runs `status`.
 ///
 /// # Errors
-/// 10 if the cluster is critical, 11 if it is degraded, 4 if no node answers.
+/// 10 if the cluster is critical, 11 if it is degraded, 4 if no node answers. 7 if some nodes are not safe to stop.
 pub async fn run(session: &mut Session, args: Args) -> Result {
+    if !args.safe_to_stop.is_empty() {
+        return safe_to_stop(session, args.safe_to_stop).await;
+    }
     repeat(session, args.watch, async |session| show(session, &args).await).await
+}
+
+async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
+    session.output.refuse_special_formats()?;
+    nodes.sort_unstable();
+    nodes.dedup();
+    let failed = |error| session::failure(&error);
+    let client = session.client().await?;
+    let shards = client.latest().list_voters().await.map_err(failed)?;
+    // The client now talks to the leader, which knows the current members.
+    let first = client.latest().status().await.map_err(failed)?;
+    let asked = ask_others(&session.options, &client, first).await;
+    if let Some(node) = nodes.iter().find(|node| asked.iter().all(|it| it.id != **node)) {
+        let message = format!("node {node} is not a member of the cluster");
+        return Err(Failure::of(ErrorCode::NodeNotFound, message).hint("prkdb member list").into());
+    }
+    check_safe_to_stop(&shards, &reasons(&asked), &nodes)?;
+    let text = format!("every shard keeps a quorum without {}", node_list(&nodes));
+    let mut document = Object::document("prkdb.safe_to_stop/1");
+    document.add("nodes", nodes).add("safe_to_stop", true);
+    session.output.done(&document, &text)
 }
 
 async fn show(session: &mut Session, args: &Args) -> Result {
@@ -61,6 +98,7 @@ async fn show(session: &mut Session, args: &Args) -> Result {
     let first = client.latest().status().await.map_err(|error| session::failure(&error))?;
     let mut asked = ask_others(&session.options, &client, first).await;
     let mut reasons = reasons(&asked);
+    let tolerance = failure_tolerance(&asked, &reasons);
     if let Some(node) = &args.node {
         asked.retain(|asked| asked.id.to_string() == *node || asked.address == *node);
         if asked.is_empty() {
@@ -70,7 +108,7 @@ async fn show(session: &mut Session, args: &Args) -> Result {
         reasons.retain(|reason| reason.node.is_none_or(is_shown));
     }
     let state = State::worst(&reasons);
-    print(session, &asked, &reasons, state)?;
+    print(session, &asked, &reasons, tolerance)?;
     let code = match (state, args.fail_on) {
         (State::Critical, FailOn::Degraded | FailOn::Critical) => exit::UNHEALTHY,
         (State::Degraded, FailOn::Degraded) => exit::DEGRADED,
@@ -94,19 +132,26 @@ pub(super) async fn examine(
     Ok((asked, reasons))
 }
 
-fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state: State) -> Result {
+fn print(
+    session: &mut Session,
+    asked: &[Asked],
+    reasons: &[wire::Reason],
+    tolerance: Option<u64>,
+) -> Result {
     let rows: Vec<Vec<Cell>> = asked.iter().map(|node| row(node, reasons)).collect();
     let (id, shards, version) = cluster(asked);
     let has_kafka = rows.iter().any(|row| row.last() != Some(&Cell::Absent));
     let columns = NODES.columns.len() - usize::from(!has_kafka);
     match session.output.options.format {
         Format::Json => {
-            session.output.document(&document(asked, reasons, session.output.options.time))
+            let time = session.output.options.time;
+            session.output.document(&document(asked, reasons, tolerance, time))
         }
         Format::Table => {
             let head = format!(
-                "CLUSTER   id {id}   STATE {}   SHARDS {shards}   VERSION {version}",
-                state.name()
+                "CLUSTER   id {id}   STATE {}   SHARDS {shards}   VERSION {version}   TOLERATES {}",
+                State::worst(reasons).name(),
+                tolerance.map_or("-".to_owned(), |nodes| nodes.to_string())
             );
             session.output.line(&head)?;
             if let Some(state) = archive(asked) {

@@ -3,14 +3,17 @@
 mod reasons;
 mod servers;
 mod summary;
+mod tolerance;
 
 use std::collections::BTreeMap;
 
-use prkdb_client::{Client, ClientOptions, Endpoint, latest::wire};
+use futures_util::future::{join_all, join3};
+use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, latest::wire};
 
 pub use self::{
     reasons::{reasons, says_no_leader},
     summary::summary,
+    tolerance::{check_safe_to_stop, failure_tolerance, node_list},
 };
 use super::{
     Listing,
@@ -78,13 +81,16 @@ pub struct Asked {
     is_foreign: bool,
     /// When its certificates expire, by name.
     pub certificates: BTreeMap<String, i64>,
+    /// The voters of all shards, if it leads shard 0.
+    shard_voters: Option<Vec<wire::ShardVoters>>,
 }
 
 impl Asked {
     /// The response of another node than `id` counts as a failure.
     pub fn new(id: u64, address: String, answer: Result<wire::StatusReply, Failure>) -> Self {
         let answer = answer.and_then(|reply| check_sender(id, &reply).map(|()| reply));
-        Self { id, address, answer, is_foreign: false, certificates: BTreeMap::new() }
+        let certificates = BTreeMap::new();
+        Self { id, address, answer, is_foreign: false, certificates, shard_voters: None }
     }
 
     /// Asks for the certificates, too. A node of an earlier release does not know that call.
@@ -132,18 +138,28 @@ pub async fn ask_others(
             Asked { is_foreign: true, ..Asked::new(node.id, node.address, Err(failure)) }
         }
         Ok((client, reply)) => {
-            Asked::new(node.id, node.address, Ok(reply)).with_certificates(&client).await
+            let shard_voters = tolerance::ask_leader(options, &node.address, &reply).await;
+            let asked = Asked { shard_voters, ..Asked::new(node.id, node.address, Ok(reply)) };
+            asked.with_certificates(&client).await
         }
         Err(failure) => Asked::new(node.id, node.address, Err(failure)),
     });
     let mixed = servers::of_other_clusters(options, (client.server(), &first));
-    let (mut asked, mixed) =
-        futures_util::future::join(futures_util::future::join_all(asking), mixed).await;
+    let server = client.server();
+    let shard_voters = tolerance::ask_leader(options, &server, &first);
+    let (mut asked, mixed, shard_voters) = join3(join_all(asking), mixed, shard_voters).await;
     first.reasons.extend(mixed);
-    let address = if own.address.is_empty() { client.server() } else { own.address };
-    asked.push(Asked::new(own.id, address, Ok(first)).with_certificates(client).await);
+    let address = if own.address.is_empty() { server } else { own.address };
+    let own = Asked { shard_voters, ..Asked::new(own.id, address, Ok(first)) };
+    asked.push(own.with_certificates(client).await);
     asked.sort_by_key(|asked| asked.id);
     asked
+}
+
+/// Connects to one node. The client does not retry, because a retry could reach another node.
+async fn connect(options: &ClientOptions, address: &str) -> Result<Client, ClientError> {
+    let server = Endpoint::parse(address)?;
+    Client::connect(ClientOptions { retries: 0, ..options.for_server(&server) }).await
 }
 
 pub async fn ask(
@@ -151,9 +167,7 @@ pub async fn ask(
     address: &str,
 ) -> Result<(Client, wire::StatusReply), Failure> {
     let failed = |error| client_error::failure(&error);
-    let server = Endpoint::parse(address).map_err(failed)?;
-    let options = ClientOptions { retries: 0, ..options.for_server(&server) };
-    let client = Client::connect(options).await.map_err(failed)?;
+    let client = connect(options, address).await.map_err(failed)?;
     let reply = client.latest().status().await.map_err(failed)?;
     Ok((client, reply))
 }
@@ -224,14 +238,20 @@ pub fn reason_object(reason: &wire::Reason) -> Object {
     object
 }
 
-pub fn document(asked: &[Asked], reasons: &[wire::Reason], time: TimeStyle) -> Object {
+pub fn document(
+    asked: &[Asked],
+    reasons: &[wire::Reason],
+    tolerance: Option<u64>,
+    time: TimeStyle,
+) -> Object {
     let (id, shards, version) = cluster(asked);
     let mut about = Object::default();
     about
         .add("id", id)
         .add("state", State::worst(reasons).name())
         .add("shards", shards)
-        .add("version", version);
+        .add("version", version)
+        .add("failure_tolerance", tolerance);
     let node_object = |node: &Asked| {
         let mut object = NODES.item(&row(node, reasons), time);
         for (name, at) in &node.certificates {

@@ -34,7 +34,9 @@ async fn ask_all(call: &Call) -> Result<Vec<Asked>> {
 
 pub(super) async fn status(call: Call) -> Result {
     let asked = ask_all(&call).await?;
-    call.found(&status::document(&asked, &status::reasons(&asked), TimeStyle::Utc))
+    let reasons = status::reasons(&asked);
+    let tolerance = status::failure_tolerance(&asked, &reasons);
+    call.found(&status::document(&asked, &reasons, tolerance, TimeStyle::Utc))
 }
 
 /// Lists the shards. `racks` has the rack of each of a shard's `nodes`, in their order.

@@ -93,7 +93,7 @@ const READS: &[&str] = &[
     "Collections/Describe", "Groups/ListGroups", "Groups/DescribeGroups", "Groups/FetchOffsets", "Groups/ListResets",
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
     "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
-    "Access/ListQuotas", "Access/ListClients",
+    "Access/ListQuotas", "Access/ListClients", "Members/ListVoters",
     "Admin/Diagnose", "Admin/SetLogLevel", "Admin/SyncArchive",
     // It cannot number its attempts without a leader. A late one finds nothing to do, or that a node which it names answers.
     "Members/Recover",

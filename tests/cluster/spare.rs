@@ -129,3 +129,26 @@ fn the_removal_of_a_rack_warns_and_can_be_cancelled() {
     assert_eq!(state(), "active");
     assert_eq!(cluster.await_placed(&[0, 1, 2, 3]).remove(1).nodes, before);
 }
+
+#[test]
+fn status_reports_how_many_nodes_may_fail_and_which_are_safe_to_stop() {
+    let mut cluster = Cluster::start(3);
+    let await_tolerance = |cluster: &Cluster, nodes: u64| {
+        wait_until(&format!("the cluster tolerates {nodes} failures"), || {
+            let status = cluster.line(0, "status -o json --node 2").output().unwrap();
+            let status: serde_json::Value =
+                serde_json::from_slice(&status.stdout).unwrap_or_default();
+            status["cluster"]["failure_tolerance"] == nodes
+        });
+    };
+    await_tolerance(&cluster, 1);
+    cluster.insist(0, "status --safe-to-stop 2");
+    assert!(cluster.says(0, 7, "status --safe-to-stop 2,3").contains("needs nodes 2, 3"));
+    assert!(cluster.says(0, 3, "status --safe-to-stop 9").contains("node 9"));
+    cluster.says(0, 2, "status --safe-to-stop 2 --node 2");
+
+    cluster.kill(&[2]);
+    await_tolerance(&cluster, 0);
+    cluster.insist(0, "status --safe-to-stop 3");
+    assert!(cluster.says(0, 7, "status --safe-to-stop 2").contains("node 3 does not respond"));
+}

@@ -106,6 +106,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Members/MoveShard": ("administer", "cluster", ""),
     "Members/Drain": ("administer", "cluster", ""),
     "Members/ListShards": ("a user", "", ""),
+    "Members/ListVoters": ("a user", "", ""),
     "Peer/Introduce": ("be a node", "cluster", "the admin is refused, too"),
     "Peer/Admit": ("be a node", "cluster", ""),
     "Peer/Replace": ("be a node", "cluster", ""),

@@ -5,6 +5,7 @@ use std::{cell::RefCell, time::Duration};
 
 use prkdb::storage::disk::Disk as _;
 use prkdb_client::{Client, ErrorCode, Get, Put};
+use prkdb_documents::status::check_safe_to_stop;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -14,8 +15,14 @@ use crate::{
     run::{Run, assert_soon, refuse_internal},
 };
 
-pub(crate) const SITUATIONS: [&str; 4] =
-    ["emptied_and_removed", "copies", "full_clusters", "full_with_two_leaders"];
+pub(crate) const SITUATIONS: [&str; 6] = [
+    "emptied_and_removed",
+    "copies",
+    "full_clusters",
+    "full_with_two_leaders",
+    "safe_stops",
+    "unsafe_stops",
+];
 
 /// The simulated time that all steps together may take.
 const TIME_MAX: Duration = Duration::from_secs(400);
@@ -46,6 +53,7 @@ pub(crate) async fn live(run: &Run) {
 }
 
 async fn operate(run: &Run) {
+    Box::pin(stop_nodes_while_it_is_safe(run)).await;
     // Only the first node can bootstrap a cluster, and the replacement of full nodes removes it.
     for step in chance::one_of(&[&[0, 1][..], &[1, 0], &[0, 2], &[1, 2], &[2, 1]]) {
         if chance::one_in(2) {
@@ -84,6 +92,37 @@ async fn write_everywhere(run: &Run, cluster_id: &[u8], acknowledged: &RefCell<V
             }
         }
     }
+}
+
+/// Stops each node for which `status --safe-to-stop` succeeds. Every shard must stay writable.
+async fn stop_nodes_while_it_is_safe(run: &Run) {
+    let client = run.hosts.client(None).await;
+    client.ensure_collection("spread", 2).await.unwrap();
+    let mut stopped = Vec::new();
+    for _ in 0..3 {
+        let host = run.hosts.any();
+        let shards = client.latest().list_voters().await.unwrap();
+        if stopped.contains(&host) || check_safe_to_stop(&shards, &[], &[host.into()]).is_err() {
+            run.count_up("unsafe_stops", usize::from(!stopped.contains(&host)));
+            continue;
+        }
+        log::note(&format!("node {host} is safe to stop, and stops"));
+        run.hosts.kill(host, None);
+        stopped.push(host);
+        run.count("safe_stops");
+        assert_soon("a shard is not writable after a safe stop", async || {
+            let mut is_writable =
+                client.ensure_collection(&format!("after-{host}"), 1).await.is_ok();
+            for key in 0..10 {
+                is_writable &=
+                    client.put(Put::new("spread", key.to_string(), "value")).await.is_ok();
+            }
+            is_writable
+        })
+        .await;
+    }
+    stopped.into_iter().for_each(|host| run.hosts.start(host, false));
+    operator::await_healthy(run).await;
 }
 
 /// Starts a new node, and waits until it votes in every shard.

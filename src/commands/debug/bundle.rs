@@ -188,7 +188,8 @@ impl Bundle {
             reason.message = without_user_data(&reason.message);
             reason.hint = without_user_data(&reason.hint);
         }
-        self.add("status.json", &status::document(asked, &reasons, TimeStyle::Utc));
+        let tolerance = status::failure_tolerance(asked, &reasons);
+        self.add("status.json", &status::document(asked, &reasons, tolerance, TimeStyle::Utc));
     }
 
     fn add_node(&mut self, folder: &str, reply: wire::DiagnoseReply, now_ms: i64) {

@@ -48,6 +48,7 @@ export function overview({ signal }) {
   onStatus(signal, ({ cluster, nodes, archive }) => refresh(summary, facts([
     ["State", badge(cluster.state)],
     ["Nodes up", cluster.state === "unknown" ? null : `${nodes.filter((node) => node.health !== "down").length} of ${nodes.length}`],
+    ["Nodes that may fail", cluster.failure_tolerance ?? null],
     ["Stored on a node", size(Math.max(...nodes.map((node) => Number(node.disk_used_bytes))))],
     ["Version", cluster.version],
     ...archiveFacts(archive),

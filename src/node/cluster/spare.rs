@@ -1,5 +1,5 @@
-//! Whether the cluster can spare a node: every shard in which it votes is asked. Readiness, `drain` and the `member`
-//! commands all ask here.
+//! Whether the cluster can spare a node: every shard in which it votes is asked. Readiness, `status`, `drain` and the
+//! `member` commands all ask here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,6 +41,18 @@ enum Fault {
     Drained,
 }
 
+impl Fault {
+    fn words(self) -> &'static str {
+        match self {
+            Self::Silent => "does not respond",
+            Self::Empty => "has not rebuilt its replica",
+            Self::Full => "has a full disk",
+            Self::Behind => "is far behind",
+            Self::Drained => "is drained",
+        }
+    }
+}
+
 /// The nodes that vote in one shard.
 #[derive(Debug)]
 struct Votes {
@@ -62,19 +74,14 @@ impl Votes {
         let moves = self.is_placed && absence == Absence::Removal;
         let counted = self.voters.iter().filter(|(voter, _)| moves || **voter != node);
         let faults = counted.clone().filter_map(|(voter, fault)| {
-            let words = match (*fault)? {
-                Fault::Silent => "does not respond",
-                Fault::Empty => "has not rebuilt its replica",
+            let fault = (*fault)?;
+            let matters = match fault {
+                Fault::Silent | Fault::Empty => true,
                 // Full voters still confirm a change of members, and the shard has no fewer voters with space afterwards.
-                Fault::Full if absence == Absence::Removal && self.has(node, Fault::Full) => {
-                    return None;
-                }
-                Fault::Full => "has a full disk",
-                Fault::Behind if absence == Absence::Stop => "is far behind",
-                Fault::Drained if absence == Absence::Stop => "is drained",
-                Fault::Behind | Fault::Drained => return None,
+                Fault::Full => absence != Absence::Removal || !self.has(node, Fault::Full),
+                Fault::Behind | Fault::Drained => absence == Absence::Stop,
             };
-            Some(format!("; node {voter} {words}"))
+            matters.then(|| format!("; node {voter} {}", fault.words()))
         });
         let faults: Vec<String> = faults.collect();
         let working = counted.count() - faults.len();
@@ -165,6 +172,24 @@ impl Cluster<'_> {
         let voters = view.replicas.iter().filter(|replica| replica.is_voter);
         let voters = voters.map(|it| (it.node, fault_of(survey.of(it.node), &view, it.replica)));
         Some(Votes { shard, is_placed: row.is_some(), voters: voters.collect() })
+    }
+
+    /// Lists the voters of all shards, and why each is unavailable.
+    ///
+    /// # Errors
+    /// [`prkdb_types::ErrorCode::NotLeader`] unless this node leads the metadata shard.
+    pub async fn list_voters(self) -> Result<v1::ListVotersReply, Failure> {
+        self.node.check_leads(0)?;
+        let survey = self.survey().await;
+        let shards = self.node.shards().numbers().filter_map(|shard| self.votes(&survey, shard));
+        let shards = shards.map(|Votes { shard, voters, .. }| {
+            let voters = voters.into_iter().map(|(node, fault)| v1::ShardVoter {
+                node,
+                fault: fault.map_or("", Fault::words).to_owned(),
+            });
+            v1::ShardVoters { shard, voters: voters.collect() }
+        });
+        Ok(v1::ListVotersReply { shards: shards.collect() })
     }
 
     /// Refuses if some shard would have no majority without a node.

@@ -185,6 +185,8 @@ methods! {
     Drain = "Members/Drain";
     /// The list of shards.
     ListShards = "Members/ListShards";
+    /// The voters of all shards.
+    ListVoters = "Members/ListVoters";
     /// The caller's name and roles.
     WhoAmI = "Access/WhoAmI";
     /// The list of users.

@@ -73,6 +73,14 @@ impl Latest<'_> {
         self.0.shared.call(attempts, wire::ListShardsRequest {}, call).await
     }
 
+    /// Lists the voters of each shard, and why each is unavailable.
+    pub async fn list_voters(self) -> Result<Vec<wire::ShardVoters>, ClientError> {
+        let attempts = self.0.attempts("list voters", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.members().list_voters(request).await };
+        Ok(self.0.shared.call(attempts, wire::ListVotersRequest {}, call).await?.shards)
+    }
+
     /// Lets the shards without a majority go on, and removes the lost nodes.
     pub async fn recover(
         self,
