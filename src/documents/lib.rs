@@ -27,6 +27,7 @@ pub mod lenient;
 pub mod moment;
 pub mod nearest;
 pub mod object;
+pub mod placement;
 pub mod quotas;
 pub mod records;
 pub mod reset;

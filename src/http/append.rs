@@ -19,6 +19,7 @@ use prkdb_documents::{
     envelope::Record,
     failure::{Failure, Outcome},
     json_lines::{LineFormat, ObjectFields},
+    placement::KeyRule,
     records::{OFFSETS, offset_row},
     timestamp::TimestampFormat,
 };
@@ -193,10 +194,9 @@ fn place(
     keyless: u32,
 ) -> std::result::Result<u32, ClientError> {
     let config = call.api.node.config();
-    // A printed record has its partition in the source collection, which may be partitioned differently.
-    let is_bound = is_keyed(partitions) && !partitions.has_client_partitioner();
-    let follows_key =
-        record.is_printed && record.key.is_some() && (partitions.has_ranges() || is_bound);
+    let rule = KeyRule::of(partitions);
+    // A partition that the client has chosen itself is binding, as `produce --partition` is.
+    let follows_key = record.is_printed && record.is_placed_by_key(rule);
     let partition = record
         .partition
         .filter(|_| !follows_key)
@@ -212,7 +212,7 @@ fn place(
             key,
             prkdb_types::limits::key_limit(config.max_key, record.value.is_some()),
         )?;
-        if is_bound {
+        if rule.requires_own_partition {
             batch::check_partition(partition, partitions.of(key))?;
         }
     }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use prkdb_client::{BatchAnswer, BatchAnswers, BatchWriter, Partitions, wire};
+use prkdb_client::{BatchAnswer, BatchAnswers, BatchWriter, Partitions};
+use prkdb_documents::placement::KeyRule;
 
 use super::{conditional::Puts, read::Record};
 
@@ -55,13 +56,10 @@ impl Link {
         }
     }
 
-    /// Returns whether the key of a record decides its partition, although the record specifies one: in a collection
-    /// with ranges, and for a copied record in a collection with a key index.
+    /// See [`Record::is_placed_by_key`].
     pub(crate) fn is_placed_by_key(&self, record: &Record) -> bool {
         let Self::Batches { partitions, .. } = self else { return false };
-        record.partition.is_some()
-            && record.key.as_ref().is_some_and(|key| !key.is_empty())
-            && (partitions.has_ranges() || record.is_printed && requires_own_partition(partitions))
+        record.partition.is_some() && record.is_placed_by_key(KeyRule::of(partitions))
     }
 
     /// Returns the partition of a record's key, if the record specifies another one.
@@ -83,15 +81,11 @@ impl Link {
                 partitions.count()
             ));
         }
-        let own = self.other_partition(record).filter(|_| requires_own_partition(partitions))?;
+        let own = self
+            .other_partition(record)
+            .filter(|_| KeyRule::of(partitions).requires_own_partition)?;
         Some(format!("partition {named}: the key belongs to partition {own}"))
     }
-}
-
-/// Returns whether the node stores a key only in the partition that its partitioner selects.
-fn requires_own_partition(partitions: &Partitions) -> bool {
-    let settings = partitions.collection().settings.unwrap_or_default();
-    settings.key_index() != wire::KeyIndex::Off && !partitions.has_client_partitioner()
 }
 
 /// Waits for the next acknowledgement; forever with `--dry-run`.
