@@ -56,8 +56,7 @@ enum Answer {
     Unexplained,
 }
 
-pub(crate) const UNEXPLAINED: &str =
-    "the node is not serving requests; see its /readyz for the reason";
+const UNEXPLAINED: &str = "the node is not serving requests; see its /readyz for the reason";
 
 /// Runs `health`.
 ///
@@ -98,7 +97,7 @@ async fn wait_for(
     wait: Duration,
 ) -> Result<Answer> {
     let deadline = Instant::now() + wait.min(UNLIMITED);
-    let mut last = "no answer".to_owned();
+    let (mut last, mut may_ask) = ("no answer".to_owned(), true);
     loop {
         let attempt = ask(session, options, args);
         // `--wait 0` makes one attempt, which needs time to complete.
@@ -109,16 +108,17 @@ async fn wait_for(
         };
         match result {
             Ok(Ok(Answer::Yes)) => return Ok(Answer::Yes),
-            Ok(Ok(Answer::No(reason))) => last = reason,
-            Ok(Ok(Answer::Unexplained)) => UNEXPLAINED.clone_into(&mut last),
-            Ok(Err(error)) => last = error.to_string(),
+            Ok(Ok(Answer::No(reason))) => (last, may_ask) = (reason, true),
+            // A secured node would refuse the question of a probe, and write that to its audit log.
+            Ok(Ok(Answer::Unexplained)) => (last, may_ask) = (UNEXPLAINED.to_owned(), false),
+            Ok(Err(error)) => (last, may_ask) = (error.to_string(), true),
             Err(_) => {}
         }
         if Instant::now() + PAUSE >= deadline {
             let waited = humantime::format_duration(wait);
             let after = if wait.is_zero() { String::new() } else { format!(" after {waited}") };
             let message = format!("not ready{after}: {last}");
-            return Err(Failure::of(ErrorCode::Deadline, message).into());
+            return Err(Failure::of(ErrorCode::Deadline, message).asking_nodes(may_ask).into());
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -33,6 +33,7 @@ pub struct Failure {
     outcome: Option<Outcome>,
     node: Option<String>,
     details: Option<Box<serde_json::Value>>,
+    may_ask_nodes: bool,
 }
 
 /// Why a command ends early.
@@ -59,6 +60,7 @@ impl Failure {
             outcome: None,
             node: None,
             details: None,
+            may_ask_nodes: true,
         }
     }
 
@@ -159,6 +161,18 @@ impl Failure {
     pub fn retryable(mut self, is_retryable: bool) -> Self {
         self.is_retryable = is_retryable;
         self
+    }
+
+    /// Sets whether the command may ask the nodes for the cause.
+    #[must_use]
+    pub fn asking_nodes(mut self, may_ask_nodes: bool) -> Self {
+        self.may_ask_nodes = may_ask_nodes;
+        self
+    }
+
+    /// Returns whether the command may ask the nodes for the cause.
+    pub fn may_ask_nodes(&self) -> bool {
+        self.may_ask_nodes
     }
 
     /// Adds details to the JSON form.

@@ -8,7 +8,7 @@ use prkdb_types::shell::quoted;
 use tokio::time::timeout;
 
 use super::runtime::runtime;
-use crate::{health, serve, status};
+use crate::{serve, status};
 
 /// Time limit for an explanation, and for each node.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -28,9 +28,7 @@ pub(crate) fn explain(options: &ClientOptions, failure: Failure) -> Failure {
     {
         return failure.hint(hint);
     }
-    // A secured node would refuse the question of a probe, and write that to its audit log.
-    let may_not_ask = failure.message().contains(health::UNEXPLAINED);
-    if may_not_ask || (!is_unreachable && !UNEXPLAINED.into_iter().any(is)) {
+    if !failure.may_ask_nodes() || (!is_unreachable && !UNEXPLAINED.into_iter().any(is)) {
         return failure;
     }
     let why = runtime().ok().and_then(|runtime| runtime.block_on(why(options)));
