@@ -8,7 +8,6 @@ use prkdb_node::{
     reshape::lineage,
     router::Route,
     security::Action,
-    service::check_same,
     trim,
 };
 use prkdb_proto::v1::{
@@ -26,7 +25,7 @@ pub(super) async fn serve(
     is_forwarded: bool,
 ) -> Result<v1::TruncateCollectionReply, Failure> {
     let route = context.current_route(Action::Manage, &request.name).await?;
-    check_same(&route, request.collection_id)?;
+    route.check_id(request.collection_id)?;
     let position = match request.before {
         Some(Before::Offset(offset)) => Position::Offset(offset),
         Some(Before::TimestampMs(time_ms)) => Position::Time(time_ms),

@@ -213,6 +213,21 @@ impl Route {
         self.collection.settings.key_index == KeyIndex::On
     }
 
+    /// Checks that this is the collection that a client has read from or written to. An ID of 0 matches any.
+    ///
+    /// # Errors
+    /// [`ErrorCode::CollectionNotFound`] if the name now belongs to another collection.
+    pub fn check_id(&self, collection_id: u32) -> Result<(), Failure> {
+        if collection_id == 0 || collection_id == self.collection.id {
+            return Ok(());
+        }
+        let name = self.collection.name.as_str();
+        let message =
+            format!("collection '{name}' was dropped or renamed, and another one has its name");
+        Err(Failure::new(ErrorCode::CollectionNotFound, message)
+            .with_hint("start again with the new collection"))
+    }
+
     /// Refuses a collection without a key index.
     pub(crate) fn check_keyed(&self) -> Result<(), Failure> {
         if self.is_keyed() {

@@ -186,7 +186,7 @@ pub async fn commit(
         Some(route) => route,
         None => context.current_route(Action::Read, &request.collection).await?,
     };
-    check_same(&route, request.collection_id)?;
+    route.check_id(request.collection_id)?;
     let node = &context.node;
     if request.offsets.iter().any(|one| one.continues.is_some()) {
         continues::require_support(node).await?;
@@ -339,16 +339,6 @@ pub(super) fn check_owner(
             Err(Failure::new(ErrorCode::NotOwner, message).with_hint("join the group again"))
         }
     }
-}
-
-/// Refuses a collection whose id differs from the expected one.
-pub(super) fn check_same(route: &Route, collection_id: u32) -> Result<(), Failure> {
-    if collection_id == 0 || collection_id == route.collection.id {
-        return Ok(());
-    }
-    let name = route.collection.name.as_str();
-    let message = format!("collection '{name}' was dropped, and another one has its name");
-    Err(Failure::new(ErrorCode::CollectionNotFound, message))
 }
 
 fn of_collection(group: &Group, collection: u32) -> impl Iterator<Item = (&CommitKey, &Commit)> {

@@ -8,7 +8,7 @@ use prkdb_types::ErrorCode;
 
 use super::{
     COLLECTION, Change, CommitKey, Edit, Group, check_name,
-    commits::{check_owner, check_same, not_found},
+    commits::{check_owner, not_found},
     continues, store,
 };
 use crate::{
@@ -67,10 +67,10 @@ impl Consumed {
                 continues::require_support(&context.node).await?;
             }
             let mut route = context.known_route(Action::Read, &consumed.collection).await?;
-            if check_same(&route, collection_id).is_err() || route.place(partition).is_err() {
+            if route.check_id(collection_id).is_err() || route.place(partition).is_err() {
                 route = context.current_route(Action::Read, &consumed.collection).await?;
             }
-            check_same(&route, collection_id)?;
+            route.check_id(collection_id)?;
             route.place(partition)?;
             let key = CommitKey { collection: route.collection.id, partition };
             if from > next || ranges.insert(key, Range { route, from, next, continues }).is_some() {

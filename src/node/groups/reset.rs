@@ -15,7 +15,7 @@ use prkdb_types::ErrorCode;
 
 use super::{
     Change, CommitKey, Edit, Group, ResetOffset, ResetRow, RowEdit,
-    commits::{admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write},
+    commits::{admit, catch_up, check_inactive, committed_to, not_found, read, write},
     describe::{offsets_of, state},
     is_visible,
     lag::vacant,
@@ -364,7 +364,7 @@ pub async fn reset(
         let mut routes = Vec::with_capacity(request.offsets.len());
         for planned in &request.offsets {
             let route = context.route(Action::Read, &planned.collection)?;
-            check_same(&route, planned.collection_id)?;
+            route.check_id(planned.collection_id)?;
             routes.push((route, planned));
         }
         catch_up(node, routes.iter().map(|(route, planned)| (route, planned.partition))).await?;

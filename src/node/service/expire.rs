@@ -48,7 +48,7 @@ pub(super) async fn serve(
     request: v1::ExpireRequest,
 ) -> Result<v1::ExpireReply, Failure> {
     let route = context.current_route(Action::Write, &request.collection).await?;
-    super::stream::check_same(&route, request.collection_id)?;
+    route.check_id(request.collection_id)?;
     check_key(&request.key, MAX_KEY_CEILING)?;
     if !route.is_keyed() {
         let message = format!("collection '{}' has no key index", request.collection);

@@ -18,7 +18,6 @@ use super::{
     produce::{self, BatchCall},
     scan,
     split_repeats::Change,
-    stream::check_same,
 };
 use crate::{
     context::{Admission, Context},
@@ -302,12 +301,12 @@ pub(super) async fn route_to_write(
 ) -> Result<Arc<Route>, Failure> {
     let id = producer.map_or(0, |producer| producer.collection_id);
     let route = context.known_route(Action::Write, collection).await?;
-    if check_same(&route, id).is_ok() {
+    if route.check_id(id).is_ok() {
         return Ok(route);
     }
     // The client may know a newer catalogue than this node.
     let route = Box::pin(context.current_route(Action::Write, collection)).await?;
-    check_same(&route, id).map(|()| route)
+    route.check_id(id).map(|()| route)
 }
 
 /// Returns the routed write of a put or a delete.

@@ -32,7 +32,7 @@ pub(crate) use inbound::divert_batches;
 pub use kv::KvService;
 pub(crate) use pages::{CALL, CallControl, EncodedBody, Page, PageFrames};
 pub use peer::PeerService;
-pub use stream::{StreamService, check_same};
+pub use stream::StreamService;
 pub use txn::TxnService;
 pub use watch::WatchService;
 

@@ -23,7 +23,6 @@ use super::{
     forwarder::Forwarder,
     inbound::{self, Requests},
     kv::{Replies, admit_stream, stopping},
-    stream::check_same,
 };
 use crate::{
     batches::write_of,
@@ -196,7 +195,7 @@ impl Reader {
         };
         // The collection may have been dropped since the stream was opened, or the right revoked.
         let admitted = context.route(Action::Write, name).and_then(|route| {
-            check_same(&route, collection_id)?;
+            route.check_id(collection_id)?;
             let place = route.place(batch.partition)?;
             responder.pin = pins.pin(&route, place)?;
             Ok((context.hold(size)?, place.shard, route))
@@ -242,7 +241,7 @@ impl Reader {
             return Err(invalid("a batch stream must begin with the collection it is for"));
         };
         let route = self.context.current_route(Action::Write, &open.collection).await?;
-        check_same(&route, open.collection_id)?;
+        route.check_id(open.collection_id)?;
         if self.call == BatchCall::BatchPut && !route.is_keyed() {
             let message = format!("collection '{}' has no key index", open.collection);
             return Err(Failure::new(ErrorCode::InvalidArgument, message)

@@ -47,18 +47,6 @@ pub struct StreamService {
     stop: CancellationToken,
 }
 
-/// Refuses another collection than the one that a client has read from or written to.
-pub fn check_same(route: &Route, collection_id: u32) -> Result<(), Failure> {
-    if collection_id == 0 || collection_id == route.collection.id {
-        return Ok(());
-    }
-    let name = route.collection.name.as_str();
-    let message =
-        format!("collection '{name}' was dropped or renamed, and another one has its name");
-    Err(Failure::new(ErrorCode::CollectionNotFound, message)
-        .with_hint("start again with the new collection"))
-}
-
 /// Refuses a reader whose offsets are those of another cluster, or of records that a recovery may have lost.
 fn check_history(
     node: &crate::Node,
@@ -104,7 +92,7 @@ impl StreamService {
     ) -> Result<Replies<v1::FetchReply>, Failure> {
         let route = context.current_route(Action::Read, &request.collection).await?;
         check_history(&context.node, &route, &request)?;
-        check_same(&route, request.collection_id)?;
+        route.check_id(request.collection_id)?;
         check_count(request.starts.len())?;
         if request.starts.is_empty() {
             return Err(invalid("a fetch must name a partition"));
