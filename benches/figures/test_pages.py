@@ -136,7 +136,7 @@ class DirectWrites(unittest.TestCase):
             with mock.patch.multiple(rounds, attempt=attempt, say=mock.DEFAULT):
                 rounds.compare(name, plan, plan.setup, mock.MagicMock())
             self.assertCountEqual(started, first + second + more, name)
-        self.assertNotIn("direct", f"{layout.TABLES['readme-headline']} {layout.CHART}")
+        self.assertNotIn("direct", f"{layout.HEADLINES} {layout.CHART}")
 
 
 class Pages(unittest.TestCase):
@@ -184,14 +184,14 @@ class Pages(unittest.TestCase):
         words = sum(len((self.project / page).read_text().split()) for page in pages.PAGES if page != "README.md")
         self.assertLessEqual(words, 5500)
 
-    def test_the_readme_shows_a_loss_below_one_for_rates_and_times(self) -> None:
-        """The ratio of the two medians would be 0.94 here. A stream is compared with a pipeline, not with 64 connections."""
+    def test_the_readme_marks_the_higher_rate_and_the_shorter_time(self) -> None:
+        """A stream is compared with a pipeline, not with 64 connections."""
         results = whole_run()
         results.comparisons["put-64"] |= results_of({"prkdb": [742, 410, 750], "pipeline": [1200, 786, 723]}).comparisons["get"]
         results.comparisons["many-keys"]["prkdb"] = [{"scan_s": seconds} for seconds in (2, 4, 5)]
         table = pages.blocks(results)["readme-headline"]
-        self.assertIn("Valkey | 742 | 0.62 (0.52-1.04) |", table)
-        self.assertIn("SQLite | 4.00 | 0.25 (0.20-0.50) |", table)
+        self.assertIn("| 742 puts/s | synced Valkey: **786 puts/s** |", table)
+        self.assertIn("| 4.00 s | SQLite: **1.00 s** |", table)
 
     def test_a_refusal_changes_nothing(self) -> None:
         """Shortened loads are refused, and so is a table whose end marker is lost."""

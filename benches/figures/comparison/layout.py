@@ -1,13 +1,13 @@
 """Which figures the docs show, and in which tables. `tables` explains how a cell is written."""
 
 from .chart import Bar, Panel
+from .headline import Headline
 from .tables import Table
 
 # More is better for these figures. All other figures are costs, such as times.
 RATES = {"rate", "mb_s", "disk_mb_s", "read_mb_s", "read_disk_mb_s", "puts_s", "gets_s_1", "gets_s_2", "lookups_s"}
 KAFKAS = ["Kafka, synced", "Kafka, not synced"]
 KAFKA_SIDES = "prkdb kafka kafka-cache"
-SHORT_HEADER = ["load and peer", "PrkDB", "ratio"]
 
 
 def header(corner: str, *peers: str, own: str = "PrkDB") -> list[str]:
@@ -79,22 +79,20 @@ def commands(comparison: str, peer: str, labels: dict[str, str]) -> list[list[st
 
 STORE_SIDES = "engine fjall lmdb redb sqlite"
 
+# The table of the README.
+HEADLINES = [
+    Headline("64 producers", "waiting-64 prkdb kafka rate", "records/s", "synced Kafka"),
+    Headline("One producer", "waiting prkdb kafka-cache rate", "records/s", "Kafka"),
+    Headline("Large batches", "batches prkdb kafka-cache mb_s", "MB/s", "Kafka"),
+    Headline("Pipelined puts, three nodes", "put-64 three etcd-three rate", "puts/s", "etcd"),
+    Headline("Pipelined puts", "put-64 prkdb pipeline rate", "puts/s", "synced Valkey"),
+    Headline("Pipelined gets", "get-64 prkdb pipeline rate", "gets/s", "Valkey"),
+    Headline("Load a CSV file", "load-csv prkdb sqlite load_s", "s", "SQLite"),
+    Headline("Scan 3 million keys", "many-keys prkdb sqlite scan_s", "s", "SQLite"),
+]
+
 # The name of a table is that of its markers in the docs.
 TABLES = {
-    "readme-headline": Table(
-        SHORT_HEADER,
-        [
-            short("64 producers, records/s; synced Kafka", "waiting-64", "prkdb kafka", "rate"),
-            short("one producer, records/s; unsynced Kafka", "waiting", "prkdb kafka-cache", "rate"),
-            short("large batches, MB/s; unsynced Kafka", "batches", "prkdb kafka-cache", "mb_s"),
-            short("three nodes, pipelined puts/s; etcd", "put-64", "three etcd-three", "rate"),
-            short("pipelined puts/s; synced Valkey", "put-64", "prkdb pipeline", "rate"),
-            short("pipelined gets/s; Valkey", "get-64", "prkdb pipeline", "rate"),
-            short("load a CSV file, s; SQLite", "load-csv", "prkdb sqlite", "load_s"),
-            short("scan 3 million keys, s; SQLite", "many-keys", "prkdb sqlite", "scan_s"),
-        ],
-        has_ranges=False,
-    ),
     "operations": Table(
         header("seconds", "peer"),
         [

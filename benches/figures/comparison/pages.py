@@ -3,9 +3,9 @@
 import re
 from pathlib import Path
 
-from . import chart, goals, tables
+from . import chart, goals, headline, tables
 from .catalogue import COMPARISONS
-from .layout import CHART, TABLES
+from .layout import CHART, HEADLINES, TABLES
 from .results import Results
 
 TOPICS = ["streams", "keys", "operations", "clusters", "shell", "embedded"]
@@ -42,6 +42,7 @@ def blocks(results: Results) -> dict[str, str]:
         ["rounds", str(round_count(results))],
     ]
     return texts | {
+        "readme-headline": headline.render(HEADLINES, results),
         "run": tables.markdown(["", "the run"], run),
         "machine": f"Clients and servers share {results.machine}.\n",
     }
@@ -70,8 +71,7 @@ def publish(results: Results, project: Path) -> None:
 
 def report(results: Results) -> str:
     """Returns the measured rows of all tables, the figures of a second build, and the goals."""
-    detailed = {name: table for name, table in TABLES.items() if "headline" not in name}
-    shown = {name: tables.render(table, results, only_measured=True) for name, table in detailed.items()}
+    shown = {name: tables.render(table, results, only_measured=True) for name, table in TABLES.items()}
     shown["beside the other build"] = tables.beside_other(results)
     shown["goals"] = goals.table(results)
     return "\n".join(f"## {name}\n\n{text}" for name, text in shown.items() if text)

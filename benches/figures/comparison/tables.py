@@ -18,8 +18,6 @@ class Table:
 
     header: list[str]
     rows: list[list[str]]
-    # A ratio always has its range.
-    has_ranges: bool = True
 
 
 def terms(cell: str) -> list[tuple[str, str, str]]:
@@ -64,7 +62,7 @@ def markdown(header: list[str], rows: list[list[str]]) -> str:
 def render(table: Table, results: Results, only_measured: bool = False) -> str:
     """Fills in a table. With `only_measured`, it leaves out the rows without any figure, and a table without rows."""
     rows = [
-        [label, *(cell and spread(values(results, cell), table.has_ranges or "/" in cell) for cell in cells)]
+        [label, *(cell and spread(values(results, cell)) for cell in cells)]
         for label, *cells in table.rows
     ]
     if only_measured:
