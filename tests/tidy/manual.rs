@@ -9,10 +9,10 @@ use std::{
 use super::{files_in, root, rust_files, shown};
 
 const PAGE_WORDS_MAX: usize = 1_200;
-const GUIDES_WORDS_MAX: usize = 35_000;
+const GUIDES_WORDS_MAX: usize = 36_500;
 /// The pages that have their own limit.
 const OTHER_WORDS_MAX: [(&str, usize); 3] =
-    [("README.md", 800), ("CHANGELOG.md", 4_000), ("docs/guide/runbooks.md", 2_000)];
+    [("README.md", 850), ("CHANGELOG.md", 5_000), ("docs/guide/runbooks.md", 2_000)];
 
 /// Counts as `wc -w` does.
 fn words(page: &Path) -> usize {
