@@ -79,6 +79,7 @@ impl Cluster<'_> {
             is_drained: self.node.shards().local().any(|handle| handle.is_drained()),
             led: self.led_shards(),
             is_apart: self.is_apart(),
+            process: self.process_number(),
         }
     }
 

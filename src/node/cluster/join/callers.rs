@@ -49,6 +49,7 @@ pub(in crate::cluster) struct Callers {
     has_client_writes: AtomicBool,
     /// Another cluster has claimed the address since the start. This keeps the lock out of the path of requests.
     was_claimed: AtomicBool,
+    process: OnceLock<u64>,
 }
 
 impl Cluster<'_> {
@@ -71,6 +72,11 @@ impl Cluster<'_> {
     pub(in crate::cluster) fn is_apart(self) -> bool {
         self.node.identity().is_none()
             && (self.callers.has_no_member_peer.load(Relaxed) || self.adoption.is_awaited())
+    }
+
+    /// Returns the random number that distinguishes this process from one that runs on a copy of its data directory.
+    pub(in crate::cluster) fn process_number(self) -> u64 {
+        *self.callers.process.get_or_init(|| getrandom::u64().unwrap_or(0))
     }
 
     /// Notes that this process bootstraps a cluster.

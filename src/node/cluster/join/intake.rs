@@ -75,8 +75,13 @@ async fn locate(node: &Node, candidate: &Candidate) -> Result<String, Failure> {
     let known = node.connections().address(recorded.as_ref().map_or(member, |it| &it.member));
     if recorded.is_some() {
         let (cluster_id, address) = (&node.cluster_id(), &member.address);
-        let claim =
-            Claim { cluster_id, node_id: member.node_id, address, incarnation: *incarnation };
+        let claim = Claim {
+            cluster_id,
+            node_id: member.node_id,
+            address,
+            incarnation: *incarnation,
+            process: 0,
+        };
         claim.check(node, &known).await?;
     }
     // Another machine may now have the last known address.

@@ -1,6 +1,7 @@
 //! Keeps a node from taking the place of a member that still runs.
 //!
-//! A copy of a data directory has all the IDs of its original, so only the advertised address tells the two apart.
+//! A copy of a data directory has all the IDs of its original, so only the advertised address, or the random number of the process,
+//! tells the two apart.
 
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
@@ -20,17 +21,27 @@ pub(crate) struct Claim<'a> {
     pub(in crate::cluster) address: &'a str,
     /// The ID of its data directory.
     pub(in crate::cluster) incarnation: u64,
+    /// The number of its process; 0 if it is unknown.
+    pub(in crate::cluster) process: u64,
 }
 
 impl<'a> Claim<'a> {
     pub(in crate::cluster) fn of(from: &'a v1::Introduction) -> Self {
-        let v1::Introduction { cluster_id, node_id, address, incarnation, .. } = from;
-        Self { cluster_id, node_id: *node_id, address, incarnation: *incarnation }
+        let v1::Introduction { cluster_id, node_id, address, incarnation, process, .. } = from;
+        Self {
+            cluster_id,
+            node_id: *node_id,
+            address,
+            incarnation: *incarnation,
+            process: *process,
+        }
     }
 
     /// Returns whether the node that has responded is another process that runs as this member.
     fn is_held_by(self, there: &v1::Introduction) -> bool {
-        let is_copy = there.address != self.address && !bug!(TwinsAccepted);
+        let is_other_process =
+            self.process != 0 && there.process != 0 && there.process != self.process;
+        let is_copy = (there.address != self.address || is_other_process) && !bug!(TwinsAccepted);
         (&*there.cluster_id, there.node_id) == (self.cluster_id, self.node_id)
             && there.replica != 0
             && (is_copy || there.incarnation != self.incarnation)
@@ -48,8 +59,7 @@ impl<'a> Claim<'a> {
         let id = self.node_id;
         Err(if there.incarnation == self.incarnation {
             mismatch(format!(
-                "node {id} runs at {known}, and the data directory at {} is a copy of its directory",
-                self.address
+                "node {id} runs at {known}, and the data directory of this node is a copy of its directory"
             ))
             .with_hint(format!(
                 "to add a node, start it with an empty data directory and another node ID; to move node {id}, stop it first"
@@ -81,7 +91,8 @@ impl<'a> Claim<'a> {
 /// # Errors
 /// [`NodeError::Cluster`].
 pub(crate) async fn check_logged_address(node: &Node, logged: &str) -> Result<(), NodeError> {
-    if logged.is_empty() || logged == node.advertised() {
+    // No other process can listen at this node's own address.
+    if logged.is_empty() || logged.parse() == Ok(node.config().listen) {
         return Ok(());
     }
     Claim::of(&node.cluster().introduction()).check_at_start(node, logged).await
@@ -99,6 +110,7 @@ mod tests {
             address: "b:1".to_owned(),
             incarnation: 7,
             replica: 7,
+            process: 5,
             ..Default::default()
         };
         let is_held = |change: fn(&mut v1::Introduction)| {
@@ -109,6 +121,14 @@ mod tests {
         assert!(is_held(|_| {}), "the original of a copy");
         assert!(is_held(|it| (it.address, it.incarnation) = ("b:1".to_owned(), 8)));
         assert!(!is_held(|it| it.address = "b:1".to_owned()), "this node, by its former name");
+        assert!(
+            is_held(|it| (it.address, it.process) = ("b:1".to_owned(), 6)),
+            "with the same options"
+        );
+        assert!(
+            !is_held(|it| (it.address, it.process) = ("b:1".to_owned(), 0)),
+            "an older release"
+        );
         assert!(!is_held(|it| it.replica = 0));
         assert!(!is_held(|it| it.node_id = 3));
         assert!(!is_held(|it| it.cluster_id = vec![2; 16].into()));
