@@ -48,6 +48,24 @@ fn emptied_primary_can_be_declared_lost_and_is_reported_if_it_restarts_as_anothe
 }
 
 #[test]
+fn client_passes_over_a_second_cluster_that_refuses_clients() {
+    let mut cluster = node_with_standby();
+    cluster.signal(1, "-STOP");
+    cluster.kill(&[0]);
+    fs::remove_dir_all(cluster.data(0)).unwrap();
+    cluster.start_alone(0, &[]);
+    cluster.signal(1, "-CONT");
+    wait_until("the node refuses clients", || cluster.has_logged(0, "and refuses clients"));
+    take_over(&cluster);
+    let servers = format!("{},{}", cluster.addresses[0], cluster.addresses[1]);
+    let mut put = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), &cluster.home());
+    let output =
+        put.args(["put", "k", "real", "--timeout", "100s", "-s", &servers]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(cluster.must(1, "get k"), "real");
+}
+
+#[test]
 fn copy_of_a_standby_exits_even_without_a_leader() {
     let mut cluster = Cluster::new(3);
     cluster.start_alone(0, &[]);

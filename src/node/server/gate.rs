@@ -84,9 +84,11 @@ async fn call(
     let Some(body) = admitted else { return fence::refusal() };
     // A health check needs no credentials, and so learns nothing about the cluster.
     let own = cluster_header(&node.cluster_id()).filter(|_| !head.uri.path().starts_with(HEALTH));
+    // A client keeps to the first cluster that it learns of, so a second cluster that refuses clients must not name itself.
+    let claim = node.cluster().check_unclaimed().err();
     let mut answer = match own.as_ref().zip(head.headers.get(CLUSTER_HEADER)) {
         Some((own, named)) if !own.as_bytes().eq_ignore_ascii_case(named.as_bytes()) => {
-            to_status(&other_cluster(node)).into_http()
+            to_status(&claim.clone().unwrap_or_else(|| other_cluster(node))).into_http()
         }
         _ => {
             let body = divert_batches(&mut head, body);
@@ -95,7 +97,7 @@ async fn call(
             let_out(node, &connection, answer)
         }
     };
-    if let Some(own) = own {
+    if let Some(own) = own.filter(|_| claim.is_none()) {
         answer.headers_mut().insert(CLUSTER_HEADER, own);
     }
     answer
