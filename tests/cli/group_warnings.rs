@@ -33,6 +33,8 @@ fn reset_to_the_oldest_record_warns_only_while_a_retention_removes_records() {
     }
     assert!(reset("--by-duration 7d --strict").text().contains("older records were removed"));
     assert!(!reset("--to-latest").stderr.contains("warning"));
+    node.done("collection alter t --retention 1GiB --retention 30d --yes");
+    assert!(!reset("--to-earliest").stderr.contains("warning"), "the hint was followed");
 }
 
 #[test]

@@ -107,11 +107,41 @@ pub async fn plan_reset(
         planner.add_scopes(scopes, &destination, timestamp_ms).await?;
     }
     let mut offsets: Vec<_> = planner.offsets.into_values().collect();
+    Box::pin(note_expiring(node, &mut offsets)).await?;
     if is_shift {
         Box::pin(note_vacant(node, &mut offsets)).await?;
     }
     Box::pin(count_vacant(node, &mut offsets, figures::COUNTED_BYTES_MAX / 2)).await?;
     Ok(v1::PlanOffsetResetReply { state, created_ms, offsets, timestamp_ms, kafka_members })
+}
+
+/// Keeps `is_expiring` only for partitions that have reached half of their retention. In the others, a truncation has removed the
+/// first records, or the retention has been raised since.
+async fn note_expiring(node: &Node, offsets: &mut [v1::PlannedOffset]) -> Result<(), Failure> {
+    let (mut requests, mut candidates) = (Vec::new(), Vec::new());
+    for planned in offsets.iter_mut().filter(|it| it.is_expiring) {
+        let route = node.route(&planned.collection)?;
+        let place = route.place(planned.partition)?;
+        let (partition, offset) = (place.partition, Some(planned.log_start));
+        requests.push((
+            place.shard,
+            v1::figures_request::Item { partition, offset, ..Default::default() },
+        ));
+        candidates.push((planned, partition, route.collection.settings.retention));
+    }
+    let (found, now_ms) = (figures::look_up(node, requests, &mut 0).await, node.log_wall_ms());
+    for (planned, partition, retention) in candidates {
+        planned.is_expiring = found.get(&partition).is_none_or(|oldest| {
+            let appended_ms = oldest.appended_ms.or(oldest.timestamp_ms).unwrap_or(0);
+            let age_ms = u64::try_from(now_ms.saturating_sub(appended_ms)).unwrap_or(0);
+            retention.bytes.is_some_and(|limit| oldest.size_bytes >= limit / 2)
+                || retention.ms.is_some_and(|limit| age_ms >= limit / 2)
+        });
+        if planned.is_expiring {
+            add_note(&mut planned.note, "the retention removes this offset next");
+        }
+    }
+    Ok(())
 }
 
 /// Notes where a shift passes offsets without a record, because it then skips or repeats fewer records than it was asked to.
@@ -289,14 +319,10 @@ impl Planner<'_> {
         if let Some(remark) = remark {
             add_note(&mut planned.note, remark);
         }
-
         let is_expiring = !route.collection.settings.retention.is_none()
             && planned.new == Some(bounds.log_start)
             && bounds.log_start < bounds.high_watermark
             && has_lost_records(route, partition, bounds);
-        if is_expiring {
-            add_note(&mut planned.note, "the retention removes this offset next");
-        }
         let readable = figures::of(node, place);
         if readable.held > 0 && planned.new >= Some(readable.log_end) {
             planned.note_transaction(
