@@ -23,6 +23,7 @@ pub const PLAN: Listing = Listing {
         Column::new("LOG-START", "log_start", Kind::Number),
         Column::new("LOG-END", "log_end", Kind::Number),
         Column::new("NOTE", "note", Kind::Text),
+        Column::new("GROUP", "group", Kind::Text),
     ],
     empty: "(no partitions)",
 };
@@ -82,7 +83,7 @@ impl From<&PlannedOffset> for Item {
 }
 
 impl Item {
-    pub fn row(self) -> Vec<Cell> {
+    pub fn row(self, group: &str) -> Vec<Cell> {
         let number = |number: Option<u64>| number.map_or(Cell::Absent, Cell::Number);
         vec![
             Cell::Text(self.collection),
@@ -95,6 +96,7 @@ impl Item {
             Cell::Number(self.log_start),
             Cell::Number(self.log_end),
             self.note.map_or(Cell::Absent, Cell::Text),
+            Cell::from(group),
         ]
     }
 }

@@ -104,3 +104,17 @@ fn delete_offsets_is_refused_only_for_a_collection_in_use_and_then_deletes_nothi
     member.kill().unwrap();
     member.wait().unwrap();
 }
+
+#[test]
+#[ignore = "slow"]
+fn json_plan_is_refused_for_another_group() {
+    let node = Node::start();
+    for format in ["json", "ndjson"] {
+        let line = "reset-offset g --topic default --to-earliest --allow-new --dry-run";
+        node.write("plan", node.done(&format!("{line} -o {format}")));
+        let code = |group| {
+            node.run(&format!("reset-offset {group} --from-file plan --allow-new --dry-run")).code
+        };
+        assert_eq!(["g", "h"].map(code), [0, 2], "{format}");
+    }
+}
