@@ -6,6 +6,7 @@ use std::{
 };
 
 use prkdb_proto::v1::{self, figures_request};
+use prkdb_types::command::PartitionPlace;
 
 use super::{
     CommitKey, Group, Member, Roster, check_coordinates,
@@ -242,7 +243,14 @@ async fn describe_without_offset(
 ) {
     let has_begun = partitions.iter().any(|described| described.committed.is_some());
     let places = route.collection.partitions.iter();
-    let unplaced: Vec<_> = places.zip(partitions).filter(|(_, it)| it.lag.is_none()).collect();
+    let unset_ms = |place: &PartitionPlace| {
+        let key = CommitKey { collection: route.collection.id, partition: place.number };
+        group.commits.get(&key).and_then(|it| it.note.is_unset.then_some(it.committed_ms))
+    };
+    let unplaced: Vec<_> = places
+        .zip(partitions)
+        .filter(|(place, it)| it.lag.is_none() || unset_ms(place).is_some())
+        .collect();
     let requests = unplaced.iter().map(|(place, described)| {
         let item = figures_request::Item {
             partition: place.partition,
@@ -255,7 +263,8 @@ async fn describe_without_offset(
     let found = figures::look_up(node, requests.collect(), &mut 0).await;
     for (place, described) in unplaced {
         let Some(item) = found.get(&place.partition) else { continue };
-        described.missing_offset = is_missing(group.created_ms, item.newest_ms);
+        described.missing_offset =
+            is_missing(unset_ms(place).unwrap_or(group.created_ms), item.newest_ms);
         described.is_empty = item.log_start.saturating_add(item.vacant) >= item.log_end + item.held;
     }
 }

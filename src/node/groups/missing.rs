@@ -12,20 +12,21 @@ use prost::Message as _;
 
 use super::{
     COLLECTION, CommitKey,
-    rows::{self, GroupRow},
+    rows::{self, CommitRow, GroupRow},
 };
 use crate::{Node, forward::figures};
 
 /// Returns whether a partition without an offset has received records that its group should have read. Older records do
 /// not count, because a consumer that starts at the end skips them on purpose.
-pub(super) fn is_missing(group_created_ms: i64, newest_ms: Option<i64>) -> bool {
-    newest_ms.is_some_and(|newest_ms| newest_ms >= group_created_ms)
+pub(super) fn is_missing(since_ms: i64, newest_ms: Option<i64>) -> bool {
+    newest_ms.is_some_and(|newest_ms| newest_ms >= since_ms)
 }
 
 /// A partition without an offset, in a collection in which its group has offsets.
 struct Candidate {
     group: String,
-    created_ms: i64,
+    /// When the group was created, or when it committed "no offset" there.
+    since_ms: i64,
     place: PartitionPlace,
 }
 
@@ -33,13 +34,13 @@ struct Candidate {
 pub(super) fn count_by_group(node: &Node) -> BTreeMap<String, u64> {
     let mut newest = BTreeMap::new();
     let mut counts = BTreeMap::new();
-    for Candidate { group, created_ms, place } in candidates(node) {
+    for Candidate { group, since_ms, place } in candidates(node) {
         let newest_ms =
             newest.entry(place.partition).or_insert_with(|| match node.shards().get(place.shard) {
                 Some(handle) => figures::newest_ms(&handle.shard, place.partition),
                 None => lock(&node.remote_times.newest).get(&place.partition).copied(),
             });
-        if is_missing(created_ms, *newest_ms) {
+        if is_missing(since_ms, *newest_ms) {
             *counts.entry(group).or_default() += 1;
         }
     }
@@ -80,15 +81,22 @@ fn candidates(node: &Node) -> Vec<Candidate> {
             for collection in collections.filter(|collection| !collection.is_dropped) {
                 // The group reads an added partition from its first offset, so it has a lag there.
                 let first_added = row.partitions_at_start.get(&collection.id).unwrap_or(&u32::MAX);
-                let places = collection.partitions.iter().filter(|place| {
+                for &place in &collection.partitions {
                     let key = CommitKey { collection: collection.id, partition: place.number };
-                    place.number < *first_added && !keys.contains(&key)
-                });
-                candidates.extend(places.map(|place| Candidate {
-                    group: group.clone(),
-                    created_ms: row.created_ms,
-                    place: *place,
-                }));
+                    let since_ms = match (place.number >= *first_added, keys.contains(&key)) {
+                        (false, false) => Some(row.created_ms),
+                        (true, true) => snapshot
+                            .leaf(route.collection.id, &rows::commit_key(&group, key))
+                            .and_then(|leaf| CommitRow::decode(values.read(leaf).ok()?.value).ok())
+                            .and_then(|commit| commit.is_unset.then_some(commit.committed_ms)),
+                        _ => None,
+                    };
+                    candidates.extend(since_ms.map(|since_ms| Candidate {
+                        group: group.clone(),
+                        since_ms,
+                        place,
+                    }));
+                }
             }
         }
     }
