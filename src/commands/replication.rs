@@ -261,21 +261,25 @@ async fn standbys(client: &Client) -> Result<Vec<(ClusterMember, Option<u64>)>> 
         .collect())
 }
 
+fn state(member: &ClusterMember) -> &'static str {
+    match member.silent_ms {
+        // After a recovery, a standby can lead until a voter has caught up.
+        _ if member.is_leader => "leading",
+        _ if member.lacks_room && !member.disk_is_full && !member.is_unavailable => "no_room",
+        _ if member.is_getting_snapshot => "snapshot",
+        None => "connecting",
+        Some(silent_ms) if silent_ms > SILENCE_MAX_MS => "unreachable",
+        Some(_) if member.disk_is_full => "disk_full",
+        Some(_) => "streaming",
+    }
+}
+
 async fn list(session: &mut Session) -> Result {
     session.output.begin(STANDBYS)?;
     let client = session.client().await?;
     let standbys = standbys(&client).await?;
     let rows = standbys.into_iter().map(|(member, lag)| {
-        let state = match member.silent_ms {
-            // After a recovery, a standby can lead until a voter has caught up.
-            _ if member.is_leader => "leading",
-            _ if member.lacks_room && !member.disk_is_full && !member.is_unavailable => "no_room",
-            _ if member.is_getting_snapshot => "snapshot",
-            None => "connecting",
-            Some(silent_ms) if silent_ms > SILENCE_MAX_MS => "unreachable",
-            Some(_) if member.disk_is_full => "disk_full",
-            Some(_) => "streaming",
-        };
+        let state = state(&member);
         vec![
             Cell::Number(member.node),
             Cell::Text(member.address),
@@ -285,4 +289,20 @@ async fn list(session: &mut Session) -> Result {
         ]
     });
     session.output.list(STANDBYS, rows.collect(), &session.stderr)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn standby_without_space_for_a_copy_is_not_streaming() {
+        let sound = ClusterMember { silent_ms: Some(0), ..ClusterMember::default() };
+        let small = ClusterMember { lacks_room: true, ..sound.clone() };
+        let offered = ClusterMember { is_getting_snapshot: true, ..small.clone() };
+        let silent_ms = Some(SILENCE_MAX_MS + 1);
+        let stopped = ClusterMember { is_unavailable: true, silent_ms, ..small.clone() };
+        let states = [&sound, &small, &offered, &stopped].map(state);
+        assert_eq!(states, ["streaming", "no_room", "no_room", "unreachable"]);
+    }
 }

@@ -152,3 +152,31 @@ fn drain_warns_that_two_voters_stop_without_the_node() {
     let cluster = Cluster::start(2);
     assert!(cluster.says(0, 0, "drain 2").contains("only two voters"));
 }
+
+#[test]
+fn truncation_warns_of_lost_commits_and_the_intact_node_suggests_a_recovery() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, "put k old");
+    cluster.insist(0, "reset-offset g --topic default --to-earliest --allow-new");
+    let committed = cluster.must(0, "shard list --no-headers --columns committed");
+    let kept = committed.lines().nth(1).unwrap();
+    cluster.insist(0, "reset-offset g --topic default --to-latest");
+    cluster.insist(0, "put k new");
+    for node in 0..3 {
+        wait_until("the node has the write", || {
+            run(&cluster, node, "get k --consistency stale").1.trim() == "new"
+        });
+    }
+    cluster.kill(&[0, 1, 2]);
+    for node in [1, 2] {
+        let dir = cluster.data(node).display().to_string();
+        let line =
+            format!("wal truncate --data-dir {dir} --shard 1 --after {kept} --in-place --yes");
+        let said = done(&cluster, node, &line);
+        assert!(said.contains("groups may lose commits") && !said.contains("__consumer"), "{said}");
+    }
+    (0..3).for_each(|node| cluster.spawn(node, &[]));
+    wait_until("status suggests a recovery", || {
+        run(&cluster, 0, "status --timeout 5s").1.contains("prkdb recover")
+    });
+}

@@ -32,5 +32,5 @@ def test_every_client_gets_each_record_once(node, request):
     for number, partition in enumerate([0, 0, 0, 1, 0]):
         written += write(node, partition, [f"new-{number}"])
         for name, values in readers.items():
-            until(f"{name} has {written[-1]}", lambda values=values: len(values) >= len(written))
+            until(f"{name} has {written[-1]}", lambda values=values, written=written: len(values) >= len(written))
             assert sorted(values) == sorted(written), name

@@ -142,7 +142,7 @@ def test_kafkajs_continues_at_the_end_of_an_added_partition_after_its_records_we
     node.prkdb("produce t --partition 1", input="removed\nskipped\n")
     node.prkdb("collection truncate t --partition 1 --before 1 --yes")
     values = follow(request, ["node", CLIENTS / "reader.js", node.bootstrap, "t", "g"])
-    until("it reads both partitions", lambda: node.prkdb("produce t --partition 1", input="new\n") and {"first", "new"} <= {*values})
+    until("it reads both", lambda: node.prkdb("produce t --partition 1", input="new\n") and {"first", "new"} <= {*values})
     assert "skipped" not in values
     assert skips(node) == 1
 

@@ -93,7 +93,7 @@ async fn work(run: &Run) {
     let groups = ["members", "readers"].map(|name| Group { name, steps: RefCell::default() });
     for group in &groups {
         let plan = plan(&client, group.name, 0).await.unwrap();
-        client.reset_consumer_offset(plan).await.unwrap();
+        client.latest().reset_consumer_offset(plan).await.unwrap();
     }
     let [members, readers] = &groups;
     let mixed = chance::one_of(&[members, readers]);
@@ -126,6 +126,7 @@ async fn work(run: &Run) {
     }
     Box::pin(reports::check_kafka_member(run)).await;
     Box::pin(reports::check_out_of_range(run, &client)).await;
+    Box::pin(reports::check_moving_log_start(&client)).await;
 }
 
 async fn create(client: &Client, name: &str, partitions: u32) {
@@ -158,7 +159,7 @@ async fn plan(
         allow_new: true,
         strict: true,
     };
-    let offsets = client.plan_offset_reset(request).await?.offsets;
+    let offsets = client.latest().plan_offset_reset(request).await?.offsets;
     Ok(wire::ResetConsumerOffsetRequest { group: group.to_owned(), offsets, ..Default::default() })
 }
 

@@ -61,10 +61,7 @@ def markdown(header: list[str], rows: list[list[str]]) -> str:
 
 def render(table: Table, results: Results, only_measured: bool = False) -> str:
     """Fills in a table. With `only_measured`, it leaves out the rows without any figure, and a table without rows."""
-    rows = [
-        [label, *(cell and spread(values(results, cell)) for cell in cells)]
-        for label, *cells in table.rows
-    ]
+    rows = [[label, *(cell and spread(values(results, cell)) for cell in cells)] for label, *cells in table.rows]
     if only_measured:
         rows = [row for row in rows if set(row[1:]) - {"", NOT_MEASURED}]
     return markdown(table.header, rows) if rows else ""

@@ -216,7 +216,7 @@ async fn commit_in_transaction(
 pub(super) async fn assert_can_continue(client: &Client, group: &Group) {
     let mut request = plan(client, group.name, RECORDS - 1).await.unwrap();
     request.force = true;
-    client.reset_consumer_offset(request).await.unwrap();
+    client.latest().reset_consumer_offset(request).await.unwrap();
     let mut member = groups::join(client, group.name, COLLECTION).await;
     for _ in 0..PARTITIONS {
         let offset = member.next().await.unwrap().unwrap().offset;

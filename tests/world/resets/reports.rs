@@ -9,6 +9,10 @@ use kafka_protocol::messages::{
 };
 use prkdb_client::{
     Client, CollectionChanges, Consumer, ConsumerOptions, ErrorCode, StartAt,
+    latest::wire::{
+        self,
+        plan_offset_reset_request::{Destination, Scope},
+    },
     wire::{TruncateCollectionRequest, truncate_collection_request::Before},
 };
 
@@ -40,7 +44,7 @@ pub(super) async fn check_kafka_member(run: &Run) {
     let client = run.hosts.client(CALL_TIMEOUT).await;
     Kafka::new(run, RESPONSE_TIME_MAX).ask((None, 3), &request, |it| it.error_code).await.unwrap();
     let mut request = plan(&client, "kafka", 0).await.unwrap();
-    let refusal = client.reset_consumer_offset(request.clone()).await.unwrap_err();
+    let refusal = client.latest().reset_consumer_offset(request.clone()).await.unwrap_err();
     assert_eq!(refusal.code(), ErrorCode::GroupActive);
     request.force = true;
     let reply = client.latest().reset_consumer_offset(request).await;
@@ -75,7 +79,7 @@ pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
         let starts = [StartAt::Offset(committed), StartAt::Earliest, StartAt::Offset(0)];
         count = 0;
         for (partition, start) in (0..).zip(starts) {
-            let is_refused = is_refused(client, partition, start).await;
+            let is_refused = is_refused_in(client, TRIMMED, partition, start).await;
             let reported = &described[0].partitions[partition as usize];
             assert_eq!(reported.out_of_range, is_refused, "{reported:?}");
             count += u32::from(is_refused);
@@ -98,6 +102,39 @@ pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
     .await;
 }
 
+/// The log start advances after a plan or a lookup, as it does under a retention. Only a position at the log start follows it.
+pub(super) async fn check_moving_log_start(client: &Client) {
+    const NAME: &str = "moving";
+    create(client, NAME, 1).await;
+    append(client, NAME, 0..1, 10).await;
+    let mut resets = Vec::new();
+    for offset in [0, 1] {
+        let request = wire::PlanOffsetResetRequest {
+            group: NAME.to_owned(),
+            scopes: vec![Scope { collection: NAME.to_owned(), partitions: Vec::new() }],
+            destination: Some(Destination::Offset(offset)),
+            allow_new: true,
+            strict: true,
+        };
+        let offsets = client.latest().plan_offset_reset(request).await.unwrap().offsets;
+        resets.push(wire::ResetConsumerOffsetRequest {
+            group: NAME.to_owned(),
+            offsets,
+            ..Default::default()
+        });
+    }
+    let starts = client.latest().group_starts(NAME, NAME, StartAt::Earliest, false).await.unwrap();
+    let before = Some(Before::Offset(5));
+    let request = TruncateCollectionRequest { name: NAME.to_owned(), partition: None, before };
+    client.truncate_collection(request).await.unwrap();
+
+    assert!(!is_refused_in(client, NAME, 0, starts[&0]).await, "a new group cannot start");
+    let refusal = client.latest().reset_consumer_offset(resets.pop().unwrap()).await.unwrap_err();
+    assert_eq!(refusal.code(), ErrorCode::OffsetsMoved);
+    let reply = client.latest().reset_consumer_offset(resets.pop().unwrap()).await.unwrap();
+    assert_eq!(reply.offsets[0].new, Some(5));
+}
+
 /// Commits an offset in partition 0. A Kafka client can commit an offset beyond the end.
 async fn commit(kafka: &mut Kafka<'_>, offset: u64) {
     let offset =
@@ -109,9 +146,9 @@ async fn commit(kafka: &mut Kafka<'_>, offset: u64) {
     kafka.ask((None, 6), &request, |it| it.topics[0].partitions[0].error_code).await.unwrap();
 }
 
-async fn is_refused(client: &Client, partition: u32, start: StartAt) -> bool {
+async fn is_refused_in(client: &Client, name: &str, partition: u32, start: StartAt) -> bool {
     let options =
         ConsumerOptions { partitions: BTreeMap::from([(partition, start)]), ..Default::default() };
-    let fetch = async { Consumer::open(client, TRIMMED, options).await?.next_batch().await };
+    let fetch = async { Consumer::open(client, name, options).await?.next_batch().await };
     fetch.await.inspect_err(|error| assert_eq!(error.code(), ErrorCode::OffsetOutOfRange)).is_err()
 }
