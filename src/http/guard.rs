@@ -30,7 +30,8 @@ impl Settings {
         self.is_on.unwrap_or(!is_wider || node.security().needs_credentials())
     }
 
-    pub(super) fn check(&self, node: &Node, headers: &HeaderMap) -> Result<()> {
+    /// Refuses a request at the wrong address, or from another site. Any site may load a file, which has no data.
+    pub(super) fn check(&self, node: &Node, headers: &HeaderMap, is_file: bool) -> Result<()> {
         let refuse = |message: &str, hint: &str| {
             Err(Failure::of(ErrorCode::PermissionDenied, message).hint(hint).into())
         };
@@ -45,10 +46,10 @@ impl Settings {
         let is_same = |origin: &str| {
             origin.split_once("://").is_some_and(|(_, at)| at.eq_ignore_ascii_case(host))
         };
-        if !text(ORIGIN).is_none_or(is_same) {
+        if !is_file && !text(ORIGIN).is_none_or(is_same) {
             return refuse(
                 "the request comes from a page of another site",
-                "a proxy must pass the Host header on unchanged",
+                "a proxy must pass the Host header on unchanged, with its port",
             );
         }
         // Another site's name can be made to point to this machine. Its pages still have no credentials.

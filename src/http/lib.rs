@@ -151,7 +151,7 @@ impl Api {
         found: Found,
         request: Request<Incoming>,
     ) -> Result {
-        self.settings.check(&self.node, request.headers())?;
+        self.settings.check(&self.node, request.headers(), matches!(found, Found::File(_)))?;
         match found {
             Found::Route(route, parts) => self.call(origin, route, &parts, request).await,
             Found::File(file) => Ok(file.response()),
