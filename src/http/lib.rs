@@ -190,10 +190,13 @@ impl Api {
         client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
         let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
         if let Some(metered) = &metered {
-            metered.take_turn(limits, &ticket, &self.stop).await?;
+            metered.take_turn(origin, limits, &ticket, &self.stop).await?;
         }
-        let (body, memory) =
-            limits.wait(&ticket, limits.read(&ticket, &head.headers, body)).await??;
+        let read = limits.wait(&ticket, limits.read(&ticket, &head.headers, body)).await.flatten();
+        if let (Some(metered), Err(_)) = (&metered, &read) {
+            metered.refund(0);
+        }
+        let (body, memory) = read?;
         Ok(Admitted { caller, ticket, metered, body, _permits: (place, memory) })
     }
 
@@ -234,11 +237,10 @@ impl Api {
             warnings: Warnings::default(),
         };
         if route.method != "GET" && origin.is_abandoned() {
-            let message =
-                "the client closed the connection before the request began; nothing was changed";
-            return Err(reply::invalid(message)
-                .hint("keep the connection open until the response arrives")
-                .into());
+            if let Some(metered) = &metered {
+                metered.refund(call.body.len());
+            }
+            return Err(reply::abandoned());
         }
         let response = if route.path.contains("{collection}") {
             self.call_on_collection(route, call).await?

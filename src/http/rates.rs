@@ -11,13 +11,19 @@ use prkdb_documents::failure::Failure;
 use prkdb_node::{
     HttpResponse, Node,
     quotas::{Client, Direction, REQUEST_BYTES_MIN},
+    security::Origin,
 };
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Result, events::with_comments, limits::Limits, pool::Ticket, reply::TRY_AGAIN, routes::Route,
+    Result,
+    events::with_comments,
+    limits::Limits,
+    pool::Ticket,
+    reply::{self, TRY_AGAIN},
+    routes::Route,
 };
 
 /// How long a request waits for its user's rate: half of the time of a call.
@@ -60,6 +66,7 @@ impl Metered {
     /// Waits until the caller has no debt, and charges what the request announces.
     pub(super) async fn take_turn(
         &self,
+        origin: &Origin,
         limits: &Limits,
         ticket: &Arc<Ticket>,
         stop: &CancellationToken,
@@ -73,6 +80,7 @@ impl Metered {
         let _place = limits.take(&limits.waiting_calls, ticket)?;
         tokio::select! {
             waited = limits.wait(ticket, turn) => Ok(waited??),
+            () = origin.abandoned() => Err(reply::abandoned()),
             () = self.out_of_time(stop) => {
                 let message = "the node is stopping, and the request was still waiting for its user's rate";
                 Err(Failure::of(ErrorCode::Stopping, message).hint(TRY_AGAIN).into())
@@ -93,6 +101,13 @@ impl Metered {
     pub(super) fn charge_body(&self, bytes: usize) {
         if self.direction == Direction::Write {
             self.client.charge(Direction::Write, bytes.saturating_sub(self.announced));
+        }
+    }
+
+    /// Returns the charge of a write that is discarded. `body_bytes` is what [`Metered::charge_body`] was given, or 0.
+    pub(super) fn refund(&self, body_bytes: usize) {
+        if self.direction == Direction::Write {
+            self.client.refund(Direction::Write, body_bytes.max(self.announced));
         }
     }
 

@@ -112,6 +112,13 @@ pub(super) fn streamed(kind: &'static str, body: HttpBody) -> HttpResponse {
     response
 }
 
+/// Returns the refusal of a request whose client has given up.
+pub(super) fn abandoned() -> Error {
+    invalid("the client closed the connection before the request began; nothing was changed")
+        .hint("keep the connection open until the response arrives")
+        .into()
+}
+
 pub(super) fn with_header(
     mut response: HttpResponse,
     name: HeaderName,

@@ -14,7 +14,11 @@ use kafka_protocol::{
     },
     protocol::{Decodable, StrBytes},
 };
-use prkdb_node::{metrics::Method, security::Principal};
+use prkdb_node::{
+    metrics::Method,
+    quotas::{Direction, REQUEST_BYTES_MIN},
+    security::Principal,
+};
 use tokio::sync::OnceCell;
 
 use super::{
@@ -131,6 +135,8 @@ pub(super) struct Request {
     version: i16,
     correlation_id: i32,
     client_id: StrBytes,
+    /// Its size in bytes.
+    size: usize,
     /// `None`: `ApiVersions` in a version that is not supported.
     message: Option<Message>,
 }
@@ -141,12 +147,13 @@ pub(super) type Pending = BoxFuture<'static, Result<Option<Frame>, Closed>>;
 impl Request {
     /// Reads a request without its length. Like Kafka, it ignores bytes after the end.
     pub(super) fn read(bytes: &mut Bytes) -> Result<Self, Closed> {
+        let size = bytes.len();
         let (key, version, correlation_id) =
             (bytes.try_get_i16()?, bytes.try_get_i16()?, bytes.try_get_i32()?);
         let api = APIS.iter().find(|api| api.key as i16 == key);
         let api = api.ok_or_else(|| Closed::new(format!("API key {key} is not supported")))?;
         let mut request =
-            Self { api, version, correlation_id, client_id: StrBytes::new(), message: None };
+            Self { api, version, correlation_id, client_id: StrBytes::new(), size, message: None };
         let read = match api.key {
             _ if api.versions.contains(&version) => request.read_rest(bytes),
             ApiKey::ApiVersions => Ok(()),
@@ -172,7 +179,7 @@ impl Request {
 
     /// Begins a request. Batches and commits are submitted now, so that those of several requests share a sync.
     pub(super) async fn begin(self, session: &Arc<Session>) -> Result<Pending, Closed> {
-        let Self { api, version, correlation_id, client_id, message } = self;
+        let Self { api, version, correlation_id, client_id, size, message } = self;
         let mut frame = Frame::new(correlation_id, api.key.response_header_version(version) >= 1);
         let Some(message) = message else {
             versions().with_error_code(Code::UnsupportedVersion.code()).write(0, &mut frame)?;
@@ -211,7 +218,7 @@ impl Request {
             return Ok(Box::pin(ready(Ok(Some(frame)))));
         }
         if is_late(api, &message, session) {
-            return Ok(Box::pin(ready(Ok(None))));
+            return Ok(discard(&call, api.key, size));
         }
         if let Message::OffsetCommit(request) = message {
             let submitted = commits::submit(&call, *request).await;
@@ -243,6 +250,14 @@ impl Request {
             response.write(version, &mut frame).map(|()| Some(frame))
         }))
     }
+}
+
+/// Discards a late request. The connection has charged a `Produce` request before it has read it, so that charge is returned.
+fn discard(call: &Call, key: ApiKey, size: usize) -> Pending {
+    if let (ApiKey::Produce, Some(client)) = (key, call.context.client()) {
+        client.refund(Direction::Write, size.max(REQUEST_BYTES_MIN));
+    }
+    Box::pin(ready(Ok(None)))
 }
 
 fn is_login(key: ApiKey) -> bool {

@@ -2,12 +2,17 @@
 //!
 //! No test measures a rate: a user with one byte per second is in debt for a day after one large request.
 
-use std::fs;
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::{Shutdown, TcpStream},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use prkdb_client::{Client, ClientOptions, Credentials, ErrorCode, Outcome, Put, Transport};
 use prkdb_proto::v1::{self, kv_client::KvClient};
-use prkdb_testkit::{TIME_LIMIT, wait_until};
+use prkdb_testkit::{TIME_LIMIT, free_addresses, wait_until};
 use serde_json::Value;
 use tonic::{
     Code, Request,
@@ -221,4 +226,47 @@ async fn bytes_are_charged_once_and_a_space_adds_up_the_shards_of_all_nodes() {
     wait_until("the space has room again", is_taken);
     cluster.kill(&[1]);
     assert!(cluster.says(0, 8, "client list").contains("clients of node 2"));
+}
+
+// A discarded upload used to wait for its turn and to be charged, so clients that retried used up the whole rate.
+#[test]
+fn upload_stops_waiting_when_its_client_has_gone_and_an_incomplete_upload_is_not_charged() {
+    let (mut cluster, at) = (secured(1), free_addresses(1)[0]);
+    cluster.kill(&[0]);
+    cluster.http = Some(at.to_string());
+    cluster.start_again(&[0]);
+    cluster.must(0, "collection create ads.keys");
+    cluster.must(0, "quota set --user ads --write-rate 4000");
+    let token = fs::read_to_string(cluster.home().join("ads")).unwrap();
+    let upload = |announced: usize, sent: usize| {
+        let mut socket = TcpStream::connect(at).unwrap();
+        let head = format!(
+            "Host: localhost\r\nAuthorization: Bearer {}\r\nContent-Length: {announced}",
+            token.trim()
+        );
+        write!(
+            socket,
+            "PUT /v1/collections/ads.keys/keys/k HTTP/1.1\r\n{head}\r\n\r\n{}",
+            "x".repeat(sent)
+        )
+        .unwrap();
+        socket
+    };
+    let status = |socket: TcpStream| {
+        let mut line = String::new();
+        let _may_be_reset = socket.take(12).read_to_string(&mut line);
+        line.split_once(' ').unwrap_or_default().1.to_owned()
+    };
+    // Its charge would be a debt of minutes, for which the next upload would be refused.
+    let incomplete = upload(10 * LARGE, 1);
+    incomplete.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(status(incomplete), "400");
+    assert_eq!(status(upload(LARGE, LARGE)), "200");
+
+    let (before, waiting) = (charged(&cluster, 0, "write"), upload(60_000, 60_000));
+    let began = Instant::now();
+    wait_until("the client has waited for a response", || began.elapsed() > Duration::from_secs(1));
+    waiting.shutdown(Shutdown::Write).unwrap();
+    assert_ne!(status(waiting), "200");
+    assert_eq!(charged(&cluster, 0, "write"), before);
 }

@@ -104,6 +104,12 @@ impl Bucket {
         }
     }
 
+    /// Returns bytes that were taken. The next refill limits the bucket to one second again.
+    pub(super) fn give_back(&self, bytes: u64) {
+        let mut level = lock(&self.level);
+        level.credit = level.credit.saturating_add(i128::from(bytes) * NANOS_PER_SECOND);
+    }
+
     pub(super) fn debt(&self) -> Duration {
         self.rate().map_or(Duration::ZERO, |rate| lock(&self.level).debt(rate, Instant::now()))
     }
@@ -217,6 +223,14 @@ mod tests {
         assert!(bucket.try_take(1 << 20));
         assert!(!bucket.try_take(1));
         bucket
+    }
+
+    #[test]
+    fn returned_bytes_pay_the_debt_but_do_not_overfill_the_bucket() {
+        let bucket = in_debt_for_days();
+        bucket.give_back(1 << 30);
+        assert!(bucket.try_take(1 << 20));
+        assert!(!bucket.try_take(1));
     }
 
     #[tokio::test]

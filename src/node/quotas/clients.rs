@@ -202,6 +202,13 @@ impl Client {
         }
     }
 
+    /// Returns the charge of a request that is discarded. Its bytes stay in the counters of traffic.
+    pub fn refund(&self, direction: Direction, bytes: usize) {
+        if let Some(bucket) = self.bucket(direction) {
+            bucket.give_back(bytes as u64);
+        }
+    }
+
     /// Charges the answer to a read that has paid [`REQUEST_BYTES_MIN`] already.
     pub fn charge_answer(&self, bytes: usize) {
         if bytes > REQUEST_BYTES_MIN {

@@ -194,6 +194,13 @@ impl Origin {
         self.socket.get().is_some_and(|socket| socket.has_given_up(self.is_encrypted))
     }
 
+    /// Completes when [`Origin::is_abandoned`] becomes true, for a request that waits.
+    pub async fn abandoned(&self) {
+        while !self.socket.get().is_some_and(|it| it.has_given_up_by_now(self.is_encrypted)) {
+            tokio::time::sleep(super::socket::CHECK_EVERY).await;
+        }
+    }
+
     /// Returns whether the client has accepted data within a time. Writes do not show that for a slow client, because a
     /// full socket becomes writable only after a third of its buffer has been sent.
     pub fn has_read_within(&self, time: std::time::Duration) -> bool {

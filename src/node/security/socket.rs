@@ -21,6 +21,8 @@ use super::lock;
 const WAIT_MS_MIN: u32 = 500;
 /// The wait is unknown after a reset, and with TLS, whose close is data. A request must then have been delayed for this long.
 const DELAY_MS_MIN: u32 = 2000;
+/// A waiting request checks at this interval whether its client has given up.
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The state of a socket whose peer has closed it without a reset.
 const TCP_CLOSE_WAIT: u8 = 8;
 
@@ -55,11 +57,21 @@ impl Observer {
     pub(super) fn has_given_up(&self, is_encrypted: bool) -> bool {
         let Some(tcp) = self.tcp.upgrade() else { return true };
         let tcp = lock(&tcp);
-        // This reports a close even if unread bytes precede it, and does not need a system call.
-        let readiness = tcp.ready(Interest::READABLE).now_or_never();
-        matches!(readiness, Some(Ok(ready)) if ready.is_read_closed())
-            && *self.has_waited.get_or_init(|| has_waited(&tcp, is_encrypted))
+        is_closed(&tcp) && *self.has_waited.get_or_init(|| has_waited(&tcp, is_encrypted))
     }
+
+    /// As [`Observer::has_given_up`], but a negative result is not final, because the request continues to wait.
+    pub(super) fn has_given_up_by_now(&self, is_encrypted: bool) -> bool {
+        let Some(tcp) = self.tcp.upgrade() else { return true };
+        let tcp = lock(&tcp);
+        is_closed(&tcp) && has_waited(&tcp, is_encrypted) && *self.has_waited.get_or_init(|| true)
+    }
+}
+
+/// Reports a close even if unread bytes precede it, and does not need a system call.
+fn is_closed(tcp: &TcpStream) -> bool {
+    let readiness = tcp.ready(Interest::READABLE).now_or_never();
+    matches!(readiness, Some(Ok(ready)) if ready.is_read_closed())
 }
 
 /// Returns whether a closed connection was idle before its close. The kernel records the times even while the node is paused.
