@@ -43,6 +43,15 @@ pub(super) fn next(call: &Call, last: &[u8]) -> String {
     }
 }
 
+/// Warns if a parameter that is read as a key is the `next` of this list.
+pub(super) fn warn_if_cursor(call: &Call, parameter: &str, key: &[u8]) {
+    if decode(&list(call), key).is_some() {
+        call.warnings.add(format!(
+            "'{parameter}' was read as a key, but it is the 'next' of a page: pass it as 'after'"
+        ));
+    }
+}
+
 pub(super) fn refusal() -> Error {
     invalid("the parameter 'after' is not the 'next' of an earlier page of this list, or is from version 0.1.6 and its row was deleted")
         .hint("pass 'next' unchanged, or start the list again; only a list of keys can start at ?from=KEY")

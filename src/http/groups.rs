@@ -150,6 +150,7 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         Place::Offset(offset) => Destination::Offset(offset),
         Place::TimestampMs(ms) => Destination::TimestampMs(ms),
     });
+    super::records::warn_if_position(call, &collection, to).await?;
     let scopes = vec![Scope { collection, partitions: Vec::new() }];
     let request = wire::PlanOffsetResetRequest {
         group: group.clone(),

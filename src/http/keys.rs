@@ -165,7 +165,10 @@ async fn last_key(call: &Call) -> Result<Option<Vec<u8>>> {
 }
 
 fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {
-    let bound = |name| call.query.bytes(name).filter(|key| !key.is_empty());
+    let bound = |name| {
+        let key = call.query.bytes(name).filter(|key| !key.is_empty());
+        key.inspect(|key| cursor::warn_if_cursor(call, name, key))
+    };
     let (mut scan, mut from, mut to) = (Scan::new(&call.name), bound("from"), bound("to"));
     if call.query.flag("reverse")? {
         scan = scan.reverse();

@@ -128,8 +128,30 @@ pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, Strin
             .map(|moment| call.warnings.accept(&moment))
             .and_then(|moment| moment.ms(call.api.node.clock().wall_ms(), Zone::Utc))
             .map(Place::TimestampMs)
-            .ok_or_else(|| format!("neither earliest, latest nor a time: {FORMS}")),
+            .ok_or_else(|| match Position::parse(time) {
+                Ok(_) => {
+                    "a position is not a time: pass the 'next' of a page as 'after'".to_owned()
+                }
+                Err(_) => format!("neither earliest, latest nor a time: {FORMS}"),
+            }),
     }
+}
+
+/// Warns if a time of day, such as `0:10`, is also a position in a collection.
+pub(super) async fn warn_if_position(call: &Call, collection: &str, time: &str) -> Result<()> {
+    // The API never writes a position with a leading zero.
+    let position = Position::parse(time).ok().filter(|(it, _)| it.to_string() == time);
+    let position = position.filter(|_| Moment::parse(time).is_some());
+    let Some((partition, offset)) = position.and_then(|(mut it, _)| it.0.pop_first()) else {
+        return Ok(());
+    };
+    let items = call.client().latest().list_offsets(collection, Vec::new()).await?;
+    if items.iter().any(|item| item.partition == partition && offset <= item.log_end) {
+        call.warnings.add(format!(
+            "'{time}' was read as a time of day, but it is also a position: pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset}:00"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the offsets of a reader, and the number from which a partition without one was added after the reader began.
@@ -243,6 +265,9 @@ pub(super) async fn read(call: Call) -> Result {
     if wait.is_some() {
         call.query
             .only(&["from", "after", "group", "partition", "limit", "preview", "wait"], "wait")?;
+    }
+    if let Some(text) = call.query.get::<String>("from")? {
+        warn_if_position(&call, &call.name, &text).await?;
     }
     if call.prefers_events() {
         call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;

@@ -237,6 +237,21 @@ test("conditions, Accept and times are read by their grammar", async (t) => {
   assert.deepEqual((await node.json("collections/timed/records?from=2024-01-15T11:00:00+02:00")).items.map((item) => item.value), ["09:00"]);
 });
 
+test("a next that is passed as from causes a warning that names after", async (t) => {
+  const node = await start(t);
+  await node.append("default/records", Array.from({ length: 40 }, (_, n) => ({ key: `k${n}`, value: "v" })));
+  await node.append("t/records?create=1", Array.from({ length: 40 }, () => ({ value: "v" })));
+  const warning = async (path) => (await node.json(`collections/${path}`)).warning;
+  assert.match(await warning("t/records?from=0:10"), /'after'/);
+  for (const time of ["00:10", "0:05", "0:59", "1:10"]) assert.equal(await warning(`t/records?from=${time}`), undefined, time);
+  assert.match((await node.json("collections/t/records?from=0:120")).error.message, /'after'/);
+  await node.prkdb("reset-offset g --topic t --to-earliest --allow-new");
+  assert.match((await node.json("groups/g/reset", { method: "POST", body: '{"collection": "t", "to": "0:10"}' })).warning, /time of day/);
+  const { next } = await node.json("collections/default/keys?limit=10");
+  for (const name of ["from", "to"]) assert.match(await warning(`default/keys?${name}=${next}`), /'after'/);
+  assert.equal(await warning("default/keys?from=c1.k"), undefined);
+});
+
 test("a connection takes the longest position, and outlives one that never speaks", async (t) => {
   const node = await start(t);
   const open = () => connect(new URL(node.url).port, "127.0.0.1").setEncoding("utf8");
