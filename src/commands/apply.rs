@@ -14,7 +14,11 @@ pub(crate) mod settings;
 use std::path::PathBuf;
 
 use prkdb_client::Client;
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    object::Object,
+};
+use serde_json::json;
 
 pub(crate) use self::file::File;
 use self::plan::{Request, Step};
@@ -94,11 +98,11 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     block_on(session, async |session| {
         let client = session.client().await?;
         let steps = plan::make(session, &client, &file, &wanted).await?;
-        print(session, &steps)?;
+        let code = code::of(session, &client, &steps).await?;
+        print(session, &steps, code.as_deref())?;
         if steps.is_empty() {
             return Ok(());
         }
-        let code = code::of(session, &client, &steps).await?;
         if let Some(code) = code.as_ref().filter(|_| args.dry_run || args.check) {
             // Scripts need the code, so --quiet does not suppress it.
             session.stderr.text(&format!("to apply this plan, pass --confirm {code}\n"));
@@ -124,7 +128,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     })
 }
 
-fn print(session: &mut Session, steps: &[Step]) -> Result {
+fn print(session: &mut Session, steps: &[Step], code: Option<&str>) -> Result {
     let cell = |text: &Option<String>| text.clone().map_or(Cell::Absent, Cell::Text);
     let mut rows = Vec::new();
     for step in steps {
@@ -134,7 +138,14 @@ fn print(session: &mut Session, steps: &[Step]) -> Result {
             rows.push(names.into_iter().chain([cell(&change.from), cell(&change.to)]).collect());
         }
     }
-    session.output.list(PLAN, rows, &session.stderr)?;
+    let risks = steps.iter().flat_map(|step| {
+        step.risks
+            .iter()
+            .map(|risk| json!({ "kind": step.kind(), "name": step.name, "message": risk }))
+    });
+    let mut fields = Object::default();
+    fields.add("risks", risks.collect::<Vec<_>>()).add("confirm", code);
+    session.output.list_with(PLAN, rows, fields, &session.stderr)?;
     for step in steps {
         for risk in &step.risks {
             session.stderr.warning(&format!("{} '{}': {risk}", step.kind(), step.name));

@@ -104,6 +104,10 @@ fn code_confirms_one_plan_of_one_cluster_once() {
     };
     let node = Node::start();
     let confirm = option(node.apply(&file("7d"), "--dry-run"), 0);
+    let plan = node.apply(&file("7d"), "--dry-run -o json").text();
+    let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
+    assert_eq!(format!("--confirm {}", plan["confirm"].as_str().unwrap()), confirm);
+    assert_eq!(plan["risks"][0]["message"], "a shorter retention removes records");
     for options in ["", "--confirm other"] {
         assert_eq!(option(node.apply(&file("7d"), options), 9), confirm);
     }

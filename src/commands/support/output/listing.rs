@@ -34,6 +34,8 @@ pub struct Rows {
     line: Line,
     count: u64,
     has_begun: bool,
+    /// The members of a JSON document after its items.
+    fields: Object,
 }
 
 impl Output {
@@ -53,12 +55,31 @@ impl Output {
         &mut self,
         listing: Listing,
         count: usize,
-        mut rows: Vec<Row>,
+        rows: Vec<Row>,
         stderr: &Stderr,
     ) -> Result {
-        let mut stream = self.begin_first(listing, count)?;
+        let stream = self.begin_first(listing, count)?;
+        self.list_into(stream, rows, *stderr)
+    }
+
+    /// Like [`Output::list`]. With `-o json`, the document has `fields` after its items.
+    ///
+    /// # Errors
+    /// As [`Output::list`].
+    pub fn list_with(
+        &mut self,
+        listing: Listing,
+        rows: Vec<Row>,
+        fields: Object,
+        stderr: &Stderr,
+    ) -> Result {
+        let stream = Rows { fields, ..self.begin(listing)? };
+        self.list_into(stream, rows, *stderr)
+    }
+
+    fn list_into(&mut self, mut stream: Rows, mut rows: Vec<Row>, stderr: Stderr) -> Result {
         if let Some((name, is_downwards)) = self.options.sort.clone() {
-            let index = position(&listing, &name)?;
+            let index = position(&stream.listing, &name)?;
             rows.sort_by(|a, b| {
                 let order = compare(a.get(index), b.get(index));
                 if is_downwards { order.reverse() } else { order }
@@ -68,7 +89,7 @@ impl Output {
         for row in rows {
             stream.row(self, &row)?;
         }
-        stream.end(self, stderr)
+        stream.end(self, &stderr)
     }
 
     /// Starts a list whose rows follow one by one.
@@ -92,8 +113,9 @@ impl Output {
             let names = self.options.columns.iter();
             names.map(|name| position(&listing, name)).collect::<Result<_>>()?
         };
-        let (page, widths) = (Vec::new(), Vec::new());
-        Ok(Rows { listing, shown, page, widths, line: Line::new(self), count: 0, has_begun: false })
+        let (page, widths, fields) = (Vec::new(), Vec::new(), Object::default());
+        let line = Line::new(self);
+        Ok(Rows { listing, shown, page, widths, line, count: 0, has_begun: false, fields })
     }
 
     /// Refuses output formats that only some commands support.
@@ -208,11 +230,7 @@ impl Rows {
     pub fn end(mut self, output: &mut Output, stderr: &Stderr) -> Result {
         match output.options.format {
             Format::Table => self.flush_page(output)?,
-            Format::Json if self.has_begun => output.bytes(b"\n  ]\n}\n")?,
-            Format::Json => {
-                let schema = serde_json::Value::from(self.listing.schema);
-                output.line(&format!("{{\n  \"schema\": {schema},\n  \"items\": []\n}}"))?;
-            }
+            Format::Json => self.end_json(output)?,
             Format::Ndjson => {}
             _ => self.header(output)?,
         }
@@ -221,6 +239,20 @@ impl Rows {
             stderr.notice(self.listing.empty);
         }
         Ok(())
+    }
+
+    fn end_json(&self, output: &mut Output) -> Result {
+        if self.has_begun {
+            output.bytes(b"\n  ]")?;
+        } else {
+            let schema = serde_json::Value::from(self.listing.schema);
+            output.bytes(format!("{{\n  \"schema\": {schema},\n  \"items\": []").as_bytes())?;
+        }
+        for (name, value) in self.fields.members() {
+            let value = format!("{value:#}").replace('\n', "\n  ");
+            output.bytes(format!(",\n  \"{name}\": {value}").as_bytes())?;
+        }
+        output.bytes(b"\n}\n")
     }
 
     fn columns(&self) -> Vec<Column> {
