@@ -4,7 +4,7 @@ use prkdb_client::{Client, ClientError, ClientOptions, latest::wire};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
-    status::{NODES, archive, ask_others, cluster, document, row},
+    status::{NODES, archive, ask_others, cluster, document, row, warnings},
 };
 
 use crate::support::{
@@ -71,6 +71,7 @@ async fn show(session: &mut Session, args: &Args) -> Result {
     }
     let state = State::worst(&reasons);
     print(session, &asked, &reasons, state)?;
+    warn(session, &asked)?;
     let code = match (state, args.fail_on) {
         (State::Critical, FailOn::Degraded | FailOn::Critical) => exit::UNHEALTHY,
         (State::Degraded, FailOn::Degraded) => exit::DEGRADED,
@@ -153,6 +154,20 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
             Ok(())
         }
     }
+}
+
+/// Prints the warnings of the nodes, unless the document has them.
+fn warn(session: &mut Session, asked: &[Asked]) -> Result {
+    if session.output.options.format == Format::Json {
+        return Ok(());
+    }
+    for warning in warnings(asked) {
+        // On a terminal, the warning follows the table.
+        session.output.flush()?;
+        session.stderr.warning(&format!("{}: {}", warning.code, message(warning, asked.len())));
+        session.stderr.hint(&warning.hint);
+    }
+    Ok(())
 }
 
 /// Returns the message of a reason. Among several nodes it also names the one that is affected.

@@ -208,6 +208,18 @@ pub fn archive(asked: &[Asked]) -> Option<&wire::ArchiveStatus> {
     asked.iter().find_map(|node| node.answer.as_ref().ok()?.archive.as_ref())
 }
 
+/// Returns the warnings of all nodes that have responded. They do not change the state of the cluster.
+pub fn warnings(asked: &[Asked]) -> impl Iterator<Item = &wire::Reason> {
+    asked.iter().flat_map(|node| &node.answer).flat_map(|reply| &reply.warnings)
+}
+
+fn warning_object(warning: &wire::Reason) -> Object {
+    let mut object = Object::default();
+    object.add("code", warning.code.as_str()).add("node", warning.node);
+    object.add("message", warning.message.as_str()).add("hint", warning.hint.as_str());
+    object
+}
+
 pub fn reason_object(reason: &wire::Reason) -> Object {
     let mut object = Object::default();
     object
@@ -240,6 +252,7 @@ pub fn document(asked: &[Asked], reasons: &[wire::Reason], time: TimeStyle) -> O
     let mut document = Object::document(NODES.schema);
     document.add("cluster", about).add("nodes", nodes).add("reasons", objects(reasons));
     document.add("summary", objects(&summary(asked, reasons)));
+    document.add("warnings", warnings(asked).map(warning_object).collect::<Vec<_>>());
     if let Some(state) = archive(asked) {
         let text = |ms: Option<i64>| ms.map(|ms| time.text_in(ms, &mut [0; 24]).into_owned());
         let mut object = Object::default();

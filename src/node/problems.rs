@@ -91,10 +91,10 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("partition_numbers", "The cluster has used 80 % of its internal partition IDs, which are never reused. Plan a migration to a new cluster."),
     degraded("clock_skew", "Check the machine's clock. [Values expire on time](../guide/expiry.md#what-you-can-rely-on)."),
     degraded("certificate_expiring", "Renew the certificate that `prkdb status` reports."),
-    degraded("certificate_refused", "Clients would reject the certificate chain of `serve --tls-cert`. `prkdb status` reports why."),
+    degraded("certificate_refused", "A replaced key or certificate file is unusable, or clients would reject the chain of `serve --tls-cert`. `prkdb status` reports why."),
     degraded("insecure_callers", "Give every client a token and every node the cluster key, and then remove `allow_insecure`."),
     degraded("users_without_key", "The node serves all data without authentication. Restart it with `--cluster-key`, or with `--allow-insecure` if this is intended."),
-    degraded("audit_lines_lost", "Check the file of `serve --audit-log` and its disk."),
+    degraded("audit_lines_lost", "Check the file of `serve --audit-log` and its disk. The reason stays until the node restarts."),
 ];
 
 /// Another replica of a shard that this node leads.

@@ -209,6 +209,29 @@ fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
     assert!(!marker.exists());
 }
 
+// Such a node used to serve all data to anybody without a warning.
+#[test]
+#[ignore = "slow"]
+fn open_node_that_has_or_had_a_key_warns_and_stays_healthy() {
+    let warnings = |node: &Node| {
+        let said = node.run("status");
+        assert_eq!(said.code, 0, "{}", said.stderr);
+        said.stderr
+    };
+    let node = Node::secured();
+    assert_eq!(node.admin("status").stderr, "");
+    let node = Node::start_in(node.killed());
+    assert!(warnings(&node).contains("warning: key_removed"));
+    assert!(node.run("status -o json").text().contains(r#""code": "key_removed""#));
+    assert!(node.log().contains("has run with a cluster key"));
+    fs::remove_file(node.home.dir.path().join("d/KEYED")).unwrap();
+    assert_eq!(warnings(&node), "");
+    let node =
+        Node::start_with(node.killed(), &["--cluster-key", "cluster.key", "--allow-insecure"]);
+    assert!(node.log().contains("allow_insecure gives full access"));
+    assert!(node.run("status -o json").text().contains(r#""code": "insecure_allowed""#));
+}
+
 #[test]
 fn too_few_files_end_the_start() {
     let home = Home::new();

@@ -8,7 +8,7 @@ import { LATE_MS, failure, pause, problem } from "./view.js";
 /** @typedef {{ node: string, health: string } & Record<string, string | null | undefined>} Member */
 /** @typedef {{ severity: string, node: string | null, message: string, hint: string | null }} Reason */
 /** @typedef {{ from: string | null, lag_ms: string }} Archive */
-/** @typedef {{ cluster: Record<"id" | "state" | "shards" | "version", string>, nodes: Member[], summary: Reason[], archive?: Archive }} Status */
+/** @typedef {{ cluster: Record<"id" | "state" | "shards" | "version", string>, nodes: Member[], summary: Reason[], warnings: Omit<Reason, "severity">[], archive?: Archive }} Status */
 
 const EVERY_MS = 1000;
 /** Further problems are folded away, so that the page stays in sight. */
@@ -40,7 +40,7 @@ export const hasClusterKey = () => Boolean(latest?.nodes.some((node) => node.nod
 /** @param {Reason} reason */
 function banner({ severity, node, message, hint }) {
   const place = node === null || message.startsWith(`node ${node} `) ? "" : ` on node ${node}`;
-  return problem(severity, `${severity}${place}: ${message}`, hint);
+  return problem(severity === "warning" ? "degraded" : severity, `${severity}${place}: ${message}`, hint);
 }
 
 /** @type {(status: Status | undefined, banners: HTMLElement[]) => void} */
@@ -72,7 +72,7 @@ export async function followStatus() {
         /** @type {Status} */
         const status = await call("status");
         updated = Date.now();
-        show(status, status.summary.map(banner));
+        show(status, [...status.summary, ...status.warnings.map((warning) => ({ ...warning, severity: "warning" }))].map(banner));
       } catch (error) {
         if (error instanceof ApiError && error.code === "unauthenticated") {
           show(undefined, []);

@@ -32,35 +32,62 @@ struct Files {
     client_authorities: Option<Vec<Certificate>>,
 }
 
+/// A file that was not reloaded, and with which the node would not start.
+#[derive(Clone, Debug)]
+pub(super) struct RefusedFile {
+    pub(super) content: &'static str,
+    pub(super) option: &'static str,
+    pub(super) reason: String,
+}
+
+/// Returns the content of a file. For a bad file, it returns the `old` content if there is one, and adds to `refused`.
+fn or_old<T: Clone>(
+    (content, option): (&'static str, &'static str),
+    read: Result<T, FileError>,
+    old: Option<&T>,
+    refused: &mut Vec<RefusedFile>,
+) -> Result<T, FileError> {
+    let (Err(error), Some(old)) = (&read, old) else { return read };
+    let hint = error.hint();
+    error!(%error, hint, "a security file was not reloaded: its previous content stays in use");
+    refused.push(RefusedFile { content, option, reason: error.to_string() });
+    Ok(old.clone())
+}
+
 impl Files {
-    /// Reads the files. A bad one is logged and replaced by its content in `old`, if that is given.
-    /// Also returns why the certificate was not read.
+    /// Reads the files. A bad one is replaced by its content in `old`, if that is given, and is returned as refused.
     fn read(
         key: &Path,
         config: &SecurityConfig,
         old: Option<&Self>,
-    ) -> Result<(Self, Option<String>), FileError> {
-        fn or_old<T: Clone>(read: Result<T, FileError>, old: Option<&T>) -> Result<T, FileError> {
-            let (Err(error), Some(old)) = (&read, old) else { return read };
-            let hint = error.hint();
-            error!(%error, hint, "a security file was not reloaded: its previous content stays in use");
-            Ok(old.clone())
-        }
+    ) -> Result<(Self, Vec<RefusedFile>), FileError> {
         let certificate =
             config.certificate.as_ref().map(|(certificate, key)| Identity::read(certificate, key));
         let authorities = config.client_authorities.as_ref().map(|path| {
             prkdb_tls::certificates(&read_file(path)?).map_err(|invalid| invalid.in_file(path))
         });
-        let refusal = certificate.as_ref().and_then(|read| Some(read.as_ref().err()?.to_string()));
+        let mut refused = Vec::new();
         let files = Self {
-            key: or_old(ClusterKey::read(key), old.map(|old| &old.key))?,
-            certificate: or_old(certificate.transpose(), old.map(|old| &old.certificate))?,
+            key: or_old(
+                ("cluster key", "--cluster-key"),
+                ClusterKey::read(key),
+                old.map(|old| &old.key),
+                &mut refused,
+            )?,
+            certificate: or_old(
+                ("certificate", "--tls-cert"),
+                certificate.transpose(),
+                old.map(|old| &old.certificate),
+                &mut refused,
+            )?,
             client_authorities: or_old(
+                ("client CAs", "--tls-client-ca"),
                 authorities.transpose(),
                 old.map(|old| &old.client_authorities),
+                &mut refused,
             )?,
         };
-        Ok((files, refusal))
+        Ok((files, refused))
     }
 }
 
@@ -153,8 +180,8 @@ impl Security {
             }
             return Ok(());
         };
-        let (files, refusal) = Files::read(&path, &config, old.as_ref().map(|old| &old.files))?;
-        *lock(&self.refused_certificate) = refusal;
+        let (files, refused) = Files::read(&path, &config, old.as_ref().map(|old| &old.files))?;
+        *lock(&self.refused_files) = refused;
         let now_ms = self.now_ms();
         if old.is_some_and(|old| {
             old.config == config
@@ -165,6 +192,12 @@ impl Security {
         }
         let allow_insecure = config.allow_insecure;
         let keys = Keys::new(config, files, (&self.hosts, &self.public_hosts), now_ms)
+            .inspect_err(|why| {
+                // Each file can be read, but TLS cannot be set up with them.
+                let (content, option) = ("key and certificates", "its present files");
+                let refused = RefusedFile { content, option, reason: why.to_string() };
+                lock(&self.refused_files).push(refused);
+            })
             .map_err(|why| why.in_file(&path))?;
         self.keys.store(Some(Arc::new(keys)));
         self.needs_credentials.store(!allow_insecure, Ordering::Release);

@@ -53,6 +53,11 @@ pub fn missing_key(disk: &dyn Disk, config: &Config) -> Option<&'static str> {
     )
 }
 
+/// Returns whether the node has run with a cluster key.
+pub(super) fn has_had_key(node: &Node) -> bool {
+    node.disk().exists(&node.config().data_dir.join(KEYED)).unwrap_or(false)
+}
+
 fn require_key_if_exists(disk: &dyn Disk, config: &Config, name: &str) -> Result<(), NodeError> {
     if config.security.cluster_key.is_some() || config.security.allow_insecure {
         return Ok(());

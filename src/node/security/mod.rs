@@ -46,8 +46,8 @@ pub use rights::no_credentials;
 pub use scram::{Scram, ScramHash, ScramProof};
 pub use store::{COLLECTION, TokenRow, User, UserRow, Users};
 use tokio::sync::watch;
-pub use warnings::Warning;
 pub(crate) use warnings::users_without_key;
+pub use warnings::{Warning, open_access};
 
 pub use super::config::SecurityConfig;
 use super::{Config, outcome::Failure};
@@ -63,8 +63,8 @@ pub struct Security {
     /// Follows from `keys`. Every operation on an open node reads it.
     needs_credentials: AtomicBool,
     loading: Mutex<()>,
-    /// Why the last reload has kept the previous content of `--tls-cert`.
-    refused_certificate: Mutex<Option<String>>,
+    /// The files whose previous content the last reload has kept.
+    refused_files: Mutex<Vec<keys::RefusedFile>>,
     keys_changed: watch::Sender<()>,
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
@@ -92,7 +92,7 @@ impl Security {
             keys: ArcSwapOption::empty(),
             needs_credentials: AtomicBool::new(config.security.cluster_key.is_some()),
             loading: Mutex::default(),
-            refused_certificate: Mutex::default(),
+            refused_files: Mutex::default(),
             keys_changed: watch::Sender::default(),
             users: ArcSwap::default(),
             users_read: Mutex::default(),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{SecurityConfig, Users, marker, users_without_key};
+use super::{SecurityConfig, Users, marker, open_access, users_without_key};
 use crate::Node;
 
 const USERS_EVERY: Duration = Duration::from_millis(100);
@@ -44,10 +44,15 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Reads the users and quotas before a node starts to serve. The last periodic read may have seen a partly replayed log.
 pub(crate) async fn read_users(node: &Arc<Node>) {
-    if let Some(warning) = users_without_key(node) {
+    warn_if_open(node);
+    mark_if_secured(node).await;
+}
+
+/// Logs a warning if the node admits callers without credentials, although it has users or has had a key.
+pub(crate) fn warn_if_open(node: &Node) {
+    if let Some(warning) = users_without_key(node).or_else(|| open_access(node)) {
         tracing::warn!(hint = warning.hint, "{}", warning.message);
     }
-    mark_if_secured(node).await;
 }
 
 /// Reads the users of a node that has a key, and marks its data directory if there are any.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use super::{Security, Users, audit::shortened, date, lock};
+use super::{Security, Users, audit::shortened, date, keys::RefusedFile, lock, marker};
 use crate::Node;
 
 /// `status` warns this long before a certificate expires: 14 days.
@@ -76,10 +76,14 @@ impl Security {
             message: format!("clients refuse the certificate of --tls-cert: {flaw}"),
             hint: "replace the file: the node reads it within a minute",
         }));
-        warnings.extend(lock(&self.refused_certificate).iter().map(|why| Warning {
+        let refused = lock(&self.refused_files).clone();
+        warnings
+            .extend(refused.into_iter().map(|RefusedFile { content, option, reason }| Warning {
             code: "certificate_refused",
-            message: format!("the node keeps its previous certificate, and would not start with --tls-cert: {why}"),
-            hint: "replace the file: the node reads it within a minute",
+            message: format!(
+                "the node keeps its previous {content}, and would not start with {option}: {reason}"
+            ),
+            hint: "fix or replace the file: the node reads it within a minute",
         }));
         let (mut callers, now) = (lock(&self.insecure_callers), self.clock.monotonic());
         forget_old(&mut callers, now);
@@ -97,7 +101,7 @@ impl Security {
             warnings.push(Warning {
                 code: "audit_lines_lost",
                 message: format!("{lost} lines of the audit log were lost since the node started"),
-                hint: "check the file of --audit-log, its disk and ReadWritePaths, or find the caller who floods it",
+                hint: "check the file of --audit-log, its disk and ReadWritePaths, or find the caller who floods it; the report stays until the node restarts",
             });
         }
         warnings
@@ -111,6 +115,25 @@ pub(crate) fn users_without_key(node: &Node) -> Option<Warning> {
         code: "users_without_key",
         message: "the node has users but no cluster key, so it serves all data without authentication".to_owned(),
         hint: "restart the node with --cluster-key FILE, or with --allow-insecure if this is intended",
+    })
+}
+
+/// Returns a warning if the node admits callers without credentials, although it has a cluster key or once had one.
+///
+/// Both states can be intended, so this warning does not change the health of the node.
+pub fn open_access(node: &Node) -> Option<Warning> {
+    let security = node.security();
+    if security.is_in_transition() {
+        return Some(Warning {
+            code: "insecure_allowed",
+            message: "the node has a cluster key, but allow_insecure gives full access to callers without credentials".to_owned(),
+            hint: "when all clients have credentials, remove allow_insecure and reload the node, or restart it without --allow-insecure and PRKDB_ALLOW_INSECURE",
+        });
+    }
+    (security.keys().is_none() && marker::has_had_key(node)).then(|| Warning {
+        code: "key_removed",
+        message: "the node has run with a cluster key, but now has none, so it serves all data without authentication".to_owned(),
+        hint: "restart the node with --cluster-key FILE; if this is intended, delete the file KEYED in its data directory",
     })
 }
 

@@ -42,6 +42,7 @@ pub(super) async fn reload_on_signal(node: Arc<Node>, mut on_reload: Reload, mut
         let Ok((config, handler)) = reloaded.await else { return };
         on_reload = handler;
         upkeep::reload(&node, config).await;
+        upkeep::warn_if_open(&node);
     }
 }
 

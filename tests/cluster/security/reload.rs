@@ -49,7 +49,9 @@ async fn an_open_cluster_is_secured_without_a_failed_operation() {
     let anonymous = cluster.connect(None).await;
     let without = load(anonymous.clone(), "without");
     cluster.write("server.toml", &format!("{WITH_KEY}allow_insecure = true"));
-    reload(&cluster, LOADED);
+    reload(&cluster, "allow_insecure gives full access");
+    let (_, _, warnings) = cluster.run(ADMIN, "status", "");
+    assert_eq!(warnings.matches("warning: insecure_allowed").count(), 3, "{warnings}");
     cluster.refused(NOBODY, "user create me --role admin", 6, "requires authentication");
     let token = cluster.user("shop", "writer:default");
     let is_marked = |node| cluster.data(node).join("SECURED").exists();
@@ -63,11 +65,33 @@ async fn an_open_cluster_is_secured_without_a_failed_operation() {
     reload(&cluster, LOADED);
     let refused = anonymous.get(Get::new("default", "with")).await.unwrap_err();
     assert_eq!(refused.code(), ErrorCode::Unauthenticated);
-    assert!(!cluster.ok(ADMIN, STATUS).contains("insecure_callers"));
+    assert!(!cluster.ok(ADMIN, STATUS).contains("insecure_"));
     cluster.write("server.toml", "");
     reload(&cluster, "stays secured");
     cluster.refused(NOBODY, "get with", 6, "requires authentication");
     with.await;
+}
+
+// Only the certificate used to be reported, so a leaked key stayed in effect on a healthy node.
+#[test]
+fn status_reports_each_replaced_file_that_is_unusable() {
+    let cluster = Cluster::configured(1, &format!("{WITH_KEY}tls_client_ca = 'company.key'"));
+    cluster.ok(NOBODY, "auth init company.key");
+    let cluster = cluster.started();
+    let token = cluster.user("ann", "monitor");
+    for (file, option) in [("cluster.key", "--cluster-key"), ("company.key", "--tls-client-ca")] {
+        let content = cluster.read(file);
+        cluster.write(file, "half a file");
+        cluster.signal(0, "HUP");
+        let status = || cluster.ok(&holder(&token), STATUS);
+        wait_until("the file is reported", || {
+            status().contains(&format!("would not start with {option}"))
+        });
+        cluster.refused(&holder(&token), "status -o csv", 11, "certificate_refused");
+        cluster.write(file, &content);
+        cluster.signal(0, "HUP");
+        wait_until("the report ends", || !status().contains("certificate_refused"));
+    }
 }
 
 /// Writes `site.pem` for the node's address, and its new authority into a file of this name.
