@@ -11,8 +11,8 @@ import { promisify } from "node:util";
 export const run = promisify(execFile);
 const binary = process.env.PRKDB_BIN;
 
-/** Starts a node that ends with the test `t`. With `secured`, commands act as the admin. */
-export async function start(t, { secured = false, args = [], http = "127.0.0.1:0" } = {}) {
+/** Starts a node that ends with the test `t`. With `secured`, commands act as the admin. `prepare` can run commands before the start. */
+export async function start(t, { secured = false, args = [], http = "127.0.0.1:0", prepare = async (_) => {} } = {}) {
   const cwd = mkdtempSync(join(tmpdir(), "prkdb-http-"));
   const env = { HOME: cwd, PRKDB_DISK_LOW_PERCENT: "0", PRKDB_TIMEOUT: "100s", ...(secured && { PRKDB_CLUSTER_KEY: "cluster.key" }) };
   async function prkdb(line, input = "") {
@@ -21,6 +21,7 @@ export async function start(t, { secured = false, args = [], http = "127.0.0.1:0
     return (await running).stdout.trim();
   }
   if (secured) await prkdb("auth init");
+  await prepare(prkdb);
   const serve = ["serve", "--listen", "127.0.0.1:0", "--http", http, "--data-dir", "data", "--log-level", "error", ...args];
   const child = spawn(binary, serve, { cwd, env, stdio: ["ignore", "pipe", "inherit"] });
   const ended = once(child, "exit");

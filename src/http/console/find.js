@@ -40,13 +40,16 @@ async function bounds(name, asked, signal) {
 async function startOf(path, { after, before, at, partition }, end, signal) {
   if (after || before) return { wanted: parsed(after || before) };
   if (!at || at === "latest") return { wanted: end };
-  // Thirteen digits are milliseconds since 1970.
-  if (/^\d{1,12}$/.test(at)) {
+  // Thirteen digits are milliseconds since 1970. Offsets have more after a restore or a recovery.
+  if (/^\d+$/.test(at) && at.length !== 13) {
     const last = Math.max(...end.values());
     if (Number(at) > last) {
       throw wrong(`Offset ${count(at)} is beyond the end, which is at ${count(String(last))}. To find a time, write a date, such as 2024-01-15 14:00.`);
     }
-    return { wanted: new Map([...end.keys()].map((number) => [number, Number(at)])) };
+    // The gap of a restore makes every Unix time a valid offset.
+    const mayBeTime = at.length === 10 && String(last).length > 13;
+    const warning = mayBeTime ? `${at} was read as an offset. To find a time, write a date, such as 2024-01-15 14:00.` : undefined;
+    return { wanted: new Map([...end.keys()].map((number) => [number, Number(at)])), warning };
   }
   /** @type {import("./records.js").Entries} */
   const { items, next = "", warning } = await call(path, { from: at, partition, limit: 1, preview: 0 }, { signal });

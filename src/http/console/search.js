@@ -94,7 +94,9 @@ export async function searchPage(source, { start, limit, isForward }, report) {
     }
     found.push(...records);
     at = to;
-    if (performance.now() - began < QUICK_MS) width *= 4;
+    // Without a filter, an empty range is a gap in the offsets, which a slow connection must cross too.
+    const isGap = !records.length && !source.query.key && !source.query.contains;
+    if (isGap || performance.now() - began < QUICK_MS) width *= 4;
     report(distance(start, at), found.length);
   }
   return { records: takePage(found, at, isForward), reached: at };

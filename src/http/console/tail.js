@@ -4,6 +4,7 @@ import { ApiError, call, collectionPath, events } from "./api.js";
 import { button, dialog, field, h, refresh } from "./dom.js";
 import { count, quoted } from "./format.js";
 import { PAGE_ROWS, recordTable } from "./records.js";
+import { searchPage, written } from "./search.js";
 import { insteadType, isSignedIn } from "./session.js";
 import { streamTurn } from "./tabs.js";
 import { PREVIEW_BYTES } from "./value.js";
@@ -18,15 +19,24 @@ const REDRAW_MS = 100;
 /**
  * Returns the position at which the tail starts, and the end of each partition that has records.
  * @param {string} name
+ * @param {AbortSignal} signal
  */
-async function nearEnd(name) {
+async function nearEnd(name, signal) {
   /** @type {import("./collections.js").Description} */
   const { partitions } = await call(collectionPath(name));
   const filled = partitions.filter((item) => item.log_start !== item.log_end);
+  /** @param {"log_start" | "log_end"} bound */
+  const position = (bound) => new Map(partitions.map((item) => [Number(item.partition), Number(item[bound])]));
+  const [first, end] = [position("log_start"), position("log_end")];
+  // The last offsets may not have records, for example after a restore.
+  const source = { path: `${collectionPath(name)}/records`, query: { preview: 0 }, options: { signal } };
+  const { reached } = await searchPage(source, { start: end, limit: first, isForward: false }, () => {});
+  signal.throwIfAborted();
   // Any one partition may have all of the newest records.
   const back = Math.min(PAGE_ROWS, Math.ceil(KEPT / filled.length));
+  const start = (/** @type {number} */ number) => Math.max(first.get(number) ?? 0, Math.min(reached.get(number) ?? 0, (end.get(number) ?? 0) - back));
   return {
-    after: partitions.map((item) => `${item.partition}:${Math.max(Number(item.log_start), Number(item.log_end) - back)}`).join(","),
+    after: written(new Map([...end.keys()].map((number) => [number, start(number)]))),
     ends: new Map(filled.map((item) => [Number(item.partition), Number(item.log_end)])),
   };
 }
@@ -106,7 +116,7 @@ export function tail({ signal }, name) {
   let [after, ends] = ["", new Map()];
   /** @param {AbortSignal} turn */
   async function follow(turn) {
-    if (!after) ({ after, ends } = await nearEnd(name));
+    if (!after) ({ after, ends } = await nearEnd(name, turn));
     for await (const chunk of events(path, { after, preview: PREVIEW_BYTES }, turn)) {
       const records = chunk.map((event) => event.data).filter(Boolean);
       after = chunk.at(-1)?.id ?? after;
