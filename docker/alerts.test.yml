@@ -15,7 +15,7 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: critical}
             exp_annotations:
               summary: bad does not respond
-              description: Start the node, or check the network and its http address.
+              description: Start the node, or check the network and its http address. If the node runs, check that the credentials of Prometheus have not expired.
               runbook: prkdb status
               guide: docs/guide/runbooks.md#a-node-is-down
 

@@ -33,7 +33,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} does not respond"
-          description: Start the node, or check the network and its http address.
+          description: Start the node, or check the network and its http address. If the node runs, check that the credentials of Prometheus have not expired.
           runbook: prkdb status
           guide: docs/guide/runbooks.md#a-node-is-down
 

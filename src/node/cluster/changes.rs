@@ -265,8 +265,10 @@ impl<'a> Cluster<'a> {
         let from = met.map_err(|reason| {
             let message =
                 format!("cannot reach {address} from node {}: {reason}", self.node.node_id());
+            let key =
+                if self.node.security().keys().is_some() { " --cluster-key FILE" } else { "" };
             Failure::new(ErrorCode::NodeUnreachable, message)
-                .with_hint("start it with: prkdb serve --standby")
+                .with_hint(format!("start it with: prkdb serve --standby{key}"))
         })?;
         let from = from.from.unwrap_or_default();
         let voters = self.voters();
