@@ -178,6 +178,14 @@ impl Members for MembersService {
         let context = self.admission.of(&request);
         let planned = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
+            let v1::RebalanceRequest { dry_run, replicas, shards, .. } = *request.get_ref();
+            context.changes(Resource::Cluster);
+            for (name, count) in [("replicas", replicas), ("shards", shards)] {
+                if count > 0 {
+                    context.changes(format_args!("{name} {count}"));
+                }
+            }
+            context.note_dry_run(dry_run);
             Box::pin(context.node.cluster().rebalance(request.into_inner())).await
         };
         context.answer(Method::Rebalance, planned).await
@@ -206,7 +214,9 @@ impl Members for MembersService {
         let v1::DrainRequest { undo } = request.into_inner();
         let drained = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
+            note_member(&context, context.node.node_id(), false);
             if undo {
+                context.changes("undo");
                 context.node.cluster().undrain().await;
             } else {
                 Box::pin(context.node.cluster().drain()).await?;
@@ -225,6 +235,7 @@ impl Members for MembersService {
         let transferred = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             let leader = context.node.cluster().transfer_leader((to != 0).then_some(to)).await?;
+            note_member(&context, leader, false);
             Ok(v1::TransferLeaderReply { leader })
         };
         context.answer(Method::TransferLeader, Box::pin(transferred)).await

@@ -13,6 +13,7 @@
 
 mod access;
 mod archive;
+mod audit;
 mod backup;
 mod cluster;
 mod collections;
@@ -328,6 +329,7 @@ impl Admin for AdminService {
         let started = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             context.changes(&request.get_ref().target);
+            context.note_dry_run(request.get_ref().dry_run);
             replication::start(&context.node, request.into_inner()).await
         };
         context.answer(Method::StartReplication, started).await

@@ -40,20 +40,7 @@ pub(super) async fn serve(
         Some(number) => vec![route.place(number)?],
         None => route.collection.partitions.clone(),
     };
-    // The records of a key may be in the relatives of its partition too.
-    let layout = &route.collection.layout;
-    let relatives = request
-        .partition
-        .into_iter()
-        .flat_map(|it| layout.ancestors(it).chain(layout.descendants(it)));
-    let is_busy = |number: &u32| route.collection.activity(*number) != Activity::Idle;
-    let busy = places.iter().map(|place| place.number).chain(relatives).find(is_busy);
-    if let Some(number) = busy {
-        let name = &request.name;
-        let message = format!("partition {number} of collection '{name}' is being split or moved");
-        return Err(Failure::new(ErrorCode::AlterRefused, message)
-            .with_hint(format!("wait until its state is ok: prkdb collection describe {name}")));
-    }
+    check_idle(&route, request, &places)?;
     let asked: Vec<_> = places.iter().map(|place| (*place, position)).collect();
     let mut partitions = Vec::with_capacity(places.len());
     for (place, found) in
@@ -67,8 +54,10 @@ pub(super) async fn serve(
             trimmed: log_start - from,
         });
     }
+    context.note_changed(partitions.iter().any(|cut| cut.trimmed > 0));
     let mut done = Vec::new();
     for (place, cut) in places.iter().zip(&partitions).filter(|(_, cut)| cut.trimmed > 0) {
+        context.changes_offset(&request.name, cut.number, Some(cut.log_start));
         match truncate(context, &route, *place, cut.log_start, is_forwarded).await {
             Ok(()) => done.push(place.number.to_string()),
             Err(failure) if done.is_empty() => return Err(failure),
@@ -95,6 +84,29 @@ pub(super) async fn serve(
         }
     }
     Ok(v1::TruncateCollectionReply { partitions })
+}
+
+/// Refuses a truncation while one of its partitions is being split or moved.
+fn check_idle(
+    route: &Route,
+    request: &v1::TruncateCollectionRequest,
+    places: &[PartitionPlace],
+) -> Result<(), Failure> {
+    // The records of a key may be in the relatives of its partition too.
+    let layout = &route.collection.layout;
+    let relatives = request
+        .partition
+        .into_iter()
+        .flat_map(|it| layout.ancestors(it).chain(layout.descendants(it)));
+    let is_busy = |number: &u32| route.collection.activity(*number) != Activity::Idle;
+    let busy = places.iter().map(|place| place.number).chain(relatives).find(is_busy);
+    if let Some(number) = busy {
+        let name = &request.name;
+        let message = format!("partition {number} of collection '{name}' is being split or moved");
+        return Err(Failure::new(ErrorCode::AlterRefused, message)
+            .with_hint(format!("wait until its state is ok: prkdb collection describe {name}")));
+    }
+    Ok(())
 }
 
 /// Truncates one partition, here or at the leader of its shard.

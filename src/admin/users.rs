@@ -246,7 +246,7 @@ pub(super) async fn alter(
         }
         Ok(v1::AlterUserReply { user: Some(describe(&name, row)), changed: *row != before })
     };
-    edit(context, &name, change).await
+    edit(context, &name, change).await.inspect(|reply| context.note_changed(reply.changed))
 }
 
 pub(super) async fn remove(

@@ -52,6 +52,17 @@ impl Call {
         error.code(self.role).code()
     }
 
+    /// As [`Call::code`], for the change of one object. It also writes the result to the audit log.
+    pub(super) fn audited_code<T>(&self, result: &Result<T>) -> i16 {
+        self.audit(result);
+        self.code(result)
+    }
+
+    /// Writes the result of the noted change to the audit log. The other objects of the request have their own results.
+    pub(super) fn audit<T>(&self, result: &Result<T>) {
+        self.context.audit(result.as_ref().err().map(Error::failure).as_ref());
+    }
+
     /// Waits, once for each request, until this node has the current catalogue. Returns whether it has.
     pub(super) async fn refresh_catalog(&self) -> bool {
         let refresh = async || {
@@ -157,6 +168,13 @@ impl Call {
             0.. if epoch > term => Err(Code::UnknownLeaderEpoch.into()),
             _ => Ok(place),
         }
+    }
+}
+
+impl Drop for Call {
+    /// A change whose connection closes before the response may still be applied.
+    fn drop(&mut self) {
+        self.context.audit(Some(&Failure::unknown("the connection was closed")));
     }
 }
 

@@ -95,7 +95,7 @@ impl Submitted {
             let committed = classic::commit(&call.context, &merged.group, &merged.caller, offsets);
             Box::pin(committed).await.map_err(Error::from)
         };
-        let code = call.code(merged.result.get_or_init(write).await);
+        let code = call.audited_code(merged.result.get_or_init(write).await);
         let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         partitions.filter(|one| one.error_code == 0).for_each(|one| one.error_code = code);
         response
@@ -296,6 +296,9 @@ pub(super) async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetD
         let deleted = classic::delete_offsets(&call.context, &request.group_id, &keys)
             .await
             .map_err(Error::from);
+        // Without a valid partition, the deletion succeeds and changes nothing.
+        let invalid = indexes.first().filter(|_| keys.is_empty()).map(|it| key_of(&route, *it));
+        call.audit(&invalid.transpose().and(deleted.clone()));
         if matches!(deleted, Err(Error::Node(_))) {
             return response.with_error_code(call.code(&deleted));
         }

@@ -134,7 +134,7 @@ pub(super) async fn replace(call: &Call, request: AlterConfigsRequest) -> AlterC
                 .await;
         response.responses.push(
             alter_configs_response::AlterConfigsResourceResponse::default()
-                .with_error_code(call.code(&altered))
+                .with_error_code(call.audited_code(&altered))
                 .with_error_message(message(&altered))
                 .with_resource_type(asked.resource_type)
                 .with_resource_name(asked.resource_name),
@@ -157,7 +157,7 @@ pub(super) async fn change(
                 .await;
         response.responses.push(
             incremental_alter_configs_response::AlterConfigsResourceResponse::default()
-                .with_error_code(call.code(&altered))
+                .with_error_code(call.audited_code(&altered))
                 .with_error_message(message(&altered))
                 .with_resource_type(asked.resource_type)
                 .with_resource_name(asked.resource_name),

@@ -97,6 +97,29 @@ impl Error {
         }
     }
 
+    /// Returns the nearest error of PrkDB, for the audit log.
+    pub(super) fn failure(&self) -> Failure {
+        let code = match self {
+            Self::Node(failure) => return Failure::clone(failure),
+            Self::Kafka(code, _) => match code {
+                Code::TopicAuthorizationFailed | Code::TransactionalIdAuthorizationFailed => {
+                    ErrorCode::PermissionDenied
+                }
+                Code::TopicAlreadyExists => ErrorCode::CollectionExists,
+                Code::UnknownTopicId => ErrorCode::CollectionNotFound,
+                Code::OffsetOutOfRange => ErrorCode::OffsetOutOfRange,
+                Code::NotLeaderOrFollower => ErrorCode::NotLeader,
+                Code::RequestTimedOut => ErrorCode::VersionMismatch,
+                Code::UnknownMemberId
+                | Code::IllegalGeneration
+                | Code::RebalanceInProgress
+                | Code::GroupSubscribedToTopic => ErrorCode::GroupActive,
+                _ => ErrorCode::InvalidArgument,
+            },
+        };
+        Failure::new(code, "")
+    }
+
     pub(super) fn message(&self) -> Option<String> {
         let message = match self {
             Self::Node(failure) if failure.hint.is_empty() => failure.to_string(),

@@ -171,7 +171,7 @@ pub(super) async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteG
         response.results.push(
             DeletableGroupResult::default()
                 .with_group_id(name)
-                .with_error_code(call.code(&deleted)),
+                .with_error_code(call.audited_code(&deleted)),
         );
     }
     response

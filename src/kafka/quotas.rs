@@ -104,7 +104,7 @@ pub(super) async fn alter(
         });
         response.entries.push(
             EntryData::default()
-                .with_error_code(call.code(&set))
+                .with_error_code(call.audited_code(&set))
                 .with_error_message(message(&set))
                 .with_entity(entity.collect()),
         );

@@ -1,6 +1,6 @@
 //! `DeleteRecords` and `DescribeLogDirs`: the space that partitions take.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
     DeleteRecordsRequest, DeleteRecordsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
@@ -11,7 +11,6 @@ use kafka_protocol::messages::{
     },
 };
 use prkdb_node::{
-    router::Route,
     security::{Action, Resource},
     trim,
 };
@@ -25,14 +24,13 @@ use super::{
 pub(super) async fn delete(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let mut response = DeleteRecordsResponse::default();
     for topic in request.topics {
-        let route = call.topic(Action::Manage, &topic.name).await;
-        let mut result = DeleteRecordsTopicResult::default().with_name(topic.name);
+        let mut result = DeleteRecordsTopicResult::default().with_name(topic.name.clone());
         for asked in topic.partitions {
-            let log_start = truncate(call, route.clone(), &asked).await;
+            let log_start = truncate(call, &topic.name, &asked).await;
             result.partitions.push(
                 DeleteRecordsPartitionResult::default()
                     .with_partition_index(asked.partition_index)
-                    .with_error_code(call.code(&log_start))
+                    .with_error_code(call.audited_code(&log_start))
                     .with_low_watermark(log_start.map_or(-1, u64::cast_signed)),
             );
         }
@@ -42,12 +40,8 @@ pub(super) async fn delete(call: &Call, request: DeleteRecordsRequest) -> Delete
 }
 
 /// Removes the records before an offset, or all for -1. Returns the first offset that is left.
-async fn truncate(
-    call: &Call,
-    route: Result<Arc<Route>>,
-    asked: &DeleteRecordsPartition,
-) -> Result<u64> {
-    let route = route?;
+async fn truncate(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Result<u64> {
+    let route = call.topic(Action::Manage, topic).await?;
     let place = call.led(&route, asked.partition_index, -1)?;
     if !settings::allows_deletion(&route) {
         return Err(Code::PolicyViolation.into());
@@ -57,10 +51,12 @@ async fn truncate(
     let (shard, partition) = (&handle.shard, place.partition);
     let end = shard.stream_bounds(partition).high_watermark;
     let before = if asked.offset == -1 { end } else { asked.offset.cast_unsigned() };
+    call.context.changes_offset(topic, place.number, Some(before));
     if before > shard.log_end(partition) {
         return Err(Code::OffsetOutOfRange.into());
     }
     let begun = shard.log_start(partition);
+    call.context.note_changed(before > shard.stream_bounds(partition).log_start);
     if let Some(point) = shard.trim_point(partition, before) {
         trim(call.node(), &handle, (partition, route.collection.id), (begun, point)).await?;
     }

@@ -55,7 +55,7 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
                     format!("a request creates at most {CREATIONS_MAX} topics (kafka-creations)");
                 return Err(Error::Kafka(Code::PolicyViolation, message));
             }
-            let definition = definition(call, &topic)?;
+            let definition = definition(call, &topic, request.validate_only)?;
             if !request.validate_only {
                 define(node, definition.clone()).await?;
             }
@@ -63,7 +63,7 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
         };
         let created = created.await;
         let mut result = CreatableTopicResult::default()
-            .with_error_code(call.code(&created))
+            .with_error_code(call.audited_code(&created))
             .with_error_message(message(&created));
         if let Ok(definition) = created {
             let configs = settings::effective(node, &definition.properties).into_iter().map(
@@ -90,12 +90,15 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
 /// Creates a topic that a client has only named.
 pub(super) async fn create_default(call: &Call, name: &str) -> Result<()> {
     let topic = CreatableTopic::default().with_name(text(name).into());
-    let definition = definition(call, &topic.with_num_partitions(-1).with_replication_factor(-1))?;
-    Ok(define(call.node(), definition).await?)
+    let topic = topic.with_num_partitions(-1).with_replication_factor(-1);
+    let created = async { Ok(define(call.node(), definition(call, &topic, false)?).await?) }.await;
+    call.audit(&created);
+    created
 }
 
-fn definition(call: &Call, topic: &CreatableTopic) -> Result<Definition> {
+fn definition(call: &Call, topic: &CreatableTopic, validate_only: bool) -> Result<Definition> {
     call.authorise(Action::Manage, &topic.name)?;
+    call.context.note_dry_run(validate_only);
     let name = free_name(call, &topic.name)?;
     // Every voter has every partition. Fewer copies than requested would be a broken promise.
     let (factor, voters) = (topic.replication_factor, int32(call.node().replication_factor()));
@@ -154,7 +157,10 @@ pub(super) async fn alter(
         let route = call.topic(Action::Manage, name).await?;
         let mut definition =
             Definition { properties: settings::explicit(&route), ..Definition::of(&route) };
+        call.context.note_dry_run(validate_only);
+        let before = definition.clone();
         change(&mut definition)?;
+        note_differences(call, &before, &definition);
         if validate_only {
             return Ok(());
         }
@@ -164,6 +170,22 @@ pub(super) async fn alter(
         }
     }
     Err(Code::RequestTimedOut.into())
+}
+
+/// Notes the changed settings of a topic for the audit log.
+fn note_differences(call: &Call, before: &Definition, after: &Definition) {
+    if before.settings.partitions != after.settings.partitions {
+        call.context.changes(format_args!("partitions {}", after.settings.partitions));
+    }
+    for name in before.properties.keys().chain(after.properties.keys()) {
+        let value = after.properties.get(name);
+        if value != before.properties.get(name) {
+            call.context
+                .changes(format_args!("{name} {}", value.map_or("default", String::as_str)));
+        }
+    }
+    call.context
+        .note_changed(before.settings != after.settings || before.properties != after.properties);
 }
 
 pub(super) async fn add_partitions(
@@ -189,7 +211,9 @@ pub(super) async fn add_partitions(
         let altered = altered.await;
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
         response.results.push(
-            result.with_error_code(call.code(&altered)).with_error_message(message(&altered)),
+            result
+                .with_error_code(call.audited_code(&altered))
+                .with_error_message(message(&altered)),
         );
     }
     response
@@ -211,7 +235,9 @@ pub(super) async fn delete(call: &Call, request: DeleteTopicsRequest) -> DeleteT
         let deleted = deleted.await;
         let result = DeletableTopicResult::default().with_name(name).with_topic_id(id);
         response.responses.push(
-            result.with_error_code(call.code(&deleted)).with_error_message(message(&deleted)),
+            result
+                .with_error_code(call.audited_code(&deleted))
+                .with_error_message(message(&deleted)),
         );
     }
     response

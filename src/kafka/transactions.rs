@@ -209,7 +209,7 @@ pub(super) async fn commit_offsets(
         &offsets,
     )
     .await;
-    let code = call.code(&written.map_err(|refusal| refused(call, refusal, false)));
+    let code = call.audited_code(&written.map_err(|refusal| refused(call, refusal, false)));
     let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     partitions.filter(|one| one.error_code == 0).for_each(|one| one.error_code = code);
     response

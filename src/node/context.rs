@@ -23,12 +23,12 @@ use crate::{
     forward::parts::Part,
     limits::{Connection, HeldBytes, REQUEST_TIME_MAX},
     metrics::Method,
-    outcome::Failure,
+    outcome::{Failure, Outcome},
     proposer::queue::Flow,
     quotas::Client,
     repeats::Attempt,
     router::Route,
-    security::{self, Action, Caller, Policy, Principal, Resource},
+    security::{self, Action, Caller, Policy, Principal, Resource, Subject},
 };
 
 /// An open stream checks its credential at least at this interval, in case the clock was set.
@@ -66,8 +66,8 @@ pub struct Context {
 #[derive(Debug)]
 struct Audited {
     call: String,
-    /// The objects that it changes; `None` while it has not asked for the right to change any.
-    objects: Mutex<Option<Vec<String>>>,
+    /// The object that it is changing; `None` while it has not requested the permission to change one.
+    subject: Mutex<Option<Subject>>,
 }
 
 impl Admission {
@@ -118,9 +118,7 @@ impl Context {
                 self.node.security().audit(&self.caller, &audited.call, &object, Some(failure));
             }
             (_, Action::Manage | Action::Reset | Action::Delete) => self.changes(resource),
-            (_, Action::Administer | Action::BackUp) => {
-                lock(&audited.objects).get_or_insert_default();
-            }
+            (_, Action::Administer | Action::BackUp) => self.note(|_| {}),
             _ => {}
         }
         decision
@@ -183,27 +181,55 @@ impl Context {
     /// Names the call for the audit log, which records only calls that have a name.
     #[must_use]
     pub fn named(self, call: &str) -> Self {
-        let audited = Audited { call: call.to_owned(), objects: Mutex::default() };
+        let audited = Audited { call: call.to_owned(), subject: Mutex::default() };
         Self { audited: Some(Arc::new(audited)), ..self }
     }
 
-    /// Notes an object that the call changes, for [`Context::audit`]. The rights to manage, reset and delete note
-    /// their resource themselves.
-    pub fn changes(&self, object: impl Display) {
+    fn note(&self, edit: impl FnOnce(&mut Subject)) {
         if let Some(audited) = &self.audited {
-            lock(&audited.objects).get_or_insert_default().push(object.to_string());
+            edit(lock(&audited.subject).get_or_insert_default());
         }
     }
 
-    /// Writes the result of the call to the audit log, if it has changed something or needed an admin.
+    /// Notes the object that the call changes, and then each detail of the change, for [`Context::audit`]. The permissions
+    /// to manage, reset and delete note their resource as the object.
+    pub fn changes(&self, part: impl Display) {
+        self.note(|subject| subject.parts.push(part.to_string()));
+    }
+
+    /// Notes the new offset of a partition, or with `None` that its offset is removed.
+    pub fn changes_offset(&self, collection: &str, partition: u32, offset: Option<u64>) {
+        self.note(|subject| {
+            subject.offsets.insert((collection.to_owned(), partition), offset);
+        });
+    }
+
+    /// Notes a commit without a member. The audit log counts such commits, instead of writing a line for each.
+    pub(crate) fn commits_to(&self, group: &str) {
+        self.changes(Resource::Group(group));
+        self.note(|subject| subject.is_commit = true);
+    }
+
+    /// Notes whether the change that was noted is only a dry run.
+    pub fn note_dry_run(&self, is_dry_run: bool) {
+        self.note(|subject| subject.is_dry_run = is_dry_run);
+    }
+
+    /// Notes whether the call has changed its object. It has not if the object already was in the requested state.
+    pub fn note_changed(&self, is_changed: bool) {
+        self.note(|subject| subject.is_unchanged = !is_changed);
+    }
+
+    /// Writes the result of the noted change to the audit log, if the call has noted one or needed an admin. A call with
+    /// several objects does this after each object.
     pub fn audit(&self, failure: Option<&Failure>) {
         let Some(audited) = &self.audited else { return };
-        let Some(objects) = lock(&audited.objects).take() else { return };
-        // The leader records the call when the client repeats it there.
-        if failure.is_none_or(|failure| failure.code != ErrorCode::NotLeader) {
-            let object =
-                if objects.is_empty() { Resource::Cluster.to_string() } else { objects.join(", ") };
-            self.node.security().audit(&self.caller, &audited.call, &object, failure);
+        let Some(subject) = lock(&audited.subject).take() else { return };
+        // The leader records the call when the client retries it there.
+        let is_redirected =
+            |it: &Failure| it.code == ErrorCode::NotLeader && it.outcome != Outcome::Unknown;
+        if !failure.is_some_and(is_redirected) {
+            self.node.security().audit_subject(&self.caller, &audited.call, subject, failure);
         }
     }
 
@@ -348,7 +374,6 @@ pub(crate) fn check_deadline(deadline: Instant) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::Outcome;
 
     #[test]
     fn nothing_is_begun_after_its_deadline_and_no_deadline_is_beyond_the_limit() {

@@ -172,7 +172,10 @@ pub async fn commit(
     admit(context, Action::Commit, &request.group)?;
     // Commits of members are too many for the audit log.
     if request.member.is_empty() {
-        context.changes(Resource::Group(&request.group));
+        context.commits_to(&request.group);
+        for one in &request.offsets {
+            context.changes_offset(&request.collection, one.partition, Some(one.offset));
+        }
     }
     let is_meant = |route: &Arc<Route>| {
         let has_partitions = request.offsets.iter().all(|one| route.place(one.partition).is_ok());
@@ -310,6 +313,8 @@ pub async fn delete_offsets(
     let is_asked = |key: &&CommitKey| partitions.is_empty() || partitions.contains(&key.partition);
     let committed = of_collection(&group, route.collection.id).map(|(key, _)| key);
     let keys: Vec<CommitKey> = committed.filter(is_asked).copied().collect();
+    super::audit::offsets(context, keys.iter().map(|key| (*key, None)));
+    context.note_changed(!keys.is_empty());
     if !keys.is_empty() {
         let commits: Vec<_> = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
         let forgotten = group.emptied_by(&commits);

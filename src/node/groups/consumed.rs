@@ -81,6 +81,8 @@ impl Consumed {
                 return Err(Failure::new(ErrorCode::InvalidArgument, message));
             }
         }
+        let offsets = ranges.iter().map(|(key, range)| (*key, Some(range.next)));
+        super::audit::commit(context, (&group, &request.member), offsets);
         if context.node.route(COLLECTION).is_err() {
             context.node.catch_up_catalog().await?;
         }

@@ -88,6 +88,7 @@ pub async fn remove(
     member: &str,
 ) -> Result<v1::RemoveGroupMemberReply, Failure> {
     admit(context, Action::Reset, group)?;
+    context.changes(format_args!("member '{member}'"));
     let node = &context.node;
     if store::read_commits(node, group, &[]).await?.version.is_none() {
         return Err(not_found(group));

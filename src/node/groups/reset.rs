@@ -359,6 +359,8 @@ pub async fn reset(
         };
         // Members must not commit the offsets that they have read: they are removed, and own no partitions.
         let is_active = !group.roster.members.is_empty();
+        super::audit::offsets(context, changes.iter().map(|it| (it.key, it.offset)));
+        context.note_changed(!changes.is_empty() || is_active);
         if changes.is_empty() && !is_active {
             return Ok(reply);
         }

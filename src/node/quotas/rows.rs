@@ -138,6 +138,7 @@ pub async fn set_at_leader(context: &Context, request: v1::SetQuotaRequest) -> R
         return set(context, request).await.map(drop);
     };
     admit(context)?;
+    note_change(context, &request);
     let call = async |channel, request| AccessClient::new(channel).set_quota(request).await;
     context.ask_part((&leader, Part::whole(0)), request, call).await.map(drop)
 }
@@ -155,6 +156,21 @@ fn admit(context: &Context) -> Result<(), Failure> {
         );
     }
     Ok(())
+}
+
+/// Describes a request for the audit log.
+fn note_change(context: &Context, request: &v1::SetQuotaRequest) {
+    let v1::SetQuotaRequest { user, collections, .. } = request;
+    context.changes(format_args!("quota '{user}{collections}'"));
+    let limits = [
+        ("write rate", request.write_rate_bytes),
+        ("read rate", request.read_rate_bytes),
+        ("space", request.space_bytes),
+    ];
+    for (kind, bytes) in limits.into_iter().filter_map(|(kind, bytes)| Some((kind, bytes?))) {
+        context.changes(format_args!("{kind} {bytes}"));
+    }
+    context.note_dry_run(request.dry_run);
 }
 
 /// Sets or removes a quota.
@@ -176,6 +192,7 @@ pub async fn set(
         _ => Err("a quota needs either a user and a rate, or collections and a space".to_owned()),
     };
     let name = name.map_err(invalid)?;
+    note_change(context, &request);
     if *dry_run {
         catalog::preview_level(node, LEVEL_OF_QUOTAS, "a quota").await?;
         let mut reply = v1::SetQuotaReply::default();
@@ -187,13 +204,8 @@ pub async fn set(
         }
         return Ok(reply);
     }
-    let limits = [("write rate", rates.write), ("read rate", rates.read), ("space", *space_bytes)];
-    context.changes(format_args!("quota '{name}'"));
-    for (kind, bytes) in limits.into_iter().filter_map(|(kind, bytes)| Some((kind, bytes?))) {
-        context.changes(format_args!("{kind} {bytes}"));
-    }
     node.check_leads(0)?;
-    if limits.iter().any(|(_, bytes)| *bytes > Some(0)) {
+    if [rates.write, rates.read, *space_bytes].iter().any(|bytes| *bytes > Some(0)) {
         catalog::require_level(node, LEVEL_OF_QUOTAS, "a quota").await?;
     }
     Users::create_collection(node).await?;

@@ -1,6 +1,9 @@
 //! The audit log: JSON lines of refusals and of changes.
 //!
-//! A call only counts its event in memory. The node writes the events once a second, equal ones as one line.
+//! A request only adds its event in memory, and the node writes the events once a second. Each change has its own lines, in
+//! the order of the changes. Equal refusals and reads share a line, and commits without a member share a line for a minute.
+
+mod subject;
 
 use std::{
     collections::BTreeMap,
@@ -13,22 +16,32 @@ use std::{
         Mutex,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use chrono::{DateTime, SecondsFormat};
+use prkdb_types::ErrorCode;
 use serde::Serialize;
 
+pub(crate) use self::subject::Subject;
 use super::{Caller, Security, lock};
-use crate::outcome::Failure;
+use crate::outcome::{Failure, Outcome};
 
 const FILES: u32 = 5;
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Different events that can wait to be written. Refusals may take half, so that they cannot hide a change.
-const WAITING_MAX: usize = 4096;
+/// Lines that can wait to be written.
+const WAITING_MAX: usize = 16_384;
+/// Refusals and dry runs are dropped when this many lines wait, so that they cannot hide a change.
+const WAITING_REFUSALS_MAX: usize = 2048;
 /// Longest text of a caller in a line.
 const TEXT_BYTES_MAX: usize = 512;
+/// After a commit without a member, further commits of the same caller to the same group are counted for this long.
+const COMMITS_COUNTED_FOR: Duration = Duration::from_mins(1);
+/// Pairs of a caller and a group whose commits are counted. Each commit of a further pair gets its own line.
+const COMMITTERS_MAX: usize = 4096;
+const OK: &str = "ok";
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Event {
     user: String,
     address: Option<IpAddr>,
@@ -46,10 +59,33 @@ struct Line<'a> {
     count: u64,
 }
 
+/// How often an event has occurred.
+#[derive(Clone, Copy, Debug)]
+struct Occurrences {
+    first_ms: i64,
+    count: u64,
+}
+
+/// The commits of one caller to one group since their last line.
+#[derive(Debug)]
+struct Commits {
+    /// The monotonic time of the last line.
+    since: Duration,
+    /// Their number, and the last offset of each partition.
+    counted: Option<(Occurrences, Subject)>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    lines: Vec<(Event, Occurrences)>,
+    /// The index in `lines` of each event that shares its line with equal events.
+    shared: BTreeMap<Event, usize>,
+    commits: BTreeMap<Event, Commits>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct AuditLog {
-    /// Each event with the time of its first occurrence, and their number.
-    waiting: Mutex<BTreeMap<Event, (i64, u64)>>,
+    waiting: Mutex<Waiting>,
     writing: Mutex<()>,
     lost: AtomicU64,
 }
@@ -62,34 +98,105 @@ pub(super) fn shortened(text: &str) -> String {
 impl Security {
     /// Adds a call to the audit log, if the node writes one. Never waits for the disk.
     pub fn audit(&self, caller: &Caller, call: &str, object: &str, failure: Option<&Failure>) {
+        self.audit_subject(caller, call, Subject::of(object.to_owned()), failure);
+    }
+
+    /// As [`Security::audit`], with the details of a change.
+    pub(crate) fn audit_subject(
+        &self,
+        caller: &Caller,
+        call: &str,
+        subject: Subject,
+        failure: Option<&Failure>,
+    ) {
         if self.keys().is_some_and(|keys| keys.config.audit_log.is_some()) {
+            let result = match failure {
+                None => OK,
+                // Any other code would tell the reader that nothing has changed.
+                Some(it) if it.outcome == Outcome::Unknown => ErrorCode::UnknownOutcome.name(),
+                Some(it) => it.code.name(),
+            };
             let event = Event {
                 user: shortened(caller.principal.name()),
                 address: caller.address,
                 call: shortened(call),
-                object: shortened(object),
-                result: failure.map_or("ok", |failure| failure.code.name()),
+                object: subject.object(),
+                result,
             };
-            self.audit_log.add(event, self.now_ms());
+            self.audit_log.add(event, subject, self.now_ms(), self.clock.monotonic());
         }
     }
 
-    /// Writes the events that wait. Blocks.
-    pub(super) fn write_audit_log(&self, node: u64) {
+    /// Writes the events that wait. If `is_last`, that includes the commits whose minute has not ended. Blocks.
+    pub(super) fn write_audit_log(&self, node: u64, is_last: bool) {
         if let Some(path) = self.keys().and_then(|keys| keys.config.audit_log.clone()) {
+            let now = if is_last { Duration::MAX } else { self.clock.monotonic() };
+            self.audit_log.release_commits(now);
             self.audit_log.write(&path, node, FILE_BYTES_MAX);
         }
     }
 }
 
-impl AuditLog {
-    fn add(&self, event: Event, now_ms: i64) {
-        let mut waiting = lock(&self.waiting);
-        let limit = if event.result == "ok" { WAITING_MAX } else { WAITING_MAX / 2 };
-        if waiting.len() < limit || waiting.contains_key(&event) {
-            waiting.entry(event).or_insert((now_ms, 0)).1 += 1;
+impl Waiting {
+    /// Adds the lines of an event, and returns how many of them were dropped.
+    fn push(&mut self, event: &Event, subject: &Subject, occurred: Occurrences) -> u64 {
+        let may_have_changed = [OK, ErrorCode::UnknownOutcome.name()].contains(&event.result);
+        let limit = if may_have_changed && !subject.is_dry_run {
+            WAITING_MAX
         } else {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+            WAITING_REFUSALS_MAX
+        };
+        // A shared line has the time of its first event, so it would hide the order of changes.
+        let is_shared = !(event.result == OK && subject.is_change());
+        let mut lost = 0;
+        for object in subject.lines() {
+            let event = Event { object, ..event.clone() };
+            let equal = self.shared.get(&event).and_then(|index| self.lines.get_mut(*index));
+            if let Some((_, earlier)) = equal {
+                earlier.count += occurred.count;
+            } else if self.lines.len() >= limit {
+                lost += 1;
+            } else {
+                if is_shared {
+                    self.shared.insert(event.clone(), self.lines.len());
+                }
+                self.lines.push((event, occurred));
+            }
+        }
+        lost
+    }
+}
+
+impl AuditLog {
+    fn add(&self, event: Event, subject: Subject, now_ms: i64, now: Duration) {
+        let (mut waiting, once) = (lock(&self.waiting), Occurrences { first_ms: now_ms, count: 1 });
+        if let Some(commits) = waiting.commits.get_mut(&event).filter(|_| subject.is_commit) {
+            match &mut commits.counted {
+                Some((occurred, earlier)) => {
+                    occurred.count += 1;
+                    earlier.offsets.extend(subject.offsets);
+                }
+                None => commits.counted = Some((once, subject)),
+            }
+            return;
+        }
+        self.lost.fetch_add(waiting.push(&event, &subject, once), Ordering::Relaxed);
+        if subject.is_commit && event.result == OK && waiting.commits.len() < COMMITTERS_MAX {
+            waiting.commits.insert(event, Commits { since: now, counted: None });
+        }
+    }
+
+    /// Adds the line of each committer whose minute has ended, and forgets the committers that were idle in it.
+    fn release_commits(&self, now: Duration) {
+        let mut waiting = lock(&self.waiting);
+        let is_due =
+            |_: &Event, it: &mut Commits| now.saturating_sub(it.since) >= COMMITS_COUNTED_FOR;
+        let due: Vec<_> = waiting.commits.extract_if(.., is_due).collect();
+        for (event, commits) in due {
+            if let Some((occurred, subject)) = commits.counted {
+                self.lost.fetch_add(waiting.push(&event, &subject, occurred), Ordering::Relaxed);
+                waiting.commits.insert(event, Commits { since: now, counted: None });
+            }
         }
     }
 
@@ -100,10 +207,13 @@ impl AuditLog {
 
     fn write(&self, path: &Path, node: u64, bytes_max: u64) {
         let _one_at_a_time = lock(&self.writing);
-        let mut events: Vec<_> = std::mem::take(&mut *lock(&self.waiting)).into_iter().collect();
-        events.sort_by_key(|(_, (first_ms, _))| *first_ms);
+        let events = {
+            let mut waiting = lock(&self.waiting);
+            waiting.shared.clear();
+            std::mem::take(&mut waiting.lines)
+        };
         let mut text = String::new();
-        for (event, (first_ms, count)) in &events {
+        for (event, Occurrences { first_ms, count }) in &events {
             let time = DateTime::from_timestamp_millis(*first_ms).unwrap_or_default();
             let time = time.to_rfc3339_opts(SecondsFormat::Millis, true);
             text.extend(serde_json::to_string(&Line { time, node, event, count: *count }));
@@ -135,30 +245,70 @@ fn append(path: &Path, text: &str, bytes_max: u64) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn event(object: usize, result: &'static str) -> Event {
+    fn add(log: &AuditLog, subject: Subject, result: &'static str, seconds: u64) {
         let (user, call) = ("ann".to_owned(), "Kv/Put".to_owned());
-        Event { user, address: None, call, object: object.to_string(), result }
+        let event = Event { user, address: None, call, object: subject.object(), result };
+        log.add(event, subject, 0, Duration::from_secs(seconds));
+    }
+
+    fn object(number: usize) -> Subject {
+        Subject::of(number.to_string())
+    }
+
+    fn take_lines(log: &AuditLog) -> Vec<String> {
+        let lines = std::mem::take(&mut lock(&log.waiting).lines);
+        lines.iter().map(|(event, it)| format!("{} x{}", event.object, it.count)).collect()
     }
 
     #[test]
-    fn repeats_are_one_line_and_five_files_are_kept() {
+    fn equal_refusals_are_one_line_and_five_files_are_kept() {
         let (dir, log) = (tempfile::tempdir().unwrap(), AuditLog::default());
         for round in 0..8 {
-            (0..3).for_each(|_| log.add(event(round, "ok"), 0));
+            (0..3).for_each(|_| add(&log, object(round), "no", 0));
             log.write(&dir.path().join("audit.log"), 1, 200);
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 5);
         let oldest = fs::read_to_string(dir.path().join("audit.log.4")).unwrap();
-        assert!(oldest.ends_with("\"object\":\"3\",\"result\":\"ok\",\"count\":3}\n"), "{oldest}");
+        assert!(oldest.ends_with("\"object\":\"3\",\"result\":\"no\",\"count\":3}\n"), "{oldest}");
+    }
+
+    #[test]
+    fn changes_keep_their_order() {
+        let log = AuditLog::default();
+        [2, 1, 2].into_iter().for_each(|number| add(&log, object(number), OK, 0));
+        assert_eq!(take_lines(&log), ["2 x1", "1 x1", "2 x1"]);
     }
 
     #[test]
     fn many_refusals_hide_no_change_and_lost_lines_are_counted() {
         let (dir, log) = (tempfile::tempdir().unwrap(), AuditLog::default());
-        (0..WAITING_MAX).for_each(|object| log.add(event(object, "permission_denied"), 0));
-        log.add(event(0, "ok"), 0);
-        assert_eq!(log.lost(), WAITING_MAX as u64 / 2);
+        (0..WAITING_MAX).for_each(|number| add(&log, object(number), "permission_denied", 0));
+        add(&log, object(0), OK, 0);
+        assert_eq!(log.lost(), (WAITING_MAX - WAITING_REFUSALS_MAX) as u64);
         log.write(dir.path(), 1, FILE_BYTES_MAX);
         assert_eq!(log.lost(), WAITING_MAX as u64 + 1);
+    }
+
+    // An HTTP reader used to add a line every second, which rotated the real changes away.
+    #[test]
+    fn commits_after_the_first_are_one_line_per_minute_with_the_last_offsets() {
+        let log = AuditLog::default();
+        let commit = |partition, seconds| {
+            let offsets = [(("t".to_owned(), partition), Some(seconds))].into();
+            add(&log, Subject { offsets, is_commit: true, ..object(7) }, OK, seconds);
+        };
+        let lines_at = |seconds| {
+            log.release_commits(Duration::from_secs(seconds));
+            take_lines(&log)
+        };
+        [(0, 0), (1, 1), (0, 2), (0, 3)].into_iter().for_each(|(number, at)| commit(number, at));
+        assert_eq!(lines_at(59), ["7, t/0 offset 0 x1"]);
+        assert_eq!(lines_at(60), ["7, t/0 offset 3, t/1 offset 1 x3"]);
+        commit(0, 61);
+        assert!(lines_at(119).is_empty());
+        assert_eq!(lines_at(120), ["7, t/0 offset 61 x1"]);
+        assert!(lines_at(180).is_empty());
+        commit(0, 181);
+        assert_eq!(lines_at(181), ["7, t/0 offset 181 x1"]);
     }
 }

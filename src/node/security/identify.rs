@@ -29,6 +29,7 @@ impl Users {
     ) -> Result<Caller, Failure> {
         let security = node.security();
         let here = |principal| Caller { principal, address: Some(origin.address) };
+        let claimed = credential.claimed_user().map(str::to_owned);
         let found = match (security.keys.load_full(), credential) {
             (None, _) => Ok(here(Principal::Anonymous)),
             (_, Credential::Forwarded(caller))
@@ -56,7 +57,11 @@ impl Users {
                 security.note_insecure(origin.address, call);
             }
             Err(failure) if failure.code == ErrorCode::Unauthenticated => {
-                security.audit(&here(Principal::Anonymous), call, &failure.message, Some(failure));
+                // Any other name may be a password that was typed into the wrong field.
+                let user = claimed.filter(|name| security.users().by_name.get(name).is_some());
+                let user = user.map(|name| format!("user '{name}', ")).unwrap_or_default();
+                let object = user + &failure.message;
+                security.audit(&here(Principal::Anonymous), call, &object, Some(failure));
             }
             _ => {}
         }

@@ -33,6 +33,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+pub(crate) use audit::Subject;
 pub use keys::Keys;
 pub use marker::{check_key, missing_key};
 pub(crate) use marker::{check_key_after_replay, record_key};

@@ -133,6 +133,15 @@ impl Credential {
             .map_or_else(|_| Self::Password(name.to_owned(), password.to_owned()), Self::Token)
     }
 
+    /// Returns the name that comes with a password.
+    pub(super) fn claimed_user(&self) -> Option<&str> {
+        match self {
+            Self::Password(name, _) => Some(name),
+            Self::Scram(proof) => Some(&proof.user),
+            _ => None,
+        }
+    }
+
     pub(super) fn unreadable() -> Failure {
         unauthenticated("the credentials cannot be read")
             .with_hint("send the whole token in the header: authorization: Bearer TOKEN")

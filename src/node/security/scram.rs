@@ -64,7 +64,7 @@ pub struct Scram {
 
 /// The outcome of an exchange, which [`Users::identify`] turns into a login.
 pub struct ScramProof {
-    user: String,
+    pub(super) user: String,
     hash: ScramHash,
     /// The salt of the password, if the proof is right.
     salt: Option<Vec<u8>>,

@@ -30,7 +30,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let audit = async {
         loop {
             sleep(AUDIT_EVERY).await;
-            write_audit_log(&node).await;
+            write_events(&node, false).await;
         }
     };
     let files = async {
@@ -63,12 +63,16 @@ pub(crate) async fn mark_if_secured(node: &Arc<Node>) {
     }
 }
 
-/// Writes the lines that wait.
+/// Writes all remaining lines of the audit log, when the node stops.
 pub(crate) async fn write_audit_log(node: &Node) {
+    write_events(node, true).await;
+}
+
+async fn write_events(node: &Node, is_last: bool) {
     // A new data directory must stay empty until the node has claimed it.
     if node.identity().is_some() {
         let (security, id) = (Arc::clone(node.security()), node.node_id());
-        let _stopped = spawn_blocking(move || security.write_audit_log(id)).await;
+        let _stopped = spawn_blocking(move || security.write_audit_log(id, is_last)).await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Clusters with a cluster key: encryption, users and their rights. `curl` is the client that is not ours.
 
+mod audit;
 mod certificates;
 mod credentials;
 mod debug;

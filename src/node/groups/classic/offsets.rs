@@ -6,7 +6,7 @@ use super::{Caller, Refusal, admit_member};
 use crate::{
     context::Context,
     groups::{
-        COLLECTION, Change, CommitKey, CommitNote, Edit, Group,
+        COLLECTION, Change, CommitKey, CommitNote, Edit, Group, audit,
         commits::{self, admit},
         store, topics,
     },
@@ -43,6 +43,7 @@ pub async fn commit(
     offsets: BTreeMap<CommitKey, Offset>,
 ) -> Result<(), Refusal> {
     admit_member(context, name).await?;
+    audit::commit(context, (name, &caller.member), offsets.iter().map(|(key, it)| (*key, it.0)));
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let mut edit = edit_of(offsets);
     if edit.commits.iter().any(|change| change.offset.is_none()) {
@@ -65,6 +66,7 @@ pub(crate) async fn pending_rows(
     offsets: BTreeMap<CommitKey, Offset>,
 ) -> Result<RowChanges, Refusal> {
     admit_member(context, name).await?;
+    audit::commit(context, (name, &caller.member), offsets.iter().map(|(key, it)| (*key, it.0)));
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let mut group = topics::read_checked(&context.node, name).await?;
     let (begun, mut attempts) =
@@ -131,6 +133,7 @@ pub async fn delete_offsets(
     keys: &[CommitKey],
 ) -> Result<(), Refusal> {
     admit(context, Action::Delete, name)?;
+    audit::offsets(context, keys.iter().map(|key| (*key, None)));
     let group = store::read(&context.node, name).await?;
     commits::check_none_pending(name, &group)?;
     let commits: Vec<_> = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
