@@ -189,10 +189,16 @@ impl Api {
         let client = Client::of_http(&self.node, &caller);
         client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
         let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
+        let arrived = Instant::now();
         if let Some(metered) = &metered {
             metered.take_turn(origin, limits, &ticket, &self.stop).await?;
         }
-        let read = limits.wait(&ticket, limits.read(&ticket, &head.headers, body)).await.flatten();
+        let waited = arrived.elapsed();
+        let mut read =
+            limits.wait(&ticket, limits.read(&ticket, &head.headers, body)).await.flatten();
+        if route.method != "GET" && origin.has_closed_after(waited) {
+            read = Err(reply::abandoned());
+        }
         if let (Some(metered), Err(_)) = (&metered, &read) {
             metered.refund(0);
         }

@@ -203,6 +203,15 @@ impl Origin {
         self.socket.get().is_some_and(|socket| socket.has_given_up(self.is_encrypted))
     }
 
+    /// Returns whether the client has closed the connection, although its request has waited for this long.
+    ///
+    /// The close arrives only after the whole request. If the request is larger than the socket's buffer, the times that
+    /// [`Origin::is_abandoned`] compares therefore do not show how long the client has waited.
+    pub fn has_closed_after(&self, wait: std::time::Duration) -> bool {
+        wait.as_millis() >= super::socket::WAIT_MS_MIN.into()
+            && self.socket.get().is_some_and(super::socket::Observer::has_closed)
+    }
+
     /// Completes when [`Origin::is_abandoned`] becomes true, for a request that waits.
     pub async fn abandoned(&self) {
         while !self.socket.get().is_some_and(|it| it.has_given_up_by_now(self.is_encrypted)) {

@@ -18,11 +18,12 @@ use tokio::{
 use super::lock;
 
 /// A client that closes sooner after its last request has not timed out: it sends and closes on purpose.
-const WAIT_MS_MIN: u32 = 500;
+pub(super) const WAIT_MS_MIN: u32 = 500;
 /// The wait is unknown after a reset, and with TLS, whose close is data. A request must then have been delayed for this long.
 const DELAY_MS_MIN: u32 = 2000;
 /// A waiting request checks at this interval whether its client has given up.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(100);
+const TCP_ESTABLISHED: u8 = 1;
 /// The state of a socket whose peer has closed it without a reset.
 const TCP_CLOSE_WAIT: u8 = 8;
 
@@ -58,6 +59,13 @@ impl Observer {
         let Some(tcp) = self.tcp.upgrade() else { return true };
         let tcp = lock(&tcp);
         is_closed(&tcp) && *self.has_waited.get_or_init(|| has_waited(&tcp, is_encrypted))
+    }
+
+    /// Returns whether the kernel has received the client's close, even if the runtime has not noticed it yet.
+    pub(super) fn has_closed(&self) -> bool {
+        let Some(tcp) = self.tcp.upgrade() else { return true };
+        let info = prkdb_storage::log::tcp_info(lock(&tcp).as_fd());
+        info.is_some_and(|info| info.tcpi_state != TCP_ESTABLISHED)
     }
 
     /// As [`Observer::has_given_up`], but a negative result is not final, because the request continues to wait.
