@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use prkdb_node::{catalog::Declaration, context::Context};
 use prkdb_proto::v1;
+use prkdb_types::CollectionSettings;
 
 use super::settings::{parse_cleanup, parse_compaction};
 
@@ -28,13 +29,18 @@ pub(super) fn alteration(context: &Context, request: &v1::AlterCollectionRequest
     }
 }
 
+/// Notes the settings that remove data.
+pub(super) fn limits(context: &Context, settings: &CollectionSettings) {
+    note(context, "ttl_ms", settings.ttl_ms);
+    note(context, "retention_ms", settings.retention.ms);
+    note(context, "retention_bytes", settings.retention.bytes);
+}
+
 /// Notes the settings that the collection has after a declaration. A limit that is not listed is removed.
 pub(super) fn declaration(context: &Context, declaration: &Declaration) {
     let Declaration { settings, layout, properties, .. } = declaration;
     note(context, "partitions", Some(settings.partitions));
-    note(context, "ttl_ms", settings.ttl_ms);
-    note(context, "retention_ms", settings.retention.ms);
-    note(context, "retention_bytes", settings.retention.bytes);
+    limits(context, settings);
     note(context, "cleanup", Some(format!("{:?}", settings.cleanup).to_lowercase()));
     note(context, "movable", layout.is_marked_movable.then_some(true));
     for (name, value) in properties {

@@ -148,7 +148,7 @@ pub(super) async fn warn_if_position(call: &Call, collection: &str, time: &str) 
     let items = call.client().latest().list_offsets(collection, Vec::new()).await?;
     if items.iter().any(|item| item.partition == partition && offset <= item.log_end) {
         call.warnings.add(format!(
-            "'{time}' was read as a time of day, but it is also a position: pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset}:00"
+            "'{time}' was read as a time of day, but it is also a position: pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}"
         ));
     }
     Ok(())

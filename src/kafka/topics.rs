@@ -115,6 +115,9 @@ fn definition(call: &Call, topic: &CreatableTopic, validate_only: bool) -> Resul
     for config in &topic.configs {
         settings::set(&mut properties, &config.name, config.value.as_deref())?;
     }
+    for (name, value) in &properties {
+        call.context.changes(format_args!("{name} {value}"));
+    }
     let is_keyed = settings::wants_key_index(&properties);
     let plain = CollectionSettings {
         partitioner: Partitioner::Kafka,

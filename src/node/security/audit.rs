@@ -23,6 +23,7 @@ use chrono::{DateTime, SecondsFormat};
 use prkdb_types::ErrorCode;
 use serde::Serialize;
 
+use self::subject::Offsets;
 pub(crate) use self::subject::Subject;
 use super::{Caller, Security, lock};
 use crate::outcome::{Failure, Outcome};
@@ -62,7 +63,7 @@ struct Line<'a> {
 /// How often an event has occurred.
 #[derive(Clone, Copy, Debug)]
 struct Occurrences {
-    first_ms: i64,
+    time_ms: i64,
     count: u64,
 }
 
@@ -73,6 +74,27 @@ struct Commits {
     since: Duration,
     /// Their number, and the last offset of each partition.
     counted: Option<(Occurrences, Subject)>,
+    /// The last offset of each partition, including those that have a line already.
+    offsets: Offsets,
+}
+
+impl Commits {
+    /// Counts a commit, unless it moves the group backwards, which a reader does not do. Returns whether it was counted.
+    fn count(&mut self, subject: &Subject, now_ms: i64) -> bool {
+        let is_reset = subject
+            .offsets
+            .iter()
+            .any(|(at, new)| self.offsets.get(at).is_some_and(|old| new < old));
+        if !is_reset {
+            let new = || (Occurrences { time_ms: now_ms, count: 0 }, subject.clone());
+            let (occurred, earlier) = self.counted.get_or_insert_with(new);
+            // The line has the last offsets, so it also has the time of the last commit.
+            *occurred = Occurrences { time_ms: now_ms, count: occurred.count + 1 };
+            earlier.offsets.extend(subject.offsets.clone());
+            self.offsets.extend(subject.offsets.clone());
+        }
+        !is_reset
+    }
 }
 
 #[derive(Debug, Default)]
@@ -169,33 +191,44 @@ impl Waiting {
 
 impl AuditLog {
     fn add(&self, event: Event, subject: Subject, now_ms: i64, now: Duration) {
-        let (mut waiting, once) = (lock(&self.waiting), Occurrences { first_ms: now_ms, count: 1 });
-        if let Some(commits) = waiting.commits.get_mut(&event).filter(|_| subject.is_commit) {
-            match &mut commits.counted {
-                Some((occurred, earlier)) => {
-                    occurred.count += 1;
-                    earlier.offsets.extend(subject.offsets);
-                }
-                None => commits.counted = Some((once, subject)),
-            }
+        let (mut waiting, once) = (lock(&self.waiting), Occurrences { time_ms: now_ms, count: 1 });
+        let commits = waiting.commits.get_mut(&event).filter(|_| subject.is_commit);
+        if commits.is_some_and(|commits| commits.count(&subject, now_ms)) {
             return;
+        }
+        if event.result == OK && subject.is_change() {
+            // The counted commits of a group came before this change of it.
+            let is_earlier = |other: &Event, it: &mut Commits| {
+                other.object == event.object && it.counted.is_some()
+            };
+            self.release(&mut waiting, is_earlier, now);
         }
         self.lost.fetch_add(waiting.push(&event, &subject, once), Ordering::Relaxed);
         if subject.is_commit && event.result == OK && waiting.commits.len() < COMMITTERS_MAX {
-            waiting.commits.insert(event, Commits { since: now, counted: None });
+            waiting
+                .commits
+                .insert(event, Commits { since: now, counted: None, offsets: subject.offsets });
         }
     }
 
     /// Adds the line of each committer whose minute has ended, and forgets the committers that were idle in it.
     fn release_commits(&self, now: Duration) {
-        let mut waiting = lock(&self.waiting);
         let is_due =
             |_: &Event, it: &mut Commits| now.saturating_sub(it.since) >= COMMITS_COUNTED_FOR;
+        self.release(&mut lock(&self.waiting), is_due, now);
+    }
+
+    fn release(
+        &self,
+        waiting: &mut Waiting,
+        is_due: impl FnMut(&Event, &mut Commits) -> bool,
+        now: Duration,
+    ) {
         let due: Vec<_> = waiting.commits.extract_if(.., is_due).collect();
-        for (event, commits) in due {
-            if let Some((occurred, subject)) = commits.counted {
+        for (event, Commits { counted, offsets, .. }) in due {
+            if let Some((occurred, subject)) = counted {
                 self.lost.fetch_add(waiting.push(&event, &subject, occurred), Ordering::Relaxed);
-                waiting.commits.insert(event, Commits { since: now, counted: None });
+                waiting.commits.insert(event, Commits { since: now, counted: None, offsets });
             }
         }
     }
@@ -213,8 +246,8 @@ impl AuditLog {
             std::mem::take(&mut waiting.lines)
         };
         let mut text = String::new();
-        for (event, Occurrences { first_ms, count }) in &events {
-            let time = DateTime::from_timestamp_millis(*first_ms).unwrap_or_default();
+        for (event, Occurrences { time_ms, count }) in &events {
+            let time = DateTime::from_timestamp_millis(*time_ms).unwrap_or_default();
             let time = time.to_rfc3339_opts(SecondsFormat::Millis, true);
             text.extend(serde_json::to_string(&Line { time, node, event, count: *count }));
             text.push('\n');
@@ -287,6 +320,18 @@ mod tests {
         assert_eq!(log.lost(), (WAITING_MAX - WAITING_REFUSALS_MAX) as u64);
         log.write(dir.path(), 1, FILE_BYTES_MAX);
         assert_eq!(log.lost(), WAITING_MAX as u64 + 1);
+    }
+
+    #[test]
+    fn counted_commits_come_before_a_commit_that_moves_back_and_before_another_change() {
+        let log = AuditLog::default();
+        for offset in [5, 40, 5, 6] {
+            let offsets = [(("t".to_owned(), 0), Some(offset))].into();
+            add(&log, Subject { offsets, is_commit: true, ..object(7) }, OK, 0);
+        }
+        add(&log, object(7), OK, 0);
+        let commits = [5, 40, 5, 6].map(|offset| format!("7, t/0 offset {offset} x1"));
+        assert_eq!(take_lines(&log), [&commits[..], &["7 x1".to_owned()]].concat());
     }
 
     // An HTTP reader used to add a line every second, which rotated the real changes away.

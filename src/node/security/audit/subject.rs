@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{TEXT_BYTES_MAX, shortened};
 use crate::security::Resource;
 
+/// New offsets, by collection and partition. `None` is an offset that is removed.
+pub(super) type Offsets = BTreeMap<(String, u32), Option<u64>>;
+
 /// An object that a request changes, with the details of that change.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subject {
     /// The object first, and then its details. It is empty for a request about the whole cluster.
     pub(crate) parts: Vec<String>,
-    /// The new offsets, by collection and partition. `None` is an offset that is removed.
-    pub(crate) offsets: BTreeMap<(String, u32), Option<u64>>,
+    pub(crate) offsets: Offsets,
     pub(crate) is_dry_run: bool,
     /// The request has succeeded, but the object already was in the requested state.
     pub(crate) is_unchanged: bool,

@@ -25,6 +25,8 @@ pub(super) const OF_GRPC: &[Row] = &[
     ("Collections/Create", "", "collection create u", "ok collection 'u', unchanged", COLLECTIONS),
     ("Collections/Create", "", "--token-file ann collection create hr", "permission_denied collection 'hr'", COLLECTIONS),
     ("Collections/Alter", "", "collection alter u --ttl 1h", "ok collection 'u', ttl_ms 3600000", COLLECTIONS),
+    ("Collections/Create", "", "collection create e --no-index --retention 1h", "ok collection 'e', retention_ms 3600000", COLLECTIONS),
+    ("Collections/Alter", "collection create w --partitioner range --colocate", "collection alter w --movable --yes", "ok collection 'w', movable true", UNSEEN),
     ("Collections/Define", "", "apply settings.toml --dry-run", "ok collection 'd', partitions 2, cleanup keep, dry run", COLLECTIONS),
     ("Collections/Define", "@written", "apply settings.toml", "ok collection 'd', partitions 2, cleanup keep, dry run|ok collection 'd', partitions 2, cleanup keep", COLLECTIONS),
     ("Collections/Rename", "", "collection rename u v", "ok collection 'u', collection 'v'", COLLECTIONS),
