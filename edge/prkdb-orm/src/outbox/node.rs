@@ -178,13 +178,29 @@ impl Courier for Node {
             if last.is_none() {
                 return Ok(None);
             }
+            // Planning contacts the node, which may be down. On SQLite, the lock would block every write meanwhile.
+            let is_sending = sql
+                .get::<OutboxState>(&OutboxState::ONLY)
+                .await?
+                .is_some_and(|it| it.sending.is_some());
+            let mut planned = None;
+            if !is_sending {
+                let mut rows = next_group(sql, last).await?;
+                if rows.is_empty() {
+                    return Ok(None);
+                }
+                let group = self.plan(&rows).await?;
+                rows.truncate(group.rows.len());
+                planned = Some((group, rows));
+            }
             let (transaction, mut state) = OutboxState::lock(sql).await?;
             if state.sending.is_none() {
-                let rows = next_group(&transaction, last).await?;
-                if rows.is_empty() {
-                    return transaction.rollback().await.map(|()| None);
-                }
-                state.sending = Some(serde_json::json!(self.plan(&rows).await?).to_string());
+                let oldest = next_group(&transaction, last).await?;
+                let Some((group, _)) = planned.filter(|(_, rows)| oldest.starts_with(rows)) else {
+                    // Another outbox has delivered rows meanwhile, or a row with a lower ID was committed.
+                    return transaction.rollback().await.map(|()| Some(0));
+                };
+                state.sending = Some(serde_json::json!(group).to_string());
                 transaction.put(&state).await?;
             }
             let group: Group =

@@ -5,6 +5,7 @@ mod history;
 mod kills;
 mod node;
 mod outbox;
+mod outbox_outage;
 mod repairs;
 mod reshaped;
 mod shared_tables;
