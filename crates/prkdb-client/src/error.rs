@@ -147,7 +147,7 @@ pub enum ClientError {
     ///
     /// This is expected in an outage, although its code is `internal`. The record was not stored, so send it again after `resume`.
     #[error(
-        "writes to partition {partition} are halted because an earlier batch failed; the result of that batch, or a flush, has the cause"
+        "writes to partition {partition} are halted because an earlier batch failed; the result of that batch, or a flush, has the cause; call `resume`, and resend the failed records"
     )]
     Halted {
         /// The number of the partition in its collection.
