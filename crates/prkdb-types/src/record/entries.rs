@@ -10,7 +10,7 @@ use std::{
 
 /// A form that is nested more deeply is not compared.
 const DEPTH_MAX: usize = 128;
-/// Warnings that a process remembers. It does not log further warnings, because the keys of a map are names too.
+/// Warnings that a process remembers. It does not log further warnings.
 const WARNINGS_MAX: usize = 1024;
 
 /// The scalars of a serialised value, by their paths.
@@ -140,9 +140,15 @@ impl Logged {
     }
 
     /// Adds a warning, and returns whether it must be logged.
+    ///
+    /// A warning has the path of its field in backticks. Only the last name of that path counts, because a field in the values
+    /// of a map has another path for each key.
     pub fn is_new(&self, warning: &str) -> bool {
+        let mut parts = warning.splitn(3, '`');
+        let [before, path, after] = [(); 3].map(|()| parts.next().unwrap_or_default());
+        let key = [before, path.rsplit('.').next().unwrap_or_default(), after].join("`");
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        logged.len() < WARNINGS_MAX && logged.insert(warning.to_owned())
+        logged.len() < WARNINGS_MAX && logged.insert(key)
     }
 }
 
@@ -228,8 +234,11 @@ mod tests {
     }
 
     #[test]
-    fn warning_is_logged_once() {
+    fn warning_is_logged_once_for_each_type_and_name() {
         let logged = Logged::new();
-        assert_eq!(["a", "a", "b"].map(|it| logged.is_new(it)), [true, false, true]);
+        assert_eq!(
+            ["A: `ann.zip`", "A: `bob.zip`", "B: `zip`"].map(|it| logged.is_new(it)),
+            [true, false, true]
+        );
     }
 }
