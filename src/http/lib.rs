@@ -188,21 +188,17 @@ impl Api {
         let place = limits.take(&limits.calls, &ticket)?;
         let client = Client::of_http(&self.node, &caller);
         client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
-        let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
+        let mut metered = Metered::of(&self.node, client, route, body.size_hint().lower());
         let arrived = Instant::now();
-        if let Some(metered) = &metered {
+        if let Some(metered) = &mut metered {
             metered.take_turn(origin, limits, &ticket, &self.stop).await?;
         }
         let waited = arrived.elapsed();
-        let mut read =
-            limits.wait(&ticket, limits.read(&ticket, &head.headers, body)).await.flatten();
+        let (body, memory) =
+            limits.wait(&ticket, limits.read(&ticket, &head.headers, body)).await??;
         if route.method != "GET" && origin.has_closed_after(waited) {
-            read = Err(reply::abandoned());
+            return Err(reply::abandoned());
         }
-        if let (Some(metered), Err(_)) = (&metered, &read) {
-            metered.refund(0);
-        }
-        let (body, memory) = read?;
         Ok(Admitted { caller, ticket, metered, body, _permits: (place, memory) })
     }
 
@@ -221,10 +217,7 @@ impl Api {
                 return Err(refusal);
             }
         };
-        let Admitted { caller, ticket, metered, body, _permits } = admitted;
-        if let Some(metered) = &metered {
-            metered.charge_body(body.len());
-        }
+        let Admitted { caller, ticket, mut metered, body, _permits } = admitted;
         body::check(&head.headers)?;
         conditions::refuse_unsupported(route, &head.headers)?;
         let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
@@ -243,10 +236,10 @@ impl Api {
             warnings: Warnings::default(),
         };
         if route.method != "GET" && origin.is_abandoned() {
-            if let Some(metered) = &metered {
-                metered.refund(call.body.len());
-            }
             return Err(reply::abandoned());
+        }
+        if let Some(metered) = &mut metered {
+            metered.begin(call.body.len());
         }
         let response = if route.path.contains("{collection}") {
             self.call_on_collection(route, call).await?

@@ -39,6 +39,17 @@ pub(super) struct Metered {
     direction: Direction,
     /// What it costs before its body is read.
     announced: usize,
+    /// The charge of a write that has not begun.
+    refundable: usize,
+}
+
+impl Drop for Metered {
+    /// Returns the charge of a write that is discarded. The server drops a request when its connection closes.
+    fn drop(&mut self) {
+        if self.direction == Direction::Write && self.refundable > 0 {
+            self.client.refund(Direction::Write, self.refundable);
+        }
+    }
 }
 
 impl Metered {
@@ -56,6 +67,7 @@ impl Metered {
         let announced = length.filter(|_| direction == Direction::Write).unwrap_or(0);
         let (node, announced) = (Arc::clone(node), announced.max(REQUEST_BYTES_MIN));
         (rest.starts_with("keys") || rest == "records").then_some(Self {
+            refundable: 0,
             node,
             client,
             direction,
@@ -65,6 +77,18 @@ impl Metered {
 
     /// Waits until the caller has no debt, and charges what the request announces.
     pub(super) async fn take_turn(
+        &mut self,
+        origin: &Origin,
+        limits: &Limits,
+        ticket: &Arc<Ticket>,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        self.wait_and_charge(origin, limits, ticket, stop).await?;
+        self.refundable = self.announced;
+        Ok(())
+    }
+
+    async fn wait_and_charge(
         &self,
         origin: &Origin,
         limits: &Limits,
@@ -97,17 +121,11 @@ impl Metered {
         }
     }
 
-    /// Charges the part of a body that was not announced.
-    pub(super) fn charge_body(&self, bytes: usize) {
+    /// Makes the charge final when the request begins, and charges the part of its body that was not announced.
+    pub(super) fn begin(&mut self, body_bytes: usize) {
+        self.refundable = 0;
         if self.direction == Direction::Write {
-            self.client.charge(Direction::Write, bytes.saturating_sub(self.announced));
-        }
-    }
-
-    /// Returns the charge of a write that is discarded. `body_bytes` is what [`Metered::charge_body`] was given, or 0.
-    pub(super) fn refund(&self, body_bytes: usize) {
-        if self.direction == Direction::Write {
-            self.client.refund(Direction::Write, body_bytes.max(self.announced));
+            self.client.charge(Direction::Write, body_bytes.saturating_sub(self.announced));
         }
     }
 
