@@ -18,7 +18,7 @@ impl Subscriber for Collector {
 
     fn event(&self, event: &Event<'_>) {
         event.record(&mut |_: &Field, value: &dyn Debug| {
-            LOGGED.lock().unwrap().push(format!("{value:?}"))
+            LOGGED.lock().unwrap().push(format!("{value:?}"));
         });
     }
 

@@ -211,7 +211,7 @@ impl Scene {
                 kafka::Connection::open(&self.kafka, &self.cluster.read(user)).send(request, names);
             }
             ["@wrong-password", user] => {
-                drop(self.cluster.api(0, "session", &["-u", &format!("{user}:wrong")]))
+                drop(self.cluster.api(0, "session", &["-u", &format!("{user}:wrong")]));
             }
             ["@http-reset"] => {
                 let planned =

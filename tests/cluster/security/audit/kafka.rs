@@ -119,6 +119,12 @@ impl Connection {
                 let topics = each(names, |name| topic.clone().with_name(name.into()));
                 self.ask(2, &DeleteRecordsRequest::default().with_topics(topics));
             }
+            _ => self.send_about_users(request, names, is_dry),
+        }
+    }
+
+    fn send_about_users(&mut self, request: &str, names: &[&str], is_dry: bool) {
+        match request {
             "AlterClientQuotas" => {
                 let rate =
                     OpData::default().with_key("producer_byte_rate".into()).with_value(4096.0);
@@ -137,7 +143,7 @@ impl Connection {
             }
             "DescribeAcls" => self.ask(2, &DescribeAclsRequest::default()),
             "DescribeUserScramCredentials" => {
-                self.ask(0, &DescribeUserScramCredentialsRequest::default())
+                self.ask(0, &DescribeUserScramCredentialsRequest::default());
             }
             _ => self.send_about_group(request, names),
         }
