@@ -6,7 +6,7 @@ use prkdb_documents::{
     failure::{Failure, Result, Stop},
     status::{
         NODES, archive, ask_others, check_safe_to_stop, cluster, document, failure_tolerance,
-        node_list, row,
+        node_list, row, warnings,
     },
 };
 
@@ -109,6 +109,7 @@ async fn show(session: &mut Session, args: &Args) -> Result {
     }
     let state = State::worst(&reasons);
     print(session, &asked, &reasons, tolerance)?;
+    warn(session, &asked)?;
     let code = match (state, args.fail_on) {
         (State::Critical, FailOn::Degraded | FailOn::Critical) => exit::UNHEALTHY,
         (State::Degraded, FailOn::Degraded) => exit::DEGRADED,
@@ -198,6 +199,20 @@ fn print(
             Ok(())
         }
     }
+}
+
+/// Prints the warnings of the nodes, unless the document has them.
+fn warn(session: &mut Session, asked: &[Asked]) -> Result {
+    if session.output.options.format == Format::Json {
+        return Ok(());
+    }
+    for warning in warnings(asked) {
+        // On a terminal, the warning follows the table.
+        session.output.flush()?;
+        session.stderr.warning(&format!("{}: {}", warning.code, message(warning, asked.len())));
+        session.stderr.hint(&warning.hint);
+    }
+    Ok(())
 }
 
 /// Returns the message of a reason. Among several nodes it also names the one that is affected.

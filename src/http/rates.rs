@@ -11,13 +11,19 @@ use prkdb_documents::failure::Failure;
 use prkdb_node::{
     HttpResponse, Node,
     quotas::{Client, Direction, REQUEST_BYTES_MIN},
+    security::Origin,
 };
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Result, events::with_comments, limits::Limits, pool::Ticket, reply::TRY_AGAIN, routes::Route,
+    Result,
+    events::with_comments,
+    limits::Limits,
+    pool::Ticket,
+    reply::{self, TRY_AGAIN},
+    routes::Route,
 };
 
 /// How long a request waits for its user's rate: half of the time of a call.
@@ -33,6 +39,17 @@ pub(super) struct Metered {
     direction: Direction,
     /// What it costs before its body is read.
     announced: usize,
+    /// The charge of a write that has not begun.
+    refundable: usize,
+}
+
+impl Drop for Metered {
+    /// Returns the charge of a write that is discarded. The server drops a request when its connection closes.
+    fn drop(&mut self) {
+        if self.direction == Direction::Write && self.refundable > 0 {
+            self.client.refund(Direction::Write, self.refundable);
+        }
+    }
 }
 
 impl Metered {
@@ -50,6 +67,7 @@ impl Metered {
         let announced = length.filter(|_| direction == Direction::Write).unwrap_or(0);
         let (node, announced) = (Arc::clone(node), announced.max(REQUEST_BYTES_MIN));
         (rest.starts_with("keys") || rest == "records").then_some(Self {
+            refundable: 0,
             node,
             client,
             direction,
@@ -59,7 +77,20 @@ impl Metered {
 
     /// Waits until the caller has no debt, and charges what the request announces.
     pub(super) async fn take_turn(
+        &mut self,
+        origin: &Origin,
+        limits: &Limits,
+        ticket: &Arc<Ticket>,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        self.wait_and_charge(origin, limits, ticket, stop).await?;
+        self.refundable = self.announced;
+        Ok(())
+    }
+
+    async fn wait_and_charge(
         &self,
+        origin: &Origin,
         limits: &Limits,
         ticket: &Arc<Ticket>,
         stop: &CancellationToken,
@@ -73,6 +104,7 @@ impl Metered {
         let _place = limits.take(&limits.waiting_calls, ticket)?;
         tokio::select! {
             waited = limits.wait(ticket, turn) => Ok(waited??),
+            () = origin.abandoned() => Err(reply::abandoned()),
             () = self.out_of_time(stop) => {
                 let message = "the node is stopping, and the request was still waiting for its user's rate";
                 Err(Failure::of(ErrorCode::Stopping, message).hint(TRY_AGAIN).into())
@@ -89,10 +121,11 @@ impl Metered {
         }
     }
 
-    /// Charges the part of a body that was not announced.
-    pub(super) fn charge_body(&self, bytes: usize) {
+    /// Makes the charge final when the request begins, and charges the part of its body that was not announced.
+    pub(super) fn begin(&mut self, body_bytes: usize) {
+        self.refundable = 0;
         if self.direction == Direction::Write {
-            self.client.charge(Direction::Write, bytes.saturating_sub(self.announced));
+            self.client.charge(Direction::Write, body_bytes.saturating_sub(self.announced));
         }
     }
 

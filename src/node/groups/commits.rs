@@ -176,7 +176,10 @@ pub async fn commit(
     admit(context, Action::Commit, &request.group)?;
     // Commits of members are too many for the audit log.
     if request.member.is_empty() {
-        context.changes(Resource::Group(&request.group));
+        context.commits_to(&request.group);
+        for one in &request.offsets {
+            context.changes_offset(&request.collection, one.partition, Some(one.offset));
+        }
     }
     let is_meant = |route: &Arc<Route>| {
         let has_partitions = request.offsets.iter().all(|one| route.place(one.partition).is_ok());

@@ -133,6 +133,15 @@ impl Credential {
             .map_or_else(|_| Self::Password(name.to_owned(), password.to_owned()), Self::Token)
     }
 
+    /// Returns the name that comes with a password.
+    pub(super) fn claimed_user(&self) -> Option<&str> {
+        match self {
+            Self::Password(name, _) => Some(name),
+            Self::Scram(proof) => Some(&proof.user),
+            _ => None,
+        }
+    }
+
     pub(super) fn unreadable() -> Failure {
         unauthenticated("the credentials cannot be read")
             .with_hint("send the whole token in the header: authorization: Bearer TOKEN")
@@ -192,6 +201,22 @@ impl Origin {
     /// be discarded, because it could otherwise be applied after its retry and after later changes.
     pub fn is_abandoned(&self) -> bool {
         self.socket.get().is_some_and(|socket| socket.has_given_up(self.is_encrypted))
+    }
+
+    /// Returns whether the client has closed the connection, although its request has waited for this long.
+    ///
+    /// The close arrives only after the whole request. If the request is larger than the socket's buffer, the times that
+    /// [`Origin::is_abandoned`] compares therefore do not show how long the client has waited.
+    pub fn has_closed_after(&self, wait: std::time::Duration) -> bool {
+        wait.as_millis() >= super::socket::WAIT_MS_MIN.into()
+            && self.socket.get().is_some_and(super::socket::Observer::has_closed)
+    }
+
+    /// Completes when [`Origin::is_abandoned`] becomes true, for a request that waits.
+    pub async fn abandoned(&self) {
+        while !self.socket.get().is_some_and(|it| it.has_given_up_by_now(self.is_encrypted)) {
+            tokio::time::sleep(super::socket::CHECK_EVERY).await;
+        }
     }
 
     /// Returns whether the client has accepted data within a time. Writes do not show that for a slow client, because a

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{SecurityConfig, Users, marker, users_without_key};
+use super::{SecurityConfig, Users, marker, open_access, users_without_key};
 use crate::Node;
 
 const USERS_EVERY: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let audit = async {
         loop {
             sleep(AUDIT_EVERY).await;
-            write_audit_log(&node).await;
+            write_events(&node, false).await;
         }
     };
     let files = async {
@@ -44,10 +44,15 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Reads the users and quotas before a node starts to serve. The last periodic read may have seen a partly replayed log.
 pub(crate) async fn read_users(node: &Arc<Node>) {
-    if let Some(warning) = users_without_key(node) {
+    warn_if_open(node);
+    mark_if_secured(node).await;
+}
+
+/// Logs a warning if the node admits callers without credentials, although it has users or has had a key.
+pub(crate) fn warn_if_open(node: &Node) {
+    if let Some(warning) = users_without_key(node).or_else(|| open_access(node)) {
         tracing::warn!(hint = warning.hint, "{}", warning.message);
     }
-    mark_if_secured(node).await;
 }
 
 /// Reads the users of a node that has a key, and marks its data directory if there are any.
@@ -58,12 +63,16 @@ pub(crate) async fn mark_if_secured(node: &Arc<Node>) {
     }
 }
 
-/// Writes the lines that wait.
+/// Writes all remaining lines of the audit log, when the node stops.
 pub(crate) async fn write_audit_log(node: &Node) {
+    write_events(node, true).await;
+}
+
+async fn write_events(node: &Node, is_last: bool) {
     // A new data directory must stay empty until the node has claimed it.
     if node.identity().is_some() {
         let (security, id) = (Arc::clone(node.security()), node.node_id());
-        let _stopped = spawn_blocking(move || security.write_audit_log(id)).await;
+        let _stopped = spawn_blocking(move || security.write_audit_log(id, is_last)).await;
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
     Node,
     context::Context,
     groups::{
-        COLLECTION, Change, CommitKey, CommitNote, Edit, Group,
+        COLLECTION, Change, CommitKey, CommitNote, Edit, Group, audit,
         commits::{self, admit},
         store, topics,
     },
@@ -44,6 +44,7 @@ pub async fn commit(
     mut offsets: BTreeMap<CommitKey, Offset>,
 ) -> Result<(), Refusal> {
     admit_member(context, name).await?;
+    audit::commit(context, (name, &caller.member), offsets.iter().map(|(key, it)| (*key, it.0)));
     let node = &context.node;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let edit = edit_of(node, name, &mut offsets).await?;
@@ -67,6 +68,7 @@ pub(crate) async fn pending_rows(
     mut offsets: BTreeMap<CommitKey, Offset>,
 ) -> Result<RowChanges, Refusal> {
     admit_member(context, name).await?;
+    audit::commit(context, (name, &caller.member), offsets.iter().map(|(key, it)| (*key, it.0)));
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let log_starts = out_of_range::log_starts(&context.node, keys.iter().copied());
     let trimmed: Vec<CommitKey> = log_starts.keys().copied().collect();
@@ -151,6 +153,8 @@ pub async fn delete_offsets(
     let group = commits::read(&context.node, name).await?;
     commits::check_none_pending(name, &group)?;
     let deleted: Vec<_> = group.commits.keys().copied().filter(|key| keys.contains(key)).collect();
+    audit::offsets(context, deleted.iter().map(|key| (*key, None)));
+    context.note_changed(!deleted.is_empty());
     let commits: Vec<_> = deleted.iter().map(|key| Change { key: *key, offset: None }).collect();
     let forgotten = group.emptied_by(&commits);
     write_if(context, (name, &[]), Edit { commits, forgotten, ..Edit::default() }, |group| {
