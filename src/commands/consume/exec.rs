@@ -38,6 +38,8 @@ use crate::support::{
 
 /// Longest key that is passed in a variable.
 const KEY_BYTES_MAX: usize = 64 << 10;
+/// The variable that distinguishes a deletion from an empty value.
+const TOMBSTONE: &str = "PRKDB_RECORD_TOMBSTONE";
 /// The exit codes with which a shell reports that it could not run a program.
 const NOT_RUN: [u8; 2] = [126, 127];
 
@@ -60,7 +62,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             opened = open(session, args) => opened?,
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
-        let (outages, stderr) = (Outages::new(args, session.stderr), session.stderr);
+        let (outages, stderr) = (Outages::new(args, &client, session.stderr), session.stderr);
         let job = Job::start(stderr).await?;
         let mut handler = Handler {
             args,
@@ -72,10 +74,11 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             signals,
             outages,
             stderr,
+            has_seen_tombstone: false,
         };
         let ended = Box::pin(handler.handle_all(limit.unwrap_or(u64::MAX))).await;
         handler.outages.report_trimmed(&handler.source);
-        let Handler { source, job, .. } = handler;
+        let Handler { source, job, outages, .. } = handler;
         // Kill what is left of a failed command before another member can get its record.
         if ended.is_ok() {
             job.release().await;
@@ -83,7 +86,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             stderr.warning(&survivors);
         }
         let is_member = matches!(source, Source::Group(_));
-        let left = source.leave(stderr).await;
+        let left = source.leave(&outages, &ended).await;
         let is_at_end = ended?;
         left?;
         if is_at_end && is_member {
@@ -105,6 +108,7 @@ struct Handler<'a> {
     signals: Signals,
     outages: Outages,
     stderr: Stderr,
+    has_seen_tombstone: bool,
 }
 
 impl Handler<'_> {
@@ -130,7 +134,7 @@ impl Handler<'_> {
             let next = tokio::select! {
                 biased;
                 code = self.signals.next() => return Err(Stop::Quiet(code)),
-                next = self.source.next_record() => next.transpose(),
+                next = self.outages.reachability.bound(self.source.next_record().map(Option::transpose)) => next,
                 () = sleep(PAUSE), if self.outages.skips_trimmed => {
                     self.outages.report_trimmed(&self.source);
                     continue;
@@ -152,6 +156,11 @@ impl Handler<'_> {
     async fn handle(&mut self, record: &ConsumedRecord) -> Result<Option<u8>> {
         let (collection, partition) = (record.collection(), record.partition);
         let place = format!("offset {} of {collection}/{partition}", record.offset);
+        if record.value.is_none() && !std::mem::replace(&mut self.has_seen_tombstone, true) {
+            self.stderr.notice(&format!(
+                "the record at {place} is a deletion; for such records, the command gets no value and {TOMBSTONE}=1"
+            ));
+        }
         self.spawn(record)?;
         let limit = self.args.processing_timeout();
         let mut overdue = pin!(sleep(limit));
@@ -228,6 +237,7 @@ impl Handler<'_> {
             ("PRKDB_RECORD_TIMESTAMP", Some(record.timestamp_ms.to_string().into())),
             ("PRKDB_RECORD_DELIVERY", Some("1".into())),
             ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
+            (TOMBSTONE, record.value.is_none().then(|| "1".into())),
             self.settings.for_children(),
         ];
         let command = Command {
@@ -244,7 +254,7 @@ impl Handler<'_> {
         let Source::Group(member) = &mut self.source else { return Ok(()) };
         let started = Instant::now();
         loop {
-            let failure = match member.commit().await {
+            let failure = match self.outages.reachability.bound(member.commit()).await {
                 Ok(()) => return Ok(()),
                 Err(error) if error.code() == ErrorCode::NotOwner => {
                     self.stderr.warning(
@@ -254,7 +264,9 @@ impl Handler<'_> {
                 }
                 Err(error) => session::failure(&error),
             };
-            if !failure.is_transient() || started.elapsed() >= self.outages.patience {
+            let is_over =
+                started.elapsed() >= self.outages.patience || self.outages.reachability.is_lost();
+            if !failure.is_transient() || is_over {
                 return Err(failure.into());
             }
             tokio::select! {

@@ -6,10 +6,10 @@ use prkdb_client::{
     Client, ClientError, ConsumedRecord, Consumer, ConsumerOptions, FetchedBatch, GroupConsumer,
     StartAt,
 };
-use prkdb_documents::failure::Result;
+use prkdb_documents::failure::{Result, Stop};
 use tokio::time::Instant;
 
-use super::{args::Args, ends::ends, group, last, stopping};
+use super::{args::Args, ends::ends, group, last, reachability::Reachability, stopping};
 use crate::support::{
     session::{self, RECONNECT_TIMEOUT, Session},
     stderr::Stderr,
@@ -111,12 +111,20 @@ impl Source {
     }
 
     /// Commits and leaves the group. A lost commit causes a warning, because a signal or an earlier error hides the result.
-    pub(super) async fn leave(self, stderr: Stderr) -> Result {
+    /// In an outage, this waits for the node at most for `--reconnect-timeout`.
+    pub(super) async fn leave<T>(self, outages: &Outages, ended: &Result<T>) -> Result {
         let Self::Group(member) = self else { return Ok(()) };
         let has_lost_commit = member.has_lost_commit();
-        let left = member.leave().await;
-        stopping::set_uncommitted(has_lost_commit || left.is_err());
-        stopping::warn_of_uncommitted(stderr);
+        let has_uncommitted = member.has_uncommitted();
+        let is_outage = matches!(ended, Err(Stop::Failed(failure)) if failure.is_transient());
+        let (left, is_lost) = tokio::select! {
+            biased;
+            left = Box::pin(member.leave()) => (left.clone(), left.is_err()),
+            error = outages.reachability.clone().lost() => (if has_uncommitted { Err(error) } else { Ok(()) }, has_uncommitted),
+            () = tokio::time::sleep(outages.patience), if is_outage => (Ok(()), has_uncommitted),
+        };
+        stopping::set_uncommitted(has_lost_commit || is_lost);
+        stopping::warn_of_uncommitted(outages.stderr);
         Ok(left.map_err(|error| session::failure(&error))?)
     }
 }
@@ -125,6 +133,7 @@ impl Source {
 pub(super) struct Outages {
     /// Time to keep trying to reconnect.
     pub(super) patience: Duration,
+    pub(super) reachability: Reachability,
     /// The interruption was reported.
     is_interrupted: bool,
     /// A read can skip removed records without returning, so a waiting reader must check for them.
@@ -135,10 +144,16 @@ pub(super) struct Outages {
 }
 
 impl Outages {
-    pub(super) fn new(args: &Args, stderr: Stderr) -> Self {
+    pub(super) fn new(args: &Args, client: &Client, stderr: Stderr) -> Self {
+        let is_member = args.group.is_some() && !args.no_commit;
         let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
         Self {
             patience,
+            reachability: Reachability::watch(
+                client,
+                &args.collection,
+                args.reconnect_timeout.filter(|_| is_member),
+            ),
             is_interrupted: false,
             skips_trimmed: args.skip_trimmed,
             trimmed: 0,
@@ -154,7 +169,7 @@ impl Outages {
     pub(super) fn is_patient(&mut self, source: &Source, error: &ClientError) -> bool {
         let is_over =
             source.interrupted_since().is_none_or(|since| since.elapsed() >= self.patience);
-        if !error.is_retryable() || is_over {
+        if !error.is_retryable() || is_over || self.reachability.is_lost() {
             return false;
         }
         if !self.is_interrupted {
