@@ -1,6 +1,7 @@
 //! `prkdb profile`: edits the connection profiles of the client's configuration file, and keeps its comments.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
@@ -18,7 +19,7 @@ use super::{
     files,
 };
 use crate::support::{
-    config::{self, Config, File, Layer},
+    config::{self, Config, File, Files, Layer},
     global::Global,
     output::{Cell, Column, Kind, Listing, Object},
     session::{self, Session},
@@ -106,13 +107,16 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
     // The file may be missing, or select a profile that it does not have.
     let mut session = Session::new(global, Settings::of(global, environment, &Config::default())?)?;
     session.output.refuse_special_formats()?;
-    let path = config::own_file(settings::config_file(global, environment).as_deref());
-    let path = path.ok_or_else(|| {
+    let named = settings::config_file(global, environment);
+    let path = config::own_file(named.as_deref()).ok_or_else(|| {
         Failure::usage("profiles need a configuration file").hint("--config FILE")
     })?;
     let profiles = Profiles::read(&path)?;
-    let in_use =
-        settings::profile_in_use(global, environment, &path, profiles.file.current.clone())?;
+    let system = config::system_file(named.as_deref())?;
+    let visible =
+        |own: &Profiles| Files { path: None, contents: vec![own.file.clone(), system.clone()] };
+    let files = visible(&profiles);
+    let in_use = settings::profile_in_use(global, environment, &path, files.current())?;
     let kept_profile = match &args.command {
         Command::Create { name } | Command::Use { name } => std::path::absolute(&path)
             .ok()
@@ -120,7 +124,7 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
         _ => None,
     };
     let (verb, done, name) = match args.command {
-        Command::List => return profiles.print(&mut session, in_use.as_ref(), None),
+        Command::List => return print(&mut session, rows(&files, &path, in_use.as_ref(), None)),
         Command::Show { name } => {
             if name.is_none() {
                 report_overrides(&session, environment);
@@ -128,8 +132,8 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
             let name = name.or_else(|| in_use.clone()).ok_or_else(|| {
                 Failure::usage("no profile is selected").hint("prkdb profile list")
             })?;
-            profiles.find(&name)?;
-            return profiles.print(&mut session, in_use.as_ref(), Some(&name));
+            files.select(Some(&name))?;
+            return print(&mut session, rows(&files, &path, in_use.as_ref(), Some(&name)));
         }
         Command::Create { name } => {
             profiles.check_new(&name)?;
@@ -140,14 +144,20 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
             ("create", "created and selected", name)
         }
         Command::Use { name } => {
-            profiles.find(&name)?;
+            files.select(Some(&name))?;
             Profiles::edit(&path, |profiles| {
-                profiles.find(&name)?;
+                visible(profiles).select(Some(&name))?;
                 profiles.select(&name)
             })?;
             ("use", "selected", name)
         }
         Command::Delete { name } => {
+            files.select(Some(&name))?;
+            if !profiles.file.profiles.contains_key(&name) {
+                let message = format!("profile '{name}' is defined in {}", config::SYSTEM_FILE);
+                let hint = format!("pass --config {} to change that file", config::SYSTEM_FILE);
+                return Err(Failure::usage(message).hint(hint).into());
+            }
             if profiles.own_token(&name)?.is_some() {
                 session.confirmation.reversible(&format!("delete profile {name} and its token"))?;
             }
@@ -161,6 +171,30 @@ pub(crate) fn run(global: &Global, environment: &Environment, args: Args) -> Res
     let done = format!("{done} profile {name}");
     let mut document = Object::document(&format!("prkdb.profile-{verb}/1"));
     session.output.done(document.add("profile", name), &done)?;
+    session.output.flush()
+}
+
+/// Returns the rows of the profiles of all files. As for other commands, the first file with a name defines that profile.
+fn rows(files: &Files, own: &Path, in_use: Option<&String>, only: Option<&str>) -> Vec<Vec<Cell>> {
+    let all: BTreeMap<_, _> = files.contents.iter().rev().flat_map(|file| &file.profiles).collect();
+    let shown = all.into_iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let row = |(name, layer): (&String, &Layer)| {
+        let file = layer.token_file.as_ref().or(layer.tls_cert.as_ref());
+        vec![
+            Cell::Text(name.clone()),
+            Cell::Flag(in_use == Some(name)),
+            Cell::List(layer.servers.clone().unwrap_or_default()),
+            // The paths of the system's file are already absolute.
+            file.map_or(Cell::Absent, |file| {
+                Cell::Text(own.with_file_name(file).display().to_string())
+            }),
+        ]
+    };
+    shown.map(row).collect()
+}
+
+fn print(session: &mut Session, rows: Vec<Vec<Cell>>) -> Result {
+    session.output.list(PROFILES, rows, &session.stderr)?;
     session.output.flush()
 }
 
@@ -259,24 +293,6 @@ impl Profiles {
         Ok(self.file.profiles.get(name).ok_or_else(unknown)?)
     }
 
-    fn print(&self, session: &mut Session, in_use: Option<&String>, only: Option<&str>) -> Result {
-        let shown =
-            self.file.profiles.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
-        let rows = shown.map(|(name, layer)| {
-            let file = layer.token_file.as_ref().or(layer.tls_cert.as_ref());
-            vec![
-                Cell::Text(name.clone()),
-                Cell::Flag(in_use == Some(name)),
-                Cell::List(layer.servers.clone().unwrap_or_default()),
-                file.map_or(Cell::Absent, |file| {
-                    Cell::Text(self.path.with_file_name(file).display().to_string())
-                }),
-            ]
-        });
-        session.output.list(PROFILES, rows.collect(), &session.stderr)?;
-        session.output.flush()
-    }
-
     fn table(&mut self) -> Option<&mut dyn TableLike> {
         let mut implicit = Table::new();
         implicit.set_implicit(true);
@@ -342,4 +358,36 @@ impl Profiles {
 
 fn token_file(profile: &str) -> String {
     format!("{profile}.token")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // The profile commands read only the user's file, although all other commands also used the system's file.
+    #[test]
+    fn profiles_of_both_files_are_listed_and_the_own_file_wins() {
+        let file = |text| config::parse_toml(text, "config.toml").unwrap();
+        let own = file("profiles.both.servers = ['own']");
+        let system = file(
+            "current = 'prod'\nprofiles.both.servers = ['other']\n\
+             profiles.prod = { servers = ['db'], token_file = '/etc/prkdb/token' }",
+        );
+        let files = Files { path: None, contents: vec![own, system] };
+        let row = |name: &str, is_current, server: &str, credentials| {
+            vec![
+                Cell::Text(name.into()),
+                Cell::Flag(is_current),
+                Cell::List(vec![server.into()]),
+                credentials,
+            ]
+        };
+        assert_eq!(
+            rows(&files, Path::new("/home/ann/config.toml"), files.current().as_ref(), None),
+            [
+                row("both", false, "own", Cell::Absent),
+                row("prod", true, "db", Cell::Text("/etc/prkdb/token".into()))
+            ]
+        );
+    }
 }

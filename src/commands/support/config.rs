@@ -25,7 +25,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 pub(crate) use prkdb_documents::nearest::nearest;
 
 /// The system's configuration file.
-const SYSTEM_FILE: &str = "/etc/prkdb/config.toml";
+pub(crate) const SYSTEM_FILE: &str = "/etc/prkdb/config.toml";
 
 /// Largest size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -192,6 +192,15 @@ pub(crate) fn own_file(named: Option<&Path>) -> Option<PathBuf> {
         Some(path) => (path != Path::new("none")).then(|| path.to_owned()),
         None => Xdg::new().ok().map(|xdg| xdg.config_dir().join("prkdb/config.toml")),
     }
+}
+
+/// Returns the system's file, which is empty if it does not exist or another file is named.
+///
+/// # Errors
+/// As [`Files::read`].
+pub(crate) fn system_file(named: Option<&Path>) -> Result<File> {
+    let path = Path::new(SYSTEM_FILE);
+    if named.is_none() && path.exists() { read(path) } else { Ok(File::default()) }
 }
 
 fn read(path: &Path) -> Result<File> {
