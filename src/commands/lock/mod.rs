@@ -40,10 +40,13 @@ renewal finds the key deleted or replaced, or if lock itself is killed.
 
 If COMMAND fails, its remaining processes get SIGTERM after one second, and the lock is held until they have exited. The lock is \
 also held for them after lock has forwarded SIGTERM or SIGINT. Daemons, which have their own session and whose parent has exited, \
-are not stopped if they were already running.
+are not stopped if they were already running. A daemon that starts after SIGTERM counts as a part of the job.
 
-On a terminal, Ctrl-C stops COMMAND, but not a script that has started lock. Ctrl-Z has no effect, and COMMAND cannot read from \
-the terminal if its output goes into a pipe.";
+Under nested locks, COMMAND gets a signal from each of them. Under systemd, set KillMode=mixed, so that COMMAND gets SIGTERM only \
+once.
+
+On a terminal, Ctrl-C stops COMMAND, but not a script that has started lock. Ctrl-Z has no effect. COMMAND cannot read from the \
+terminal if its input is redirected or its output goes into a pipe: it is suspended, with a warning, if it prompts.";
 
 /// How long the processes of a failed command have before SIGTERM, so that `tee` can write its last lines.
 const EXIT_GRACE: Duration = Duration::from_secs(1);
@@ -95,6 +98,8 @@ fn ttl(text: &str) -> std::result::Result<Parsed<Duration>, String> {
 pub fn run(session: &mut Session, args: &Args) -> Result {
     let key = input::key(&args.name, Encoding::Bytes)?;
     let name = escape_bytes(&key);
+    session.wait_for_nodes(args.wait);
+    let give_up = args.wait.and_then(|wait| Instant::now().checked_add(wait));
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
         let mut signals =
@@ -106,7 +111,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         let mut lease = Lease::new(client, args.collection.clone(), key, args.ttl)?;
         let job = Job::start(session.stderr).await?;
         let taken = tokio::select! {
-            taken = take(session, args, &name, &mut lease) => Ok(taken?),
+            taken = take(session, args, &name, give_up, &mut lease) => Ok(taken?),
             signal = signals.next() => Err(interrupted(signal)),
         };
         let ended = match taken {
@@ -155,9 +160,17 @@ fn interrupted(signal: Signal) -> Stop {
 }
 
 /// Waits for the lock, and returns its fencing token.
-async fn take(session: &Session, args: &Args, name: &str, lease: &mut Lease) -> Result<u64> {
+async fn take(
+    session: &Session,
+    args: &Args,
+    name: &str,
+    give_up: Option<Instant>,
+    lease: &mut Lease,
+) -> Result<u64> {
     let describe = |holder: Option<String>| holder.unwrap_or_else(|| "another value".to_owned());
-    let give_up = args.wait.and_then(|wait| Instant::now().checked_add(wait));
+    // The option of `flock` with this name limits the wait for the lock.
+    let mut has_misleading_timeout =
+        args.wait.is_none() && session.settings.timeout.option().flatten().is_some();
     let (mut pause, mut reported, mut has_warned) = (PAUSES.0, String::new(), false);
     loop {
         let attempt = lease.try_take().await;
@@ -165,6 +178,11 @@ async fn take(session: &Session, args: &Args, name: &str, lease: &mut Lease) -> 
         if matches!(attempt, Ok(Attempt::Held(None))) && !std::mem::replace(&mut has_warned, true) {
             session.stderr.warning(&format!(
                 "key '{name}' has a value that is not a lock; choose another name, or delete the key"
+            ));
+        }
+        if matches!(attempt, Ok(Attempt::Held(_))) && std::mem::take(&mut has_misleading_timeout) {
+            session.stderr.warning(&format!(
+                "lock '{name}' is held, and --timeout does not limit the wait for it; pass --wait for that"
             ));
         }
         let obstacle = match attempt {

@@ -21,6 +21,9 @@ pub struct CollectionArg {
 impl CollectionArg {
     /// Returns the collection of the option, or else that of the settings.
     pub fn name(&self, session: &Session) -> String {
+        if let (None, Some(warning)) = (&self.collection, &session.settings.collection_warning) {
+            session.stderr.warning(warning);
+        }
         self.collection.as_ref().unwrap_or(&session.settings.collection.value).clone()
     }
 }

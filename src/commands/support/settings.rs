@@ -94,6 +94,9 @@ struct Parent {
     /// The parent's `PRKDB_SERVER` and `PRKDB_PROFILE`. A child that only inherits them has not selected a cluster itself.
     #[serde(default)]
     variables: [Option<String>; 2],
+    /// The collection that the parent's configuration file selects.
+    #[serde(default)]
+    collection: Option<String>,
 }
 
 impl Parent {
@@ -173,6 +176,8 @@ pub(crate) struct Settings {
     pub(crate) retries: Setting<u32>,
     /// The collection of commands that have no `-c`.
     pub(crate) collection: Setting<String>,
+    /// The warning for a command that uses `collection`, if its parent has another one.
+    pub(crate) collection_warning: Option<String>,
     /// The collection that `health` reads. `PRKDB_COLLECTION` does not apply, because `health` has no `-c`.
     pub(crate) health_collection: String,
     pub(crate) confirmation: Confirmation,
@@ -232,6 +237,16 @@ pub(crate) fn resolve(
     let config = files.select(profile.as_deref().or(current.as_deref()))?;
     let mut settings = Settings::of(options, environment, &config)?;
     let servers = addresses(&settings.servers.value);
+    let Setting { value: collection, origin } = &settings.collection;
+    let of_parent = parent.as_ref().and_then(|it| it.collection.as_ref());
+    let other = of_parent.filter(|it| *it != collection && !settings.collection.is_given());
+    settings.collection_warning = other.map(|other| {
+        format!(
+            "this command uses collection '{collection}', but the profile of the prkdb command that runs it selects \
+             '{other}'; set PRKDB_PROFILE for both commands, or pass -c"
+        )
+    });
+    let collection = (*origin == Origin::File).then(|| collection.clone());
     if let Some(parent) = parent.filter(|it| !it.servers.iter().any(|one| servers.contains(one))) {
         settings.warnings.push(format!(
             "this command uses {}, but the prkdb command that runs it uses {}; set PRKDB_PROFILE or PRKDB_SERVER for \
@@ -240,8 +255,13 @@ pub(crate) fn resolve(
             parent.servers.join(",")
         ));
     }
-    settings.as_parent =
-        Parent { servers, config: path, current, variables: selecting_variables(environment) };
+    settings.as_parent = Parent {
+        servers,
+        config: path,
+        current,
+        variables: selecting_variables(environment),
+        collection,
+    };
     Ok(settings)
 }
 
@@ -309,6 +329,7 @@ impl Settings {
                 config.get(|layer| layer.collection.clone()),
                 DEFAULT_COLLECTION.to_owned(),
             ),
+            collection_warning: None,
             health_collection: config
                 .get(|layer| layer.collection.clone())
                 .unwrap_or_else(|| DEFAULT_COLLECTION.to_owned()),
