@@ -38,7 +38,7 @@ impl Following {
 
     fn stop(mut self) {
         prkdb_testkit::signal(&self.child, "-INT");
-        assert_eq!(self.child.wait().unwrap().code(), Some(130));
+        assert_eq!(crate::support::code_of(self.child.wait().unwrap()), Some(130));
     }
 }
 

@@ -39,7 +39,7 @@ fn an_interrupted_write_says_that_its_outcome_is_unknown() {
         prkdb_testkit::signal(&child, signal);
         let output = child.wait_with_output().unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(code), "{stderr}");
+        assert_eq!(crate::support::code_of(output.status), Some(code), "{stderr}");
         assert!(
             stderr.starts_with("prkdb: interrupted: the pending write may or may not be applied\n"),
             "{stderr}"

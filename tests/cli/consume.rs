@@ -206,7 +206,7 @@ fn it_follows_and_hands_over_each_record_before_it_waits() {
     let (mut stdout, line) = first.join().unwrap();
     assert!(line.contains("\"value\":\"one\""), "{line}");
     prkdb_testkit::signal(&child, "-INT");
-    assert_eq!(child.wait().unwrap().code(), Some(130));
+    assert_eq!(crate::support::code_of(child.wait().unwrap()), Some(130));
     let mut rest = String::new();
     stdout.read_to_string(&mut rest).unwrap();
     assert!(rest.lines().all(|line| line.contains("\"value\":\"one\"")), "{rest}");
@@ -232,7 +232,7 @@ fn it_goes_on_behind_its_last_record_when_the_node_is_back() {
     node.done("produce c more.log");
     assert_eq!(offsets.by_ref().take(2).collect::<Vec<_>>(), ["3", "4"]);
     prkdb_testkit::signal(&child, "-INT");
-    assert_eq!(child.wait().unwrap().code(), Some(130));
+    assert_eq!(crate::support::code_of(child.wait().unwrap()), Some(130));
     let mut talk = String::new();
     child.stderr.take().unwrap().read_to_string(&mut talk).unwrap();
     assert_eq!(talk.matches("trying to reconnect").count(), 1, "{talk}");

@@ -42,7 +42,7 @@ fn the_next_reader_goes_on_with_the_next_record() {
             assert!(output.read_line(&mut read).unwrap() > 0, "{read}");
         }
         signal(&child, stop);
-        assert_eq!(child.wait().unwrap().code(), Some(code));
+        assert_eq!(crate::support::code_of(child.wait().unwrap()), Some(code));
         output.read_to_string(&mut read).unwrap();
         if total == 40 {
             node.done("produce t more.jsonl");
@@ -167,7 +167,7 @@ fn a_group_with_members_is_left_alone_unless_they_are_put_out() {
         assert!(output.read_line(&mut line).unwrap() > 0);
     }
     signal(&child, "-INT");
-    assert_eq!(child.wait().unwrap().code(), Some(130));
+    assert_eq!(crate::support::code_of(child.wait().unwrap()), Some(130));
     let mut rest = String::new();
     output.read_to_string(&mut rest).unwrap();
     assert_eq!(sorted(&line).len() + sorted(&rest).len(), 80);
@@ -200,7 +200,7 @@ fn of_two_members_with_one_instance_id_the_first_ends_and_says_why() {
     first.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     assert!(said.contains("instance id") && !said.contains("defect"), "{said}");
     signal(&second, "-INT");
-    assert_eq!(second.wait_with_output().unwrap().status.code(), Some(130));
+    assert_eq!(crate::support::code_of(second.wait_with_output().unwrap().status), Some(130));
 }
 
 #[test]

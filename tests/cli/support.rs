@@ -1,6 +1,6 @@
 //! Running the binary in surroundings of its own.
 
-use std::ffi::OsStr;
+use std::{ffi::OsStr, fs::File, os::unix::process::ExitStatusExt as _, process::ExitStatus};
 
 use assert_cmd::Command;
 use prkdb_testkit::TIME_LIMIT;
@@ -62,6 +62,12 @@ pub(crate) fn lines(count: u32, mut line: impl FnMut(u32) -> String) -> String {
         text.push('\n');
     }
     text
+}
+
+/// Returns the exit code of a command that has received a signal. If the tests run on a terminal, it dies from SIGINT instead.
+pub(crate) fn code_of(status: ExitStatus) -> Option<i32> {
+    let is_passed_on = status.signal() == Some(libc::SIGINT) && File::open("/dev/tty").is_ok();
+    if is_passed_on { Some(130) } else { status.code() }
 }
 
 /// Runs a command to its end.

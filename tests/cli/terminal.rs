@@ -148,6 +148,6 @@ fn events_are_escaped_on_a_terminal_and_come_before_it_waits() {
         assert!(!before.contains('\x1b'), "{before:?}");
         session.send_control('c').unwrap();
         let (_, status) = end(session);
-        assert!(status.contains(", 130)"), "{status}");
+        assert!(status.contains("SIGINT"), "{status}");
     }
 }

@@ -29,7 +29,7 @@ fn a_view_is_shown_again_until_it_is_interrupted() {
             assert!(line.contains(field), "{line}");
         }
         prkdb_testkit::signal(&child, "-INT");
-        assert_eq!(child.wait().unwrap().code(), Some(130));
+        assert_eq!(crate::support::code_of(child.wait().unwrap()), Some(130));
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 
 use super::pipe::{taken_bytes, warn_of_cut_record, written_bytes};
 use crate::support::{
+    interrupt,
     runtime::{CLEARING_UP, Signals},
     stderr::Stderr,
 };
@@ -55,7 +56,7 @@ pub(super) async fn watch(mut signals: Signals, stderr: Stderr) {
             });
             let _blocked = tokio::time::timeout(WARNING_TIMEOUT, warning).await;
             #[expect(clippy::exit, reason = "the main thread may be blocked in a write")]
-            std::process::exit(code.into());
+            std::process::exit(interrupt::pass_on(code).into());
         }
     }
 }

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _};
 use dialoguer::{Confirm, Input, console::Term};
 use prkdb_documents::failure::{Failure, Result};
 
-use crate::support::config::ConfirmPolicy;
+use crate::support::{config::ConfirmPolicy, interrupt};
 
 /// How questions are answered.
 #[derive(Clone, Debug)]
@@ -137,6 +137,10 @@ fn unanswered(
     dialoguer::Error::IO(error): dialoguer::Error,
 ) -> prkdb_documents::failure::Stop {
     if error.kind() == io::ErrorKind::Interrupted {
+        // An error of the system means that a signal has arrived, and not the character.
+        if error.raw_os_error().is_none() {
+            interrupt::send_to_foreground();
+        }
         return Failure::interrupted(
             prkdb_documents::exit::INTERRUPTED,
             format!("{what}: interrupted"),

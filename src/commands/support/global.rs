@@ -88,6 +88,9 @@ pub struct Global {
     /// Write integers in JSON as strings, for programs that round integers above 2^53
     #[arg(long, global = true, hide_short_help = true)]
     pub json_int_strings: bool,
+    /// In CSV, put an apostrophe before each cell that a spreadsheet would run as a formula
+    #[arg(long, global = true, hide_short_help = true)]
+    pub escape_formulas: bool,
     /// Do not print a header row
     #[arg(long, global = true, hide_short_help = true)]
     pub no_headers: bool,

@@ -8,6 +8,7 @@ pub mod confirm;
 pub(crate) mod diagnosis;
 pub mod global;
 pub mod input;
+pub(crate) mod interrupt;
 pub(crate) mod job;
 pub(crate) mod logging;
 pub(crate) mod moment;

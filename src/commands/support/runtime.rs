@@ -13,7 +13,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::support::session::Session;
+use crate::support::{interrupt, session::Session};
 
 /// Time for a command to clean up after a signal.
 pub(crate) const CLEARING_UP: Duration = Duration::from_secs(5);
@@ -70,7 +70,21 @@ pub async fn end_a_stuck_process() {
     let code = signals.next().await;
     tokio::time::sleep(STUCK).await;
     #[expect(clippy::exit, reason = "the thread that would return from main does not come back")]
-    std::process::exit(i32::from(code));
+    std::process::exit(interrupt::pass_on(code).into());
+}
+
+/// Runs a read that may wait for a pipe on its own thread, so that a signal can stop the command meanwhile. The thread is never
+/// joined.
+///
+/// # Errors
+/// Errors of the read; exit 13 if the thread cannot be started.
+pub(crate) async fn read_beside<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().spawn(move || drop(sender.send(read())));
+    thread.map_err(|error| Failure::io("start the reading thread", &error))?;
+    result.await.map_err(|ended| Failure::io("read the input", &std::io::Error::other(ended)))?
 }
 
 /// Waits until the reader of stdout has ended; forever if that cannot be detected.
@@ -148,7 +162,10 @@ impl Signals {
     /// Cancel safety: dropping the future loses no signal.
     pub async fn next(&mut self) -> u8 {
         tokio::select! {
-            _ = self.interrupt.recv() => exit::INTERRUPTED,
+            _ = self.interrupt.recv() => {
+                interrupt::record();
+                exit::INTERRUPTED
+            }
             _ = self.terminate.recv() => exit::TERMINATED,
         }
     }

@@ -147,6 +147,12 @@ impl Session {
         self.patience.time = self.patience.time.max(time.unwrap_or_default());
     }
 
+    /// Makes the writes of a load wait for a restarting node without a limit if there is no timeout. The client waits for a
+    /// restart only as long as its timeout, so it would otherwise not wait at all.
+    pub(crate) fn wait_for_restarts(&mut self) {
+        self.options.timeout.get_or_insert(settings::UNLIMITED);
+    }
+
     /// Returns the deadline of an operation that starts now; `None` = no limit.
     pub fn deadline(&self) -> Option<Instant> {
         self.timeout.map(|timeout| Instant::now() + timeout)
@@ -209,6 +215,7 @@ fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions>
         time: settings.time.value,
         is_coloured: stderr::is_coloured(global.color, is_terminal),
         is_quiet: global.quiet,
+        escapes_formulas: global.escape_formulas,
         has_int_strings: global.json_int_strings,
         width: terminal_width(),
     })

@@ -238,7 +238,7 @@ fn check_proc() -> Result {
 }
 
 /// Returns the group of this process; `None` if it is outside of the PID namespace, which `getpgrp` cannot represent.
-fn own_group() -> Option<Pid> {
+pub(super) fn own_group() -> Option<Pid> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let is_outside =
         status.lines().any(|line| line.starts_with("NSpgid:") && line.ends_with("\t0"));

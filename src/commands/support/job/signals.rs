@@ -6,6 +6,8 @@ use futures_util::future::select_all;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
+use crate::support::interrupt;
+
 /// The signals that a user sends to a program.
 pub(super) const USER_SIGNALS: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
@@ -47,6 +49,10 @@ impl Received {
                 *signal
             })
         });
-        select_all(receivers).await.0
+        let (signal, ..) = select_all(receivers).await;
+        if signal == Signal::INT {
+            interrupt::record();
+        }
+        signal
     }
 }

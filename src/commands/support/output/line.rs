@@ -2,7 +2,7 @@
 
 use prkdb_documents::escape::is_printable;
 
-use super::{Cell, Format, Output, TimeStyle, UnitStyle, escape_bytes, one_line};
+use super::{Cell, Format, Output, TimeStyle, UnitStyle, escape_bytes, formula, one_line};
 
 /// The fields of a line.
 pub struct Line {
@@ -10,6 +10,9 @@ pub struct Line {
     has_field: bool,
     is_csv: bool,
     is_for_terminal: bool,
+    escapes_formulas: bool,
+    /// A field of this or an earlier line is a formula that was not escaped.
+    pub(super) has_formula: bool,
     units: UnitStyle,
     time: TimeStyle,
 }
@@ -21,6 +24,8 @@ impl Line {
             has_field: false,
             is_csv: output.options.format == Format::Csv,
             is_for_terminal: output.is_terminal,
+            escapes_formulas: output.options.escapes_formulas,
+            has_formula: false,
             units: output.options.units,
             time: output.options.time,
         }
@@ -63,7 +68,16 @@ impl Line {
     pub fn escaped(&mut self, text: &[u8]) {
         if !self.is_csv {
             self.field(if text.is_empty() { b"-" } else { text });
-        } else if self.is_for_terminal {
+        } else if self.escapes_formulas && formula::would_run(text) {
+            self.csv_field(&formula::as_text(text.to_vec()));
+        } else {
+            self.has_formula = self.has_formula || formula::would_run(text);
+            self.csv_field(text);
+        }
+    }
+
+    fn csv_field(&mut self, text: &[u8]) {
+        if self.is_for_terminal {
             self.quoted(
                 str::from_utf8(text).map_or_else(|_| escape_bytes(text), one_line).as_bytes(),
             );

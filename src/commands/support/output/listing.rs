@@ -179,7 +179,10 @@ impl Rows {
     pub fn line(&mut self, output: &mut Output, add_field: impl Fn(&mut Line, usize)) -> Result {
         self.count += 1;
         self.header(output)?;
-        output.bytes(self.line.build(|line| self.shown.iter().for_each(|at| add_field(line, *at))))
+        let line = self.line.build(|line| self.shown.iter().for_each(|at| add_field(line, *at)));
+        let written = output.bytes(line);
+        output.has_formula |= self.line.has_formula;
+        written
     }
 
     /// Flushes all rows so far, since the next one may take a while.

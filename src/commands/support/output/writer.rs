@@ -64,6 +64,8 @@ pub struct OutputOptions {
     pub is_coloured: bool,
     /// Print no confirmations such as `OK`.
     pub is_quiet: bool,
+    /// In CSV, guard all cells that a spreadsheet would run, including stored data.
+    pub escapes_formulas: bool,
     /// Write integers in JSON as strings.
     pub has_int_strings: bool,
     /// Width of the terminal, if stdout is one.
@@ -83,6 +85,7 @@ impl OutputOptions {
             time: TimeStyle::Utc,
             is_coloured: false,
             is_quiet: false,
+            escapes_formulas: false,
             has_int_strings: false,
             width: None,
         }
@@ -105,6 +108,7 @@ pub struct Output {
     /// A closed output ends the command.
     stops_when_closed: bool,
     pub(super) applied: Applied,
+    pub(super) has_formula: bool,
 }
 
 /// The options of lists that the command has applied.
@@ -136,6 +140,7 @@ impl Output {
             is_closed: false,
             stops_when_closed: false,
             applied: Applied::default(),
+            has_formula: false,
         }
     }
 
@@ -150,6 +155,11 @@ impl Output {
         self.position
     }
 
+    /// Returns whether CSV was printed with a cell that a spreadsheet would run.
+    pub fn has_printed_formula(&self) -> bool {
+        self.has_formula
+    }
+
     /// Returns `--limit`, which the caller must then apply.
     pub fn take_limit(&mut self) -> Option<u64> {
         self.applied.limit = true;
@@ -162,6 +172,10 @@ impl Output {
             ("--columns", !self.options.columns.is_empty() && !self.applied.columns),
             ("--sort", self.options.sort.is_some() && !self.applied.sort),
             ("--limit", self.options.limit.is_some() && !self.applied.limit),
+            (
+                "--escape-formulas",
+                self.options.escapes_formulas && self.options.format != Format::Csv,
+            ),
         ];
         options.into_iter().filter_map(|(name, is_ignored)| is_ignored.then_some(name)).collect()
     }
