@@ -229,6 +229,7 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
     if args.dry_run {
         return Ok(());
     }
+    session.wait_for_restarts();
     let deleted = if count == 0 { 0 } else { load::delete_found(session, &collection, scan)? };
     report(session, deleted, &[])
 }

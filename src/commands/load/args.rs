@@ -10,7 +10,7 @@ use std::{
 
 use prkdb_documents::values;
 
-use super::read::{JsonLayout, SAMPLE_BYTES, buffered, decoded, skip_lines};
+use super::read::{Coding, JsonLayout, SAMPLE_BYTES, buffered, decoded, skip_lines};
 use crate::support::input;
 
 /// Largest number of records in a batch for a collection with a key index.
@@ -148,18 +148,25 @@ impl InputArgs {
     /// Returns whether the file contains JSON lines, whatever its name is. `None` for a pipe, which can only be read
     /// once, and if an option describes the lines.
     pub(crate) fn has_json_lines(&self) -> Option<JsonLines> {
-        if self.is_pipe() || self.null || self.separator.is_some() || self.escape != Escape::None {
+        if self.null || self.separator.is_some() || self.escape != Escape::None {
             return None;
         }
-        // If the file cannot be read, the run reports it.
-        let (mut file, _) = decoded(buffered(File::open(&self.file).ok()?), true).ok()?;
-        skip_lines(&mut file, self.skip_lines).ok()?;
-        let mut begin = Vec::new();
-        file.take(SAMPLE_BYTES as u64).read_to_end(&mut begin).ok()?;
-        match JsonLayout::of(&begin)? {
+        match JsonLayout::of(&self.sample()?.0)? {
             JsonLayout::Lines { is_consumed } => Some(JsonLines { is_consumed }),
             _ => None,
         }
+    }
+
+    /// Returns the first bytes of a file's text. `None` for a pipe, and for an error, which the run then reports.
+    pub(super) fn sample(&self) -> Option<(Vec<u8>, Coding)> {
+        if self.is_pipe() {
+            return None;
+        }
+        let (mut file, coding) = decoded(buffered(File::open(&self.file).ok()?), true).ok()?;
+        skip_lines(&mut file, self.skip_lines).ok()?;
+        let mut begin = Vec::new();
+        file.take(SAMPLE_BYTES as u64).read_to_end(&mut begin).ok()?;
+        Some((begin, coding))
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::ffi::OsString;
 
-use super::{args::Format, job::Job};
+use super::{
+    args::{Format, InputArgs},
+    job::Job,
+};
 use prkdb_types::shell::quoted;
 
 /// Returns the command line of this process with `--resume`, quoted for a shell.
@@ -13,10 +16,14 @@ pub(crate) fn resume_command(job: &Job<'_>) -> String {
 }
 
 /// Returns the command line of this process for reading a converted input from a pipe.
-pub(super) fn piped_command(job: &Job<'_>, is_json: bool, format: Option<Format>) -> String {
+pub(super) fn piped_command(
+    input: &InputArgs,
+    is_json: bool,
+    mut format: Option<Format>,
+) -> String {
     let mut words: Vec<OsString> = std::env::args_os().skip(1).collect();
-    if !job.input.is_stdin()
-        && let Some(file) = words.iter().rposition(|word| word == job.input.file.as_os_str())
+    if !input.is_stdin()
+        && let Some(file) = words.iter().rposition(|word| word == input.file.as_os_str())
     {
         words.remove(file);
     }
@@ -28,8 +35,16 @@ pub(super) fn piped_command(job: &Job<'_>, is_json: bool, format: Option<Format>
         for name in ["--format", "--separator", "--escape", "--key-column", "--value-column"] {
             remove_option(&mut words, name);
         }
+        // Without its key, the pasted command would store other records than the user has asked for.
+        if let [name] = input.key_column.as_slice()
+            && name.parse::<usize>().is_err()
+        {
+            words.extend(["--key-field".into(), name.into()]);
+            format = Some(Format::Jsonl);
+        }
     }
     if let Some(format) = format {
+        remove_option(&mut words, "--format");
         words.extend(["--format".into(), format.name().into()]);
     }
     line(&words)

@@ -57,6 +57,8 @@ pub(crate) fn delete_found(session: &Session, collection: &str, scan: Scan) -> R
 struct Prepared {
     pipeline: Pipeline<'static>,
     rows: ScanStream,
+    /// Producers choose the partitions, so a tombstone must go to the partition of its value.
+    follows_values: bool,
 }
 
 async fn prepare(session: &Session, collection: &str, scan: Scan) -> Result<Prepared> {
@@ -83,20 +85,22 @@ async fn prepare(session: &Session, collection: &str, scan: Scan) -> Result<Prep
         has_default_ttl: false,
     };
     limit(&mut options, &writer.limits());
+    let follows_values = partitions.has_client_partitioner();
     let link = Link::Batches { writer, answers, partitions };
     let progress = Progress::new(session.stderr.has_progress, None);
     let rows = client.scan(scan.keys_only()).await.map_err(failed)?;
-    Ok(Prepared { pipeline: Pipeline::new(link, options, progress), rows })
+    Ok(Prepared { pipeline: Pipeline::new(link, options, progress), rows, follows_values })
 }
 
 async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
-    let Prepared { mut pipeline, rows } = prepared;
+    let Prepared { mut pipeline, rows, follows_values } = prepared;
     let (sender, chunks) = mpsc::channel(CHUNKS);
-    let reading = tokio::spawn(read(rows, sender));
+    let reading = tokio::spawn(read(rows, follows_values, sender));
     let skipped = Arc::new(AtomicU64::new(0));
     let mut source = Source {
         chunks,
         skipped,
+        records: Arc::default(),
         doubts: Arc::default(),
         header_row: None,
         warnings: Vec::new(),
@@ -149,6 +153,7 @@ fn doubted(failure: Failure, pipeline: &Pipeline<'_>) -> Failure {
 /// Reads the keys of a scan, until the receiver ends.
 async fn read(
     mut rows: ScanStream,
+    follows_values: bool,
     sender: mpsc::Sender<Chunk>,
 ) -> std::result::Result<(), ClientError> {
     let mut place = InputPosition::default();
@@ -160,7 +165,8 @@ async fn read(
             record: start.record + 1,
             line: start.line + 1,
         };
-        let record = Record { key: Some(row.key.to_vec()), ..Record::default() };
+        let partition = follows_values.then_some(row.partition);
+        let record = Record { key: Some(row.key.to_vec()), partition, ..Record::default() };
         chunk.push(Item { start, end: place, content: Ok(record), raw: Vec::new() });
         if chunk.len() == CHUNK_KEYS {
             let full = std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_KEYS));

@@ -1,12 +1,13 @@
 //! Ends a run: writes the checkpoint, prints the result, and determines the exit code.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::atomic::Ordering, time::Duration};
 
 use prkdb_documents::{
     exit,
     failure::{Failure, Outcome, Result, Stop},
 };
 use prkdb_types::ErrorCode;
+use tokio::time::{Instant, timeout};
 
 use super::{
     checkpoint,
@@ -14,6 +15,7 @@ use super::{
     job::{Job, Kind},
     pipeline::Pipeline,
     report::Tally,
+    source::Source,
 };
 use crate::support::session::Session;
 
@@ -48,9 +50,20 @@ pub(crate) fn finished(job: &Job<'_>, pipeline: &mut Pipeline<'_>) -> Result<End
 }
 
 /// Waits for unacknowledged batches, and writes the checkpoint. Further errors are only printed: the exit code is
-/// that of the interrupt.
-pub(crate) async fn interrupted(job: &Job<'_>, pipeline: &mut Pipeline<'_>, code: u8) -> End {
-    let drained = pipeline.drain(DRAIN).await;
+/// that of the interrupt. A pipe cannot be read again, so its records that wait for their batch are still sent.
+pub(crate) async fn interrupted(
+    job: &Job<'_>,
+    pipeline: &mut Pipeline<'_>,
+    source: &Source,
+    code: u8,
+) -> End {
+    let started = Instant::now();
+    let is_pipe = source.is_live && !job.run.dry_run;
+    let mut sent = Ok(());
+    if is_pipe {
+        sent = timeout(DRAIN, pipeline.finish()).await.unwrap_or(Ok(()));
+    }
+    let drained = sent.and(pipeline.drain(DRAIN.saturating_sub(started.elapsed())).await);
     let saved = pipeline.last_checkpoint();
     let is_resumable = job.run.checkpoint.is_some() && saved.is_ok();
     let mut message = vec!["interrupted".to_owned()];
@@ -63,6 +76,15 @@ pub(crate) async fn interrupted(job: &Job<'_>, pipeline: &mut Pipeline<'_>, code
     if records > 0 {
         let they = if records == 1 { "record that was sent" } else { "records that were sent" };
         message.push(format!("{records} {they} may or may not be stored"));
+    }
+    let Tally { written, rejected, .. } = pipeline.tally;
+    let handled = job.run.skip.saturating_add(written + rejected + records as u64);
+    match source.records.load(Ordering::Relaxed).saturating_sub(handled) {
+        1 if is_pipe => message.push("at least 1 record was read, but not sent".to_owned()),
+        unsent @ 2.. if is_pipe => {
+            message.push(format!("at least {unsent} records were read, but not sent"));
+        }
+        _ => {}
     }
     let mut failure = Failure::interrupted(code, message.join("; "));
     failure = failure.details(pipeline.tally.details(job.kind));
@@ -96,7 +118,12 @@ pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> 
             .context("cannot resume: the earlier run may have stored records beyond its checkpoint, and the cluster can no longer recognise them")
             .hint("find the last stored records with prkdb consume, and load the rest with --skip and a new checkpoint")
             .into(),
-        Some(_) => failure.hint(format!("resume with: {}", resume_command(job))).into(),
+        Some(_) => {
+            // Unless the error is temporary, resuming fails again until its cause is removed.
+            let cause = failure.hint_text().filter(|_| !failure.is_transient());
+            let first = cause.map(|hint| format!("{hint}; then ")).unwrap_or_default();
+            failure.hint(format!("{first}resume with: {}", resume_command(job))).into()
+        }
         None => failure.into(),
     }
 }

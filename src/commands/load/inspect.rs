@@ -11,7 +11,7 @@ use prkdb_documents::{
 };
 
 use super::{
-    args::Format,
+    args::{Format, InputArgs},
     command_line::piped_command,
     inspect_table,
     job::{Job, Kind},
@@ -138,6 +138,12 @@ impl Judge<'_> {
             }
             _ => {}
         }
+        if let Parsing::Delimited { separator, comment, .. } = &parsing
+            && !separator.is_empty()
+            && job.input.separator.is_none()
+        {
+            warnings.extend(inspect_table::comma_in_json(text, comment));
+        }
         Ok(Inspected { parsing, is_indented, warnings })
     }
 
@@ -237,25 +243,51 @@ impl Judge<'_> {
     /// Refuses an input whose lines are no records, with a command that converts it.
     fn refused(&self, kind: Foreign) -> Failure {
         let Self { name, from, coding, job } = *self;
-        let failure = Failure::usage(format!("{name}: {}", kind.what));
-        let Some(convert) = kind.convert else {
-            return failure.hint("save it as CSV or JSON lines");
+        let format = match (job.kind, from) {
+            (Kind::Puts { .. }, _) if is_json(kind) => Some(Format::Jsonl),
+            (_, From::File(path)) if !is_json(kind) && !job.is_format_named => {
+                Format::of_file(path)
+            }
+            _ => None,
         };
-        let (file, format) = match from {
-            From::File(path) => (quoted(path.as_os_str()), Format::of_file(path)),
-            From::Stdin | From::Bytes(_) => ("FILE".to_owned(), None),
-        };
-        let is_json = kind == WHOLE_ARRAY || kind == WHOLE_OBJECT;
-        let format = match job.kind {
-            Kind::Puts { .. } if is_json => Some(Format::Jsonl),
-            Kind::Events { .. } if is_json => None,
-            _ => format.filter(|_| !job.is_format_named),
-        };
-        let mut steps = coding.commands().chain([convert]);
-        let first = format!("{} {file}", steps.next().unwrap_or_default());
-        let text = steps.fold(first, |line, step| line + " | " + step.trim_end_matches(" <"));
-        failure.hint(format!("{text} | {}", piped_command(job, is_json, format)))
+        refusal(name, job.input, coding, kind, format)
     }
+}
+
+fn is_json(kind: Foreign) -> bool {
+    kind == WHOLE_ARRAY || kind == WHOLE_OBJECT
+}
+
+/// Returns the error for an input that must be converted. Its hint reads the result in `format`.
+fn refusal(
+    name: &str,
+    input: &InputArgs,
+    coding: Coding,
+    kind: Foreign,
+    format: Option<Format>,
+) -> Failure {
+    let failure = Failure::usage(format!("{name}: {}", kind.what));
+    let Some(convert) = kind.convert else {
+        return failure.hint("save it as CSV or JSON lines");
+    };
+    let file = if input.is_stdin() { "FILE".to_owned() } else { quoted(input.file.as_os_str()) };
+    let mut steps = coding.commands().chain([convert]);
+    let first = format!("{} {file}", steps.next().unwrap_or_default());
+    let text = steps.fold(first, |line, step| line + " | " + step.trim_end_matches(" <"));
+    failure.hint(format!("{text} | {}", piped_command(input, is_json(kind), format)))
+}
+
+/// Returns the error for a file that no format can read. Its format could not be detected, so its options only seem to be
+/// wrong.
+pub(super) fn unreadable_file(input: &InputArgs) -> Option<Failure> {
+    let (begin, coding) = input.sample()?;
+    let kind = foreign(&begin, !input.null).or_else(|| match JsonLayout::of(&begin)? {
+        JsonLayout::Array | JsonLayout::ArrayOnOneLine => Some(WHOLE_ARRAY),
+        JsonLayout::Object => Some(WHOLE_OBJECT),
+        JsonLayout::Lines { .. } => None,
+    })?;
+    let format = if is_json(kind) { Some(Format::Jsonl) } else { Format::of_file(&input.file) };
+    Some(refusal(&input.name(), input, coding, kind, format))
 }
 
 /// The end of a sample may split a character.

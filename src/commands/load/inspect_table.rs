@@ -2,6 +2,8 @@
 //!
 //! A guess fills in what the options leave open. Where it contradicts them, it is only a warning.
 
+use std::borrow::Cow;
+
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{
@@ -10,7 +12,8 @@ use super::{
     job::Job,
     read::{
         ColumnName, FirstRow, Names, SAMPLE_ROWS, Sample, TableOptions, first_row,
-        has_quoted_field, looks_like_names, names_of, other_separator, rival_separator,
+        has_quoted_field, has_stray_returns, looks_like_names, names_of, other_separator,
+        rival_separator,
     },
 };
 
@@ -24,7 +27,20 @@ pub(super) fn inspect(
     options: &mut TableOptions,
     job: &Job<'_>,
 ) -> Result<Vec<Warning>> {
+    let stray_returns = has_stray_returns(begin).then(|| {
+        Warning::new(
+            "the rows have a carriage return in their middle, which stays a part of its field",
+            r"tr -d '\r' removes it",
+        )
+    });
+    // The guesses below would take such a CR for the end of a row.
+    let mut begin = Cow::from(begin);
+    if stray_returns.is_some() {
+        begin.to_mut().retain(|byte| *byte != b'\r');
+    }
+    let begin = &*begin;
     let warnings = [
+        stray_returns,
         choose_separator(name, begin, options, job.input)?,
         title(name, begin, options, job.input)?,
         names(name, begin, options, job)?,
@@ -150,6 +166,27 @@ pub(super) fn looks_like_csv(begin: &[u8]) -> Option<Warning> {
          pass --format csv to read it as CSV"
     );
     Some(Warning::new(message, "pass --format delimited if this is intended"))
+}
+
+/// Returns a warning if the first comma of a line is inside a JSON value, which shows that the line has another separator.
+pub(super) fn comma_in_json(begin: &[u8], comment: &[u8]) -> Option<Warning> {
+    let is_cut = |line: &[u8]| {
+        let Some(key) = memchr::memchr(b',', line).and_then(|at| line.get(..at)) else {
+            return false;
+        };
+        let opens = |(open, close)| {
+            memchr::memchr_iter(open, key).count() > memchr::memchr_iter(close, key).count()
+        };
+        (comment.is_empty() || !line.starts_with(comment))
+            && [(b'{', b'}'), (b'[', b']')].into_iter().any(opens)
+    };
+    begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS).any(is_cut).then(|| {
+        Warning::new(
+            "each line is split at its first comma, which seems to be inside a JSON value; select the separator with \
+             --separator",
+            "pass --separator , if this is intended",
+        )
+    })
 }
 
 /// Returns a warning if the row below the header has the units of the columns.

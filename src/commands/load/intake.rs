@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use prkdb_documents::failure::Result;
+use prkdb_types::limits::{MAX_KEY_DEFAULT, MAX_VALUE_DEFAULT};
 use tokio::time::Instant;
 
 use super::{
@@ -66,6 +67,9 @@ impl Pipeline<'_> {
                     {
                         self.tally.misplaced += 1;
                     }
+                    if matches!(self.link, Link::Dry) {
+                        self.warn_of_default_limits(&record, start);
+                    }
                     let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
                     return Ok(self.add(Entry { record, timestamp_ms, start, raw }, end));
                 };
@@ -113,19 +117,24 @@ impl Pipeline<'_> {
 
     /// Returns why the node would refuse a record.
     fn refusal(&self, record: &Record) -> Option<String> {
-        let over = |what: &str, bytes: &[u8], limit: u64| {
-            let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-            (length > limit).then(|| match [length, limit].map(readable_size) {
-                [length, limit] if length != limit => format!("{what} is {length}, limit {limit}"),
-                _ => format!("{what} is {length} bytes, limit {limit} bytes"),
-            })
-        };
-        let key = record.key.as_deref().unwrap_or_default();
-        let value = record.value.as_deref().unwrap_or_default();
-        let max_key = usize::try_from(self.options.max_key).unwrap_or(usize::MAX);
-        over("key", key, prkdb_types::limits::key_limit(max_key, record.value.is_some()) as u64)
-            .or_else(|| over("value", value, self.options.max_value))
+        excess(record, self.options.max_key, self.options.max_value)
             .or_else(|| self.link.refusal(record))
+    }
+
+    /// Warns of the first record that exceeds the default limits, because a dry run does not know those of the node.
+    fn warn_of_default_limits(&mut self, record: &Record, start: InputPosition) {
+        if !self.has_large_record
+            && let Some(reason) = excess(record, MAX_KEY_DEFAULT as u64, MAX_VALUE_DEFAULT as u64)
+            && let Some(stderr) = self.stderr
+        {
+            self.has_large_record = true;
+            stderr.warning(&format!(
+                "{}:{}: {reason} by default, so the load rejects this record unless the node has a higher --max-key or \
+                 --max-value",
+                self.options.input,
+                start.line + 1
+            ));
+        }
     }
 
     /// Waits as `--rate` requires, and processes answers meanwhile.
@@ -181,4 +190,20 @@ impl Pipeline<'_> {
             None => Ok(()),
         }
     }
+}
+
+/// Describes how a record exceeds the limits for keys and values.
+fn excess(record: &Record, max_key: u64, max_value: u64) -> Option<String> {
+    let over = |what: &str, bytes: &[u8], limit: u64| {
+        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        (length > limit).then(|| match [length, limit].map(readable_size) {
+            [length, limit] if length != limit => format!("{what} is {length}, limit {limit}"),
+            _ => format!("{what} is {length} bytes, limit {limit} bytes"),
+        })
+    };
+    let key = record.key.as_deref().unwrap_or_default();
+    let value = record.value.as_deref().unwrap_or_default();
+    let max_key = usize::try_from(max_key).unwrap_or(usize::MAX);
+    over("key", key, prkdb_types::limits::key_limit(max_key, record.value.is_some()) as u64)
+        .or_else(|| over("value", value, max_value))
 }

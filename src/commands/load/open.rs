@@ -11,7 +11,9 @@ use bytes::Bytes;
 
 use super::{
     parsing::Parsing,
-    read::{Coding, Input, SAMPLE_BYTES, SAMPLE_ROWS, buffered, decoded, with_line_feeds},
+    read::{
+        Coding, Input, SAMPLE_BYTES, SAMPLE_ROWS, buffered, decoded, inner_returns, with_line_feeds,
+    },
 };
 
 /// Source of records.
@@ -88,7 +90,11 @@ impl Opened {
             (true, None) => 1,
         };
         let mut sample = Vec::new();
-        while missing > 0 && sample.len() < SAMPLE_BYTES {
+        // Only the second line shows whether a CR in the first line of a table ends a row.
+        let is_undecided = |sample: &[u8]| {
+            matches!(parsing, Parsing::Table(_)) && inner_returns(sample).eq([true])
+        };
+        while (missing > 0 || is_undecided(&sample)) && sample.len() < SAMPLE_BYTES {
             let piece = self.input.fill_buf()?;
             let count = piece.len();
             if count == 0 {

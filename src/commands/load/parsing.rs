@@ -6,6 +6,7 @@ use prkdb_documents::failure::{Failure, Result};
 
 use super::{
     args::{Escape, Format, InputArgs, OnError, RunArgs},
+    inspect::unreadable_file,
     read::{
         ColumnName, Delimited, Frames, JsonLines, LineFormat, ObjectFields, Reader, Scanner, Table,
         TableOptions, TimestampFormat,
@@ -148,15 +149,15 @@ impl InputArgs {
             ("--skip-lines", self.skip_lines > 0 && (self.null || format == Format::Frames)),
             ("--comment", self.comment.is_some() && format == Format::Frames),
         ];
-        match wrong.iter().chain(foreign).find(|(_, is_wrong)| *is_wrong) {
-            Some((flag, _)) => Err(Failure::usage(format!(
-                "{flag}: does not apply to the format of {}",
-                self.name()
-            ))
-            .hint("choose the format with --format")
-            .into()),
-            None => Ok(()),
-        }
+        let Some((flag, _)) = wrong.iter().chain(foreign).find(|(_, is_wrong)| *is_wrong) else {
+            return Ok(());
+        };
+        let blamed = || {
+            Failure::usage(format!("{flag}: does not apply to the format of {}", self.name()))
+                .hint("choose the format with --format")
+        };
+        let cause = (format != Format::Frames).then(|| unreadable_file(self)).flatten();
+        Err(cause.unwrap_or_else(blamed).into())
     }
 
     /// Returns the prefix of lines to skip; empty for none.

@@ -124,6 +124,8 @@ pub(crate) struct Pipeline<'a> {
     progress: Progress,
     /// Receives the warnings about single rows.
     pub(super) stderr: Option<Stderr>,
+    /// A dry run has warned of a record above the default limits.
+    pub(super) has_large_record: bool,
     /// The time from which `--rate` counts.
     pub(super) started: Instant,
     /// Number of records that `--rate` has allowed so far.
@@ -157,6 +159,7 @@ impl<'a> Pipeline<'a> {
             save: None,
             progress,
             stderr: None,
+            has_large_record: false,
             started: Instant::now(),
             admitted: 0,
         }
@@ -222,6 +225,14 @@ impl<'a> Pipeline<'a> {
             self.items(items).await?;
             self.progress.set(self.read_to.offset, self.tally.written);
         }
+        self.finish().await
+    }
+
+    /// Sends the records that the lanes have, and waits for all acknowledgements.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub(super) async fn finish(&mut self) -> Result {
         self.is_read = true;
         self.lanes.iter_mut().for_each(Lane::close);
         self.settle().await?;

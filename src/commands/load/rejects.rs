@@ -10,7 +10,7 @@ use std::{
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{checkpoint::Rejected, job::Job, read::InputPosition};
-use crate::support::output::one_line;
+use crate::support::{input::is_pipe, output::one_line};
 
 /// The two files.
 pub(crate) struct Rejects {
@@ -25,7 +25,8 @@ struct Out {
     length: u64,
 }
 
-/// Refuses files that are also the input or the checkpoint, since opening them would delete their content.
+/// Refuses files that are also the input or the checkpoint, since opening them would delete their content. Also refuses pipes,
+/// which can be neither truncated nor synced.
 ///
 /// # Errors
 /// 2.
@@ -44,6 +45,10 @@ pub(crate) fn check(job: &Job<'_>) -> Result {
             "the input"
         } else if checkpoint.is_some_and(|other| named(other) || is(file(other))) {
             "the checkpoint"
+        } else if is_pipe(&path) {
+            let message = format!("--rejects: {} is a pipe or a device", path.display());
+            let hint = "specify a regular file; the reasons are written to FILE.reasons";
+            return Err(Failure::usage(message).hint(hint).into());
         } else {
             continue;
         };

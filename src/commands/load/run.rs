@@ -42,6 +42,7 @@ pub(crate) fn run(session: &mut Session, job: &Job<'_>) -> Result {
     {
         return Err(Failure::usage("--ragged-rows: needs --value-column").into());
     }
+    session.wait_for_restarts();
     runtime()?.block_on(async {
         let signals = Signals::new()?;
         Box::pin(start(session, job, signals)).await
@@ -103,7 +104,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     };
     pipeline.tally.skipped = source.skipped.load(std::sync::atomic::Ordering::Relaxed);
     let ended = match ended {
-        Ok(Some(code)) => Ok(interrupted(job, &mut pipeline, code).await),
+        Ok(Some(code)) => Ok(Box::pin(interrupted(job, &mut pipeline, &source, code)).await),
         Ok(None) => finished(job, &mut pipeline),
         Err(stop) => Err(failed(job, &mut pipeline, stop)),
     };

@@ -41,6 +41,8 @@ pub(crate) struct Source {
     pub chunks: mpsc::Receiver<Chunk>,
     /// Number of skipped lines: empty ones and comments.
     pub skipped: Arc<AtomicU64>,
+    /// Number of records that were taken from the input, including those that are not passed on yet.
+    pub records: Arc<AtomicU64>,
     /// Warnings about single rows that are not reported yet.
     pub doubts: Arc<Mutex<Vec<String>>>,
     /// The header row, if there is one.
@@ -142,7 +144,7 @@ impl Source {
             warnings.push(Warning::new(message, ""));
         }
         let (sender, chunks) = mpsc::channel(CHUNKS);
-        let (skipped, doubts) = (Arc::default(), Arc::default());
+        let (skipped, records, doubts) = (Arc::default(), Arc::default(), Arc::default());
         let ahead = Ahead {
             reader,
             // The thread can outlive `job`.
@@ -153,11 +155,12 @@ impl Source {
             ttl_warning: None,
             sender,
             skipped: Arc::clone(&skipped),
+            records: Arc::clone(&records),
             doubts: Arc::clone(&doubts),
             is_live,
         };
         spawn(job.kind, move || ahead.run())?;
-        Ok(Self { chunks, skipped, doubts, header_row, warnings, size, is_live })
+        Ok(Self { chunks, skipped, records, doubts, header_row, warnings, size, is_live })
     }
 }
 
@@ -213,6 +216,7 @@ struct Ahead {
     ttl_warning: Option<String>,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
+    records: Arc<AtomicU64>,
     doubts: Arc<Mutex<Vec<String>>>,
     is_live: bool,
 }
@@ -301,6 +305,7 @@ impl Ahead {
         loop {
             match self.reader.next() {
                 Ok(Some(mut item)) => {
+                    self.records.store(item.end.record, Ordering::Relaxed);
                     if let Ok(record) = &mut item.content {
                         bytes += record.payload();
                         self.check_ttl(record, item.start);

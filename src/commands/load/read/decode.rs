@@ -68,11 +68,39 @@ pub(crate) fn decoded(input: Input, has_lines: bool) -> io::Result<(Input, Codin
     Ok((buffered(text), Coding { is_utf_16: true, ..coding }))
 }
 
-/// Turns the line ends of a table into LF if the first one is CR alone, as in files of old Macs. Returns whether it is.
+/// Returns, for each line that ends with LF, whether it has a CR in its middle. Text in quotes is ignored.
+pub(crate) fn inner_returns(sample: &[u8]) -> impl Iterator<Item = bool> {
+    let mut is_quoted = false;
+    let mut bytes = sample.iter().filter(move |byte| {
+        let is_quote = **byte == b'"';
+        is_quoted ^= is_quote;
+        is_quote || !is_quoted
+    });
+    std::iter::from_fn(move || {
+        let (mut has_return, mut has_inner) = (false, false);
+        loop {
+            match bytes.next()? {
+                b'\n' => return Some(has_inner),
+                b'\r' => has_return = true,
+                _ => has_inner = has_return,
+            }
+        }
+    })
+}
+
+/// Returns whether the first two lines both have a CR in their middle, as after `awk` has appended a column to a file with CR LF.
+pub(crate) fn has_stray_returns(sample: &[u8]) -> bool {
+    inner_returns(sample).take(2).eq([true, true])
+}
+
+/// Turns the line ends of a table into LF if they are CR alone, as in files of old Macs. Returns whether they are.
 ///
 /// # Errors
 /// Errors of the input.
 pub(crate) fn with_line_feeds(mut input: Input) -> io::Result<(Input, bool)> {
+    if has_stray_returns(input.fill_buf()?) {
+        return Ok((input, false));
+    }
     let mut is_quoted = false;
     let first_ending = input.fill_buf()?.iter().skip_while(|byte| {
         is_quoted ^= **byte == b'"';

@@ -19,6 +19,8 @@ pub struct Delimited {
     is_escaped: bool,
     comment: Vec<u8>,
     skipped: u64,
+    /// The first line that keeps a carriage return at its end.
+    return_line: Option<u64>,
 }
 
 impl Delimited {
@@ -33,6 +35,7 @@ impl Delimited {
             is_escaped: false,
             comment: Vec::new(),
             skipped: 0,
+            return_line: None,
         }
     }
 
@@ -111,6 +114,9 @@ impl Reader for Delimited {
                 self.skipped += 1;
                 continue;
             }
+            if self.terminator == b'\n' && self.scanner.raw.ends_with(b"\r\r\n") {
+                self.return_line.get_or_insert(start.line + 1);
+            }
             self.scanner.place.record += 1;
             let content = self.parse();
             let raw = self.scanner.original();
@@ -120,6 +126,14 @@ impl Reader for Delimited {
 
     fn skipped(&self) -> u64 {
         self.skipped
+    }
+
+    fn doubts(&self, _is_at_end: bool) -> Vec<String> {
+        Vec::from_iter(self.return_line.map(|line| {
+            format!(
+                "line {line} ends with CR CR LF, so its value keeps a carriage return; tr -d '\\r' removes it"
+            )
+        }))
     }
 
     fn may_wait(&self) -> bool {

@@ -37,7 +37,7 @@ pub use shape::Shape;
 pub use table::{ColumnName, Dialect, Table, TableOptions};
 pub use timestamp::TimestampFormat;
 
-pub(crate) use decode::{Coding, decoded, with_line_feeds};
+pub(crate) use decode::{Coding, decoded, has_stray_returns, inner_returns, with_line_feeds};
 pub(crate) use kind::{Foreign, foreign};
 pub(crate) use layout::{SAMPLE_ROWS, Sample, other_separator, rival_separator};
 pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};

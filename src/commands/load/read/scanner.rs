@@ -18,6 +18,7 @@ pub struct Scanner {
     keeps_raw: bool,
     /// The last complete line ended with CR LF.
     had_return: bool,
+    drops_all_returns: bool,
 }
 
 /// Finds the end of a piece.
@@ -89,6 +90,7 @@ impl Scanner {
             stops_at_limit,
             keeps_raw: true,
             had_return: false,
+            drops_all_returns: false,
         })
     }
 
@@ -104,6 +106,12 @@ impl Scanner {
     #[must_use]
     pub fn keeps_raw(self, keeps_raw: bool) -> Self {
         Self { keeps_raw, ..self }
+    }
+
+    /// Makes a line lose all carriage returns at its end. Python's `csv` module writes CR CR LF on Windows.
+    #[must_use]
+    pub(super) fn drops_all_returns(self) -> Self {
+        Self { drops_all_returns: true, ..self }
     }
 
     /// Returns the original bytes for the item of the current piece.
@@ -200,12 +208,16 @@ impl Scanner {
             return self.raw.strip_suffix(&[terminator]).unwrap_or(&self.raw);
         }
         let ([0xef, 0xbb, 0xbf, line @ ..] | line) = self.raw.as_slice();
-        match line {
+        let mut content = match line {
             [content @ .., b'\r', b'\n'] | [content @ .., b'\n'] => content,
             // A shell's `$(cat FILE)` removes the last LF, and leaves its CR.
             [content @ .., b'\r'] if self.had_return => content,
-            content => content,
+            content => return content,
+        };
+        while let (true, [rest @ .., b'\r']) = (self.drops_all_returns, content) {
+            content = rest;
         }
+        content
     }
 }
 

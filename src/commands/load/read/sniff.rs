@@ -38,7 +38,7 @@ impl JsonLayout {
         let end = match values.next()? {
             Ok(_) => values.byte_offset(),
             // The value is longer than the part that was read.
-            Err(error) if error.is_eof() => text.len(),
+            Err(_) if is_cut(text) => text.len(),
             Err(_) => return None,
         };
         let value = text.get(..end)?;
@@ -62,9 +62,17 @@ impl JsonLayout {
 pub(crate) fn starts_with_value(begin: &[u8]) -> bool {
     let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let read = serde_json::from_slice::<IgnoredAny>(line);
     line.is_empty()
-        || read.map_or_else(|error| error.is_eof() && line.len() == text.len(), |_| true)
+        || serde_json::from_slice::<IgnoredAny>(line).is_ok()
+        || line.len() == text.len() && is_cut(line)
+}
+
+/// Returns whether a text is the beginning of a JSON value. The parser takes a number that ends after its sign, its point
+/// or its `e` for invalid, so the text is also tried with a further digit.
+fn is_cut(text: &[u8]) -> bool {
+    let ends_early =
+        |text: &[u8]| serde_json::from_slice::<IgnoredAny>(text).is_err_and(|error| error.is_eof());
+    ends_early(text) || ends_early(&[text, b"0"].concat())
 }
 
 /// Returns whether the first non-empty line is a JSON array.
@@ -106,6 +114,17 @@ mod tests {
             ("```json\n{}\n", false),
         ] {
             assert_eq!(starts_with_value(text.as_bytes()), is_value, "{text}");
+        }
+    }
+
+    // A sample that ended inside a number was "not JSON", so the lines of an array were stored as records.
+    #[test]
+    fn json_is_recognised_wherever_the_sample_ends() {
+        let object = r#"{"a": -1.5e+3, "b": [true, null, "\u00e9\n"], "c": -0.25E-2}"#;
+        let array = format!("[\n{object}\n]");
+        for end in 1..=object.len() {
+            assert!(starts_with_value(&object.as_bytes()[..end]), "{end}");
+            assert_eq!(JsonLayout::of(&array.as_bytes()[..end + 2]), Some(JsonLayout::Array));
         }
     }
 

@@ -90,6 +90,8 @@ pub struct Table {
     is_open: bool,
     fields: Fields,
     skipped: u64,
+    /// The value column is a default, so the user may not expect that other columns are dropped.
+    has_default_value_column: bool,
     /// The line of the last row, if it is labelled as a total.
     total_line: Option<u64>,
     /// The first line in which a part of a compound key contains the key separator.
@@ -128,7 +130,7 @@ impl Table {
             repeated_line: None,
             reordered_line: None,
             similar_line: None,
-            scanner,
+            scanner: scanner.drops_all_returns(),
             header: None,
             keys: Vec::new(),
             value: None,
@@ -137,6 +139,7 @@ impl Table {
             is_open: false,
             fields: Fields::default(),
             skipped: 0,
+            has_default_value_column: false,
             total_line: None,
             ambiguous_key_line: None,
             key_widths: None,
@@ -145,7 +148,11 @@ impl Table {
             empty_string_line: None,
             options,
         };
-        if table.options.has_header && table.next_row()? {
+        if table.options.has_header {
+            if !table.next_row()? {
+                // An empty input has no records, so no column needs to be found.
+                return Ok(table);
+            }
             table.read_fields().map_err(wrong)?;
             let header = Header::new(&table.fields, table.scanner.content(b'\n')).map_err(wrong)?;
             if header.names.len() == 1 && !dialect.is_separator_named {
@@ -157,11 +164,13 @@ impl Table {
         Ok(table)
     }
 
-    /// Lets the first row of a table without a header set the number of columns.
+    /// Sets whether an option has selected the value column. Then the first row of a table without a header sets the number of
+    /// columns, and columns that are not stored cause no warning.
     #[must_use]
     pub fn with_further_columns(self, is_allowed: bool) -> Self {
         Self {
             is_open: is_allowed && self.header.is_none() && !self.dialect.has_ragged_rows,
+            has_default_value_column: !is_allowed && self.value.is_some(),
             ..self
         }
     }
@@ -178,7 +187,7 @@ impl Table {
     /// Errors of the input.
     pub fn at(mut self, scanner: Scanner) -> io::Result<Self> {
         while (self.is_open || self.is_at_start) && self.next()?.is_some() {}
-        Ok(Self { scanner, skipped: 0, ..self })
+        Ok(Self { scanner: scanner.drops_all_returns(), skipped: 0, ..self })
     }
 
     /// Returns the bytes of the header row; call it before reading another row.
@@ -197,6 +206,23 @@ impl Table {
                 format!("a number selects a column by its position: write {position} for the column named '{name}'")
             })
         })
+    }
+
+    /// Describes the named columns that are not stored, unless an option has selected the value column.
+    fn dropped_columns(&self) -> Option<String> {
+        let names = &self.header.as_ref().filter(|_| self.has_default_value_column)?.names;
+        let is_used = |at: &usize| self.keys.contains(at) || self.value == Some(*at);
+        let mut dropped =
+            names.iter().enumerate().filter(|(at, name)| !is_used(at) && !name.is_empty());
+        let (_, first) = dropped.next()?;
+        let dropped = match dropped.count() {
+            0 => format!("column '{first}' is"),
+            more => format!("column '{first}' and {more} more are"),
+        };
+        Some(format!(
+            "the value is only column 2, so {dropped} not stored; pass --value-column 2 if this is intended, or select \
+             the key column by name to store the whole row"
+        ))
     }
 
     fn resolve(&mut self) -> Result<(), String> {
@@ -416,6 +442,7 @@ impl Reader for Table {
             .into_iter()
             .filter_map(|(line, text)| Some(format!("line {} {text}", line?)))
             .chain(self.ambiguous_number())
+            .chain(self.dropped_columns())
             .collect()
     }
 
