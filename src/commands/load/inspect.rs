@@ -21,6 +21,7 @@ use super::{
         BOM, Coding, ColumnName, Foreign, JsonLayout, foreign, starts_with_array, starts_with_value,
     },
 };
+use crate::support::stderr::Stderr;
 use prkdb_types::shell::quoted;
 
 const WHOLE_ARRAY: Foreign = Foreign { what: "it is a JSON array", convert: Some("jq -c '.[]'") };
@@ -41,6 +42,17 @@ pub(crate) struct Warning {
 impl Warning {
     pub(super) fn new(message: impl Into<Cow<'static, str>>, hint: &'static str) -> Self {
         Self { message: message.into(), hint, is_notice: false }
+    }
+
+    pub(super) fn print(&self, stderr: Stderr) {
+        if self.is_notice {
+            stderr.notice(&self.message);
+        } else {
+            stderr.warning(&self.message);
+        }
+        if !self.hint.is_empty() {
+            stderr.hint(self.hint);
+        }
     }
 
     pub(super) fn notice(message: &'static str, hint: &'static str) -> Self {
@@ -279,15 +291,28 @@ fn refusal(
 
 /// Returns the error for a file that no format can read. Its format could not be detected, so its options only seem to be
 /// wrong.
-pub(super) fn unreadable_file(input: &InputArgs) -> Option<Failure> {
+/// `selects_columns`: an option of the command selects a column besides the key.
+pub(super) fn unreadable_file(input: &InputArgs, selects_columns: bool) -> Option<Failure> {
     let (begin, coding) = input.sample()?;
     let kind = foreign(&begin, !input.null).or_else(|| match JsonLayout::of(&begin)? {
         JsonLayout::Array | JsonLayout::ArrayOnOneLine => Some(WHOLE_ARRAY),
         JsonLayout::Object => Some(WHOLE_OBJECT),
         JsonLayout::Lines { .. } => None,
     })?;
-    let format = if is_json(kind) { Some(Format::Jsonl) } else { Format::of_file(&input.file) };
-    Some(refusal(&input.name(), input, coding, kind, format))
+    let has_columns = selects_columns || !input.key_column.is_empty();
+    let format = if is_json(kind) {
+        Some(Format::Jsonl)
+    } else {
+        Format::of_file(&input.file).or(has_columns.then_some(Format::Csv))
+    };
+    let failure = refusal(&input.name(), input, coding, kind, format);
+    if is_json(kind) && (selects_columns || input.key_column.len() > 1) {
+        // No command with options for fields would store the same records.
+        return Some(failure.hint(
+            r#"JSON has no columns; use jq to write each record as a line {"key": ..., "value": ...}, and pass --format jsonl"#,
+        ));
+    }
+    Some(failure)
 }
 
 /// The end of a sample may split a character.

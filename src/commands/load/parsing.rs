@@ -156,7 +156,10 @@ impl InputArgs {
             Failure::usage(format!("{flag}: does not apply to the format of {}", self.name()))
                 .hint("choose the format with --format")
         };
-        let cause = (format != Format::Frames).then(|| unreadable_file(self)).flatten();
+        let selects_columns =
+            foreign.iter().any(|(flag, is_given)| *is_given && flag.contains("--value-column"));
+        let cause =
+            (format != Format::Frames).then(|| unreadable_file(self, selects_columns)).flatten();
         Err(cause.unwrap_or_else(blamed).into())
     }
 

@@ -45,7 +45,7 @@ are not stopped if they were already running. A daemon that starts after SIGTERM
 Under nested locks, COMMAND gets a signal from each of them. Under systemd, set KillMode=mixed, so that COMMAND gets SIGTERM only \
 once.
 
-On a terminal, Ctrl-C stops COMMAND, but not a script that has started lock. Ctrl-Z has no effect. COMMAND cannot read from the \
+On a terminal, Ctrl-C also stops the calling script if COMMAND dies from it. Ctrl-Z has no effect. COMMAND cannot read from the \
 terminal if its input is redirected or its output goes into a pipe: it is suspended, with a warning, if it prompts.";
 
 /// How long the processes of a failed command have before SIGTERM, so that `tee` can write its last lines.

@@ -137,6 +137,7 @@ fn unanswered(
     dialoguer::Error::IO(error): dialoguer::Error,
 ) -> prkdb_documents::failure::Stop {
     if error.kind() == io::ErrorKind::Interrupted {
+        let _failed = Term::stderr().show_cursor();
         // An error of the system means that a signal has arrived, and not the character.
         if error.raw_os_error().is_none() {
             interrupt::send_to_foreground();

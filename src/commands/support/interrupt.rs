@@ -30,10 +30,9 @@ pub(crate) fn record() {
     IS_RECEIVED.store(true, Ordering::Relaxed);
 }
 
-/// Sends the signal that the terminal would have sent, for a prompt that has read Ctrl-C as a character.
+/// Sends the signal that the terminal would have sent, after Ctrl-C has reached only a prompt or a job.
 pub(crate) fn send_to_foreground() {
-    record();
-    if is_in_foreground() {
+    if !IS_RECEIVED.swap(true, Ordering::Relaxed) && is_in_foreground() {
         let _failed = kill_current_process_group(Signal::INT);
     }
 }

@@ -70,9 +70,11 @@ pub(crate) fn decoded(input: Input, has_lines: bool) -> io::Result<(Input, Codin
 
 /// Returns, for each line that ends with LF, whether it has a CR in its middle. Text in quotes is ignored.
 pub(crate) fn inner_returns(sample: &[u8]) -> impl Iterator<Item = bool> {
-    let mut is_quoted = false;
+    let (mut is_quoted, mut previous) = (false, b'\n');
     let mut bytes = sample.iter().filter(move |byte| {
-        let is_quote = **byte == b'"';
+        // Only a quote at the start of a field opens one; others are text, such as inch marks.
+        let is_quote = **byte == b'"' && (is_quoted || b",;|\t\r\n\"".contains(&previous));
+        previous = **byte;
         is_quoted ^= is_quote;
         is_quote || !is_quoted
     });

@@ -42,7 +42,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::signals::{Received, is_stop_request};
 use self::{channel::Channel, tree::Tree};
-use super::stderr::Stderr;
+use super::{interrupt, stderr::Stderr};
 
 /// A command to run.
 #[derive(Debug, Deserialize, Serialize)]
@@ -74,6 +74,8 @@ enum Report {
     Stopping(BTreeSet<i32>),
     /// The job was suspended, because it has used the terminal from the background.
     Suspended,
+    /// The command has died from SIGINT.
+    Interrupted,
     Event(Event),
 }
 
@@ -95,6 +97,9 @@ pub(crate) struct Job {
     group: Pid,
     tree: Tree,
     stderr: Stderr,
+    /// The job has the terminal, so Ctrl-C reaches neither this process nor its caller.
+    has_terminal: bool,
+    is_interrupted: bool,
 }
 
 impl Job {
@@ -115,7 +120,15 @@ impl Job {
             let group = Pid::from_raw(leader).ok_or(io::ErrorKind::InvalidData)?;
             unrelated.insert(leader);
             let tree = Tree::new(Pid::from_child(&supervisor), unrelated);
-            Ok(Self { supervisor, channel, group, tree, stderr })
+            Ok(Self {
+                supervisor,
+                channel,
+                group,
+                tree,
+                stderr,
+                has_terminal: false,
+                is_interrupted: false,
+            })
         };
         let failed = |error| Failure::io("start the supervisor of the command", &error);
         Ok(starting.await.map_err(failed)?)
@@ -140,6 +153,7 @@ impl Job {
                     "the command is suspended, because it cannot use the terminal under --exec, in the background, or with \
                      redirected input or piped output; send SIGTERM until it exits, and run it without a prompt",
                 ),
+                Report::Interrupted => self.is_interrupted = true,
                 Report::Started(command) => self.tree.command = Some(command),
                 Report::Stopping(daemons) => self.tree.daemons = Some(daemons),
                 Report::Event(event) => return Ok(event),
@@ -150,7 +164,7 @@ impl Job {
     }
 
     /// Allows the job to read from the terminal, if this process may. Programs later in a pipeline keep the terminal.
-    pub(crate) fn take_terminal(&self) {
+    pub(crate) fn take_terminal(&mut self) {
         let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
         let is_piped = stdout.and_then(|it| it.metadata()).is_ok_and(|it| it.file_type().is_fifo());
         if io::stdin().is_terminal()
@@ -158,7 +172,7 @@ impl Job {
             && own_group().is_some_and(|group| tcgetpgrp(io::stdin()) == Ok(group))
         {
             // Without the terminal, the command can still do everything but read from it.
-            let _failed = tcsetpgrp(io::stdin(), self.group);
+            self.has_terminal = tcsetpgrp(io::stdin(), self.group).is_ok();
         }
     }
 
@@ -184,6 +198,9 @@ impl Job {
         self.channel.send(&Request::Release);
         self.end_supervisor().await;
         self.warn_of_daemons();
+        if self.has_terminal && self.is_interrupted {
+            interrupt::send_to_foreground();
+        }
     }
 
     /// Kills all processes, and waits until they have exited.

@@ -168,6 +168,9 @@ impl Supervisor {
             self.tree.unrelated.remove(&id);
             if self.running.take_if(|command| *command == child).is_some() {
                 command_code = Some(exit_code(status));
+                if status.terminating_signal() == Some(Signal::INT.as_raw()) {
+                    self.parent.send(&Report::Interrupted);
+                }
             } else if exit_code(status) != exit::OK {
                 failed_orphans.push(id);
             }
