@@ -230,8 +230,20 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
         return Ok(());
     }
     session.wait_for_restarts();
-    let deleted = if count == 0 { 0 } else { load::delete_found(session, &collection, scan)? };
-    report(session, deleted, &[])
+    let deleted = if count == 0 {
+        load::Deleted::default()
+    } else {
+        load::delete_found(session, &collection, scan)?
+    };
+    let mut document = keys::deleted(deleted.count, &[]);
+    session
+        .output
+        .done(document.add("writer", deleted.writer), &format!("deleted {}", deleted.count))?;
+    if let Some(writer) = deleted.writer.filter(|_| deleted.is_revertible) {
+        session.output.flush()?;
+        writer.offer_undo(session, &collection);
+    }
+    Ok(())
 }
 
 async fn list(session: &mut Session, client: &Client, scan: Scan) -> Result {

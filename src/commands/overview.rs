@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 /// The headings, each with its commands in the order in which they are listed.
 const GROUPS: [(&str, &str); 9] = [
     ("Run a server", "serve dev demo"),
-    ("Keys and values", "put get delete scan watch batch-put ttl expire persist lock"),
+    ("Keys and values", "put get delete scan watch batch-put revert ttl expire persist lock"),
     ("Events and consumer groups", "produce consume consumer reset-offset transaction"),
     ("Collections and settings", "collection partition apply export"),
     ("Cluster management", "member replication leader drain rebalance shard"),
-    ("Backup and recovery", "backup archive snapshot recover wal"),
+    ("Backup and recovery", "backup archive diff snapshot recover wal"),
     ("Monitoring and troubleshooting", "status health top metrics client doctor debug bench"),
     ("Access control", "auth user token quota profile"),
     ("Other commands", "help version completions man"),

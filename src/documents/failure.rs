@@ -117,6 +117,11 @@ impl Failure {
         Self::local("differs", 7, message)
     }
 
+    /// A revert cannot prove its result, or its collection does not allow it.
+    pub fn revert_refused(message: impl Into<String>) -> Self {
+        Self::local("revert_refused", 7, message)
+    }
+
     /// A signal stopped the command; `exit` is its exit code.
     pub fn interrupted(exit: u8, message: impl Into<String>) -> Self {
         Self::local("interrupted", exit, message)

@@ -11,6 +11,14 @@ pub enum Bug {
     LearnerPromotedEarly,
     /// A recovery continues from the survivor with the highest ID, whichever log is the newest.
     HighestIdWins,
+    /// `diff` stops when the shorter collection ends.
+    DiffEndsWithShorterSide,
+    /// `diff` does not check whether a collection has changed during the comparison.
+    DiffReadsBoundsOnce,
+    /// `revert` does not notice offsets without records.
+    RevertIgnoresHoles,
+    /// `revert` restores values without a condition.
+    RevertPutsUnconditionally,
     /// A recovery removes the records before the gap that it leaves.
     GapTrimsLog,
     /// Only the last offset of a jump counts as aborted.

@@ -168,7 +168,6 @@ fn restore_waits_for_an_unavailable_store_until_its_timeout() {
     assert!(notice.contains("the store is unavailable"), "{notice}");
 }
 
-/// `tests/checks/undo_check.py` runs the exact commands of the guide's section "Undo a wrong load".
 #[test]
 #[ignore = "slow"]
 fn wrong_load_is_undone_from_the_restore_point_that_it_reports() {

@@ -29,6 +29,8 @@ const CASES: &[Case] = &[
     case("scan", "--columns nope", "p", 4),
     case("watch", "--events nope", "p", 4),
     case("batch-put", "nofile --batch-size 0", "nofile", 4),
+    case("revert", "nope", "--list", 4),
+    case("diff", "", "c d", 4),
     case("produce", "c nofile --batch-size 0", "c nofile", 4),
     case("consume", "c --from soon", "c --exit-at-end", 4),
     case("backup", "", "--help", 0),

@@ -277,7 +277,10 @@ fn a_delete_that_fails_midway_says_how_many_are_gone() {
         assert!(said.starts_with(begin), "{said}");
         let json: serde_json::Value = serde_json::from_str(json).unwrap();
         let deleted = before - keys().len();
-        assert_eq!(json["error"]["details"], serde_json::json!({"deleted": deleted}), "{json}");
+        let mut details = json["error"]["details"].clone();
+        let writer = details.as_object_mut().unwrap().remove("writer");
+        assert_eq!(writer.is_some_and(|it| it.is_string()), line.contains("--prefix"), "{json}");
+        assert_eq!(details, serde_json::json!({"deleted": deleted}), "{json}");
         assert!(said.contains(&format!("; {deleted} deleted before the error")), "{said}");
         assert!(midway.stdout.is_empty());
         assert!(deleted > 0 && keys().contains(&b"a:2".to_vec()), "{said}");

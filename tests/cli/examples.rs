@@ -38,6 +38,8 @@ fn prepare(node: &Node) {
         "put session:1 c",
         "put session:123 c --ttl 1h",
         "collection create sessions --if-not-exists",
+        "collection create prices --if-not-exists",
+        "collection create prices-restored --if-not-exists",
         "put blob d",
         "delete lock",
         "consume flights --group my-group --exit-at-end",
@@ -91,6 +93,7 @@ fn is_tested_elsewhere(example: &str) -> bool {
         "prkdb token",
         "prkdb quota set",
         "prkdb profile",
+        "prkdb diff prices --target-profile",
     ]
     .iter()
     .any(|command| example.starts_with(command))
@@ -139,6 +142,8 @@ fn expected(example: &str) -> i32 {
         {
             3
         }
+        // The collection is empty.
+        example if example.starts_with("prkdb revert") && !example.ends_with("--list") => 3,
         // Nothing was left half done.
         example if example.ends_with("--resume") => 13,
         // The node has no archive.

@@ -31,7 +31,13 @@ fn load_warns_only_if_it_may_have_guessed_wrong() {
         ("a", "a[1],[1,2]\n", "", "a[1]=[1,2];", ""),
         ("a.csv", "name,id\r\r\nAnn,1\r\r\n\r\r\n\"Bo\",\"2\"\r\r", columns, "1=Ann;2=Bo;", ""),
         ("a", "1,a\r\r\n", "", "1=a\r;", "line 1 ends with CR CR LF"),
-        ("a.csv", "id,name,x\r,y\n1,Ann,a\r,b\n2,Bo,c\r,d\n", columns, "1=Ann;2=Bo;", "carriage"),
+        (
+            "a.csv",
+            "id,name,x\r,y\n1,Ann,5\" nail\r,b\n2,Bo,c\r,d\n",
+            columns,
+            "1=Ann;2=Bo;",
+            "carriage",
+        ),
         ("a.csv", "id,name\r1,\"A\nn\"\r2,\"B\no\"\r", columns, "1=A\nn;2=B\no;", ""),
         ("a.csv", "", "--key-column id --allow-empty", "", ""),
     ] {
@@ -60,6 +66,7 @@ fn unreadable_file_is_reported_instead_of_its_column_options() {
     for (line, cause, hint) in [
         ("batch-put a.csv.xz --key-column id", "compressed", "--key-column id --format csv"),
         ("batch-put a.json --key-column id", "JSON array", "--key-field id --format jsonl"),
+        ("batch-put a.json --key-column id --value-column v", "JSON array", "JSON has no columns"),
         ("produce c a.json --key-field id", "JSON array", "--key-field id --format jsonl"),
     ] {
         let refused = home.run(line);
@@ -106,6 +113,7 @@ fn csv_output_warns_of_formulas_or_escapes_them() {
         (scan.to_owned(), "=1+1\n@x\n-5\n+1.5e3\n", 1),
         (format!("{scan} --from c"), "-5\n+1.5e3\n", 0),
         (format!("{scan} --escape-formulas"), "'=1+1\n'@x\n-5\n+1.5e3\n", 0),
+        (format!("{headers} --exec /bin/cat"), "@a=b\n", 1),
         (headers.to_owned(), "@a=b\n", 1),
         (format!("{headers} --escape-formulas"), "'@a=b\n", 0),
         ("get a -o plain --escape-formulas".to_owned(), "=1+1\n", 1),

@@ -67,6 +67,7 @@ fn ctrl_c_stops_a_bash_script() {
     for (line, ready) in [
         ("watch --initial", "started"),
         ("consume default", "started"),
+        (&format!("lock l -- {BINARY} watch --initial"), "started"),
         ("delete --prefix s", "begin with 's'?"),
     ] {
         let mut bash = Command::new("bash");
@@ -177,5 +178,6 @@ fn child_command_warns_if_the_profile_of_its_parent_has_another_collection() {
     };
     let warning = warned("put k v");
     assert!(warning.contains("'default'") && warning.contains("'orders'"), "{warning}");
+    assert_eq!(warned(&format!("lock inner -- {BINARY} put k v")), warning);
     assert_eq!(warned("put k v -c default") + &warned("collection list"), "");
 }

@@ -6,11 +6,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use prkdb_proto::v1::Producer;
-use prkdb_types::limits::EXCHANGE_LANES_MAX;
+use prkdb_types::{ErrorCode, limits::EXCHANGE_LANES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::ClientError;
@@ -19,6 +22,9 @@ use crate::error::ClientError;
 const SEQUENCE_MASK: u32 = u32::MAX >> 1;
 /// Producer ids are below this: they are sent as a signed number.
 const PRODUCER_MASK: u64 = u64::MAX >> 1;
+
+/// The number of producer ids of a client whose writes are pinned. They differ only in their last byte.
+const PINNED_IDS: u64 = 256;
 
 /// A partition of a collection, by numbers that are never given out twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,12 +52,21 @@ struct Lane {
     sequences: BTreeMap<PartitionKey, u32>,
 }
 
+/// The producer ids and the collection to which all writes of a client are restricted.
+#[derive(Debug)]
+struct Pin {
+    first_id: u64,
+    used_ids: AtomicU64,
+    collection: u32,
+}
+
 /// The lanes of a client.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     permits: Arc<Semaphore>,
     /// The one used last is used next, so that few calls at a time keep few producers.
     free: Mutex<Vec<Lane>>,
+    pin: OnceLock<Pin>,
 }
 
 impl Lanes {
@@ -59,7 +74,40 @@ impl Lanes {
         Arc::new(Self {
             permits: Arc::new(Semaphore::new(EXCHANGE_LANES_MAX)),
             free: Mutex::new(Vec::new()),
+            pin: OnceLock::new(),
         })
+    }
+
+    /// Restricts all later lanes to the ids from `first_id` on, and their writes to one collection. Only the first call counts.
+    pub(crate) fn pin(&self, first_id: u64, collection: u32) {
+        self.pin.get_or_init(|| Pin { first_id, used_ids: AtomicU64::new(0), collection });
+    }
+
+    /// Refuses a write to another collection than the pinned one.
+    pub(crate) fn check_pin(&self, key: PartitionKey) -> Result<(), ClientError> {
+        if self.pin.get().is_some_and(|pin| pin.collection != key.collection) {
+            let message = "the collection was replaced by another of its name".to_owned();
+            return Err(ClientError::Request { code: ErrorCode::CollectionNotFound, message });
+        }
+        Ok(())
+    }
+
+    /// Returns a lane with an id that was never used, because the sequences of a retired lane are unknown.
+    fn new_lane(&self) -> Result<Lane, ClientError> {
+        let producer_id = match self
+            .pin
+            .get()
+            .map(|it| (it.first_id, it.used_ids.fetch_add(1, Ordering::Relaxed)))
+        {
+            None => draw_producer_id()?,
+            Some((first, used @ ..PINNED_IDS)) => first + used,
+            Some(_) => {
+                let message =
+                    format!("outages have used up all {PINNED_IDS} producer IDs of this command");
+                return Err(ClientError::Request { code: ErrorCode::Overloaded, message });
+            }
+        };
+        Ok(Lane { producer_id, sequences: BTreeMap::new() })
     }
 
     /// Takes a free lane, or a new one, or waits until one is released.
@@ -90,7 +138,7 @@ impl Lanes {
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let lane = match free {
             Some(lane) => lane,
-            None => Lane { producer_id: draw_producer_id()?, sequences: BTreeMap::new() },
+            None => self.new_lane()?,
         };
         Ok(LaneGuard {
             lanes: Arc::clone(self),
@@ -145,7 +193,7 @@ impl LaneGuard {
 
     /// Continues under a new producer id: the cluster has forgotten this one.
     pub(crate) fn renew(&mut self) -> Result<(), ClientError> {
-        self.lane = Some(Lane { producer_id: draw_producer_id()?, sequences: BTreeMap::new() });
+        self.lane = Some(self.lanes.new_lane()?);
         Ok(())
     }
 }
@@ -194,6 +242,20 @@ mod tests {
         drop(first);
         assert_ne!(lanes.take().await.unwrap().producer(KEY).id, id);
         assert_eq!(lanes.permits.available_permits(), EXCHANGE_LANES_MAX);
+    }
+
+    #[tokio::test]
+    async fn pinned_lanes_never_reuse_an_id_and_write_to_one_collection() {
+        let lanes = Lanes::new();
+        lanes.pin(0x100, KEY.collection);
+        for id in 0x100..0x200 {
+            let mut lane = lanes.take().await.unwrap();
+            assert_eq!(lane.producer(KEY).id, id);
+            lane.set_in_flight(true);
+        }
+        assert!(lanes.take().await.is_err());
+        assert!(lanes.check_pin(KEY).is_ok());
+        assert!(lanes.check_pin(PartitionKey { collection: 2, ..KEY }).is_err());
     }
 
     #[tokio::test(start_paused = true)]

@@ -170,6 +170,7 @@ impl Shared {
             course.lane = Some(self.take_lane(attempts).await?);
         }
         let (partitions, partition) = self.place(course, attempts).await?;
+        self.lanes.check_pin(partitions.key(partition)).map_err(Fault::Final)?;
         let address = match &course.leader {
             Some(leader) => leader.as_str(),
             None => partitions.leader(partition),

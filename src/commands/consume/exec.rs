@@ -156,11 +156,7 @@ impl Handler<'_> {
     async fn handle(&mut self, record: &ConsumedRecord) -> Result<Option<u8>> {
         let (collection, partition) = (record.collection(), record.partition);
         let place = format!("offset {} of {collection}/{partition}", record.offset);
-        if record.value.is_none() && !std::mem::replace(&mut self.has_seen_tombstone, true) {
-            self.stderr.notice(&format!(
-                "the record at {place} is a deletion; for such records, the command gets no value and {TOMBSTONE}=1"
-            ));
-        }
+        self.report_first_tombstone(record, &place);
         self.spawn(record)?;
         let limit = self.args.processing_timeout();
         let mut overdue = pin!(sleep(limit));
@@ -226,8 +222,16 @@ impl Handler<'_> {
         Err(Failure::command_failed(message).hint(hint).into())
     }
 
+    fn report_first_tombstone(&mut self, record: &ConsumedRecord, place: &str) {
+        if record.value.is_none() && !std::mem::replace(&mut self.has_seen_tombstone, true) {
+            self.stderr.notice(&format!(
+                "the record at {place} is a deletion; for such records, the command gets no value and {TOMBSTONE}=1"
+            ));
+        }
+    }
+
     fn spawn(&self, record: &ConsumedRecord) -> Result {
-        let input = file_in_memory(&self.input.of_record(self.args, record)?)
+        let input = file_in_memory(&self.input.of_record(self.args, record, self.stderr)?)
             .map_err(|error| Failure::io("start the command of --exec", &error))?;
         let key = record.key.as_ref().filter(|it| it.len() <= KEY_BYTES_MAX && !it.contains(&0));
         let variables = [
@@ -308,13 +312,14 @@ impl Input {
         Ok(Self(Some(OutputOptions { has_headers: false, is_coloured: false, ..options })))
     }
 
-    fn of_record(&self, args: &Args, record: &ConsumedRecord) -> Result<Bytes> {
+    fn of_record(&self, args: &Args, record: &ConsumedRecord, stderr: Stderr) -> Result<Bytes> {
         let Some(options) = &self.0 else { return Ok(record.value.clone().unwrap_or_default()) };
         let buffer = Buffer::default();
         let mut output = Output::to(Box::new(buffer.clone()), options.clone());
         let mut printer = Printer::begin(&mut output, &args.collection, args.format.clone())?;
         printer.record(&mut output, record.partition, &record.view())?;
         printer.end(&mut output, Stderr { is_quiet: true, ..Stderr::plain() })?;
+        output.warn_of_formulas(stderr);
         Ok(buffer.0.take().into())
     }
 }

@@ -23,8 +23,10 @@ use super::{
 use crate::{
     delete::midway,
     support::{
+        output::Object,
         runtime::{Signals, runtime},
         session::{self, Session},
+        writer::Writer,
     },
 };
 
@@ -39,18 +41,39 @@ const WINDOW: usize = 8;
 /// Time for unacknowledged batches after an interrupt.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Deletes the keys that a scan finds; returns their number.
+/// The result of a deletion.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Deleted {
+    pub(crate) count: u64,
+    pub(crate) writer: Option<Writer>,
+    pub(crate) is_revertible: bool,
+}
+
+/// Deletes the keys that a scan finds.
 ///
 /// # Errors
 /// 8 if an error follows after some keys were deleted; 130 or 143 after a signal, with the number of deleted keys.
-pub(crate) fn delete_found(session: &Session, collection: &str, scan: Scan) -> Result<u64> {
+pub(crate) fn delete_found(session: &Session, collection: &str, scan: Scan) -> Result<Deleted> {
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
         let prepared = tokio::select! {
             prepared = prepare(session, collection, scan) => prepared?,
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
-        Box::pin(run(prepared, signals)).await
+        let Prepared { mut pipeline, rows, follows_values } = prepared;
+        let ended = Box::pin(run(&mut pipeline, rows, follows_values, signals)).await;
+        let (count, writer) = (pipeline.tally.written, pipeline.tally.writer);
+        match ended {
+            Ok(()) => {
+                Ok(Deleted { count, writer, is_revertible: pipeline.revertible_writer().is_some() })
+            }
+            Err(Stop::Failed(failure)) => {
+                let mut details = Object::default();
+                details.add("deleted", count).add("writer", writer);
+                Err(failure.details(details.into()).into())
+            }
+            Err(stop) => Err(stop),
+        }
     })
 }
 
@@ -92,8 +115,12 @@ async fn prepare(session: &Session, collection: &str, scan: Scan) -> Result<Prep
     Ok(Prepared { pipeline: Pipeline::new(link, options, progress), rows, follows_values })
 }
 
-async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
-    let Prepared { mut pipeline, rows, follows_values } = prepared;
+async fn run(
+    pipeline: &mut Pipeline<'_>,
+    rows: ScanStream,
+    follows_values: bool,
+    mut signals: Signals,
+) -> Result {
     let (sender, chunks) = mpsc::channel(CHUNKS);
     let reading = tokio::spawn(read(rows, follows_values, sender));
     let skipped = Arc::new(AtomicU64::new(0));
@@ -110,21 +137,21 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     let ended = tokio::select! {
         ended = pipeline.run(&mut source) => ended,
         code = signals.next() => {
-            drain(&mut pipeline).await;
+            drain(pipeline).await;
             let deleted = pipeline.tally.written;
             let message = match pipeline.unanswered() {
                 0 => format!("interrupted; {deleted} deleted"),
                 sent => format!("interrupted; {deleted} deleted, and {sent} more may be deleted"),
             };
             let failure = Failure::interrupted(code, message);
-            return Err(doubted(failure, &pipeline).into());
+            return Err(doubted(failure, pipeline).into());
         }
     };
     drop(source);
     match ended {
         Err(Stop::Failed(failure)) => {
-            drain(&mut pipeline).await;
-            return Err(midway(doubted(*failure, &pipeline), pipeline.tally.written).into());
+            drain(pipeline).await;
+            return Err(midway(doubted(*failure, pipeline), pipeline.tally.written).into());
         }
         Err(stop) => return Err(stop),
         Ok(()) => {}
@@ -135,7 +162,7 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     }
     match reading.await {
         Ok(Err(error)) => Err(midway(session::failure(&error), deleted).into()),
-        _ => Ok(deleted),
+        _ => Ok(()),
     }
 }
 

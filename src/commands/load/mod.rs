@@ -53,7 +53,7 @@ pub(crate) use args::JsonLines;
 pub use args::{Format, InputArgs, RunArgs};
 pub use report::Tally;
 
-pub(crate) use delete::delete_found;
+pub(crate) use delete::{Deleted, delete_found};
 pub(crate) use input_zone::InputZone;
 pub(crate) use job::{Job, Kind, Sending};
 pub(crate) use parsing::{Parsing, column};

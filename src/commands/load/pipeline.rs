@@ -23,7 +23,10 @@ use super::{
     source::{Chunk, Source},
     sticky::Sticky,
 };
-use crate::support::stderr::Stderr;
+use crate::{
+    revert,
+    support::{stderr::Stderr, writer::Writer},
+};
 
 /// Number of conditional puts that may wait for an earlier put in the same lane.
 pub(super) const PUTS_WAITING: usize = 1024;
@@ -192,6 +195,16 @@ impl<'a> Pipeline<'a> {
             .filter_map(|(number, lane)| lane.offsets.map(|(first, last)| (number, first, last)))
             .collect();
         Tally { partitions, ..self.tally.clone() }
+    }
+
+    /// Returns the writer of the run, if `revert` accepts its collection and its records.
+    pub(crate) fn revertible_writer(&self) -> Option<Writer> {
+        let Link::Batches { partitions, .. } = &self.link else { return None };
+        let settings = partitions.collection().settings.unwrap_or_default();
+        let is_accepted = revert::obstacle(settings, partitions.has_client_partitioner()).is_none();
+        self.tally
+            .writer
+            .filter(|_| is_accepted && self.tally.written > 0 && !self.tally.has_keyless)
     }
 
     /// Returns the id of the producer.

@@ -21,6 +21,23 @@ impl Progress {
         }
     }
 
+    /// Starts a bar for a task with `total` steps.
+    pub(crate) fn of_task(is_on: bool, task: &'static str, total: u64) -> Self {
+        if !is_on {
+            return Self(ProgressBar::hidden());
+        }
+        let bar = ProgressBar::new(total).with_message(task);
+        match ProgressStyle::with_template("{bar:30} {percent}% {eta} {msg}") {
+            Ok(style) => Self(bar.with_style(style)),
+            Err(_) => Self(bar),
+        }
+    }
+
+    /// Adds completed steps.
+    pub(crate) fn advance(&self, steps: u64) {
+        self.0.inc(steps);
+    }
+
     /// Returns a function that adds bytes to the display, from any thread.
     pub(crate) fn counter(&self) -> impl Fn(u64) + Send + Sync + use<> {
         let bar = self.0.clone();

@@ -9,7 +9,10 @@ use super::{
     job::{Job, Kind},
     read::Record,
 };
-use crate::support::output::{Object, Output, readable_size};
+use crate::support::{
+    output::{Object, Output, readable_size},
+    writer::Writer,
+};
 
 /// Counts of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +31,10 @@ pub struct Tally {
     pub bytes: u64,
     /// Partitions with new records, and the first and last offset there.
     pub partitions: Vec<(u32, u64, u64)>,
+    /// The writer of the batches, once one was sent.
+    pub writer: Option<Writer>,
+    /// A stored record has no key, so the run cannot be reverted.
+    pub has_keyless: bool,
     /// Line (from 1) and reason of the first rejected record.
     pub first_error: Option<(u64, String)>,
 }
@@ -57,7 +64,8 @@ impl Tally {
             document
                 .add("dry_run", job.run.dry_run)
                 .add("first_error", self.first_error_value())
-                .add("checkpoint", checkpoint);
+                .add("checkpoint", checkpoint)
+                .add("writer", self.writer);
             return output.document(&document);
         }
         let line = match job.kind {
@@ -78,6 +86,7 @@ impl Tally {
     /// Counts a record that was stored.
     pub(super) fn count(&mut self, record: &Record) {
         self.written += 1;
+        self.has_keyless |= record.key.as_ref().is_none_or(Vec::is_empty);
         self.deletions += u64::from(record.key.is_some() && record.value.is_none());
         self.bytes += record.payload() as u64;
     }
@@ -122,6 +131,7 @@ impl Tally {
     pub(crate) fn details(&self, kind: Kind) -> Value {
         let mut object = Object::default();
         self.add_to(&mut object, kind);
+        object.add("writer", self.writer);
         object.into()
     }
 

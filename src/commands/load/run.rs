@@ -25,6 +25,7 @@ use super::{
 use crate::support::{
     runtime::{Signals, runtime},
     session::{self, Session},
+    writer::Writer,
 };
 
 /// Executes a run.
@@ -61,18 +62,9 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     let place = state.map_or_else(InputPosition::default, State::place);
     let mut source = tokio::select! {
         source = Source::start_beside(job, place) => source?,
-        code = signals.next() => return Err(Stop::Quiet(code)),
+        code = signals.next() => return Err(interrupted_early(job, code)),
     };
-    for warning in &source.warnings {
-        if warning.is_notice {
-            session.stderr.notice(&warning.message);
-        } else {
-            session.stderr.warning(&warning.message);
-        }
-        if !warning.hint.is_empty() {
-            session.stderr.hint(warning.hint);
-        }
-    }
+    source.warnings.iter().for_each(|warning| warning.print(session.stderr));
     let progress = Progress::new(session.stderr.has_progress, source.size);
     let mut pipeline = Pipeline::new(link, options, progress);
     pipeline.stderr = Some(session.stderr);
@@ -80,6 +72,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     pipeline.with_rejects(open_rejects(job, known, source.header_row.as_deref())?);
     if let Some(state) = state {
         restore(&mut pipeline, state);
+        pipeline.tally.writer = Some(Writer::of(pipeline.producer_id()));
     }
     if let Kind::Events { prints_offsets: true, .. } = job.kind {
         pipeline.with_offsets(Offsets::begin(&mut session.output)?);
@@ -109,11 +102,29 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         Err(stop) => Err(failed(job, &mut pipeline, stop)),
     };
     let tally = pipeline.tally();
+    let revertible = pipeline.revertible_writer();
     let offsets = pipeline.take_offsets();
     drop(pipeline);
     source.report_doubts(session.stderr);
     let printed = offsets.map_or(Ok(()), |offsets| offsets.end(session.stderr));
-    conclude(session, job, &tally, started.elapsed(), ended?, printed)
+    let concluded =
+        ended.and_then(|end| conclude(session, job, &tally, started.elapsed(), end, printed));
+    if let Some(writer) = revertible {
+        writer.offer_undo(session, &job.collection);
+    }
+    concluded
+}
+
+/// Returns the result of a signal while the first rows are inspected. A pipe cannot return what was read from it.
+fn interrupted_early(job: &Job<'_>, code: u8) -> Stop {
+    if !job.input.is_pipe() {
+        return Stop::Quiet(code);
+    }
+    Failure::interrupted(
+        code,
+        "interrupted; no record was sent, even if some were read from the pipe",
+    )
+    .into()
 }
 
 fn open_rejects(

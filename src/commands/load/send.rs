@@ -9,7 +9,7 @@ use super::{
     link::{Link, next_answer},
     pipeline::{PUTS_WAITING, Pipeline},
 };
-use crate::support::session;
+use crate::support::{session, writer::Writer};
 
 impl Pipeline<'_> {
     /// Sends the batches of a lane, as far as the window and the end position allow.
@@ -102,7 +102,10 @@ impl Pipeline<'_> {
             .encode(stamp, compression)
             .map_err(|error| Failure::of(error.code(), format!("encode a batch: {error}")))?;
         match slot.send(encoded, records, 0) {
-            Ok(()) => self.lane(partition).in_flight.push_back(batch),
+            Ok(()) => {
+                self.tally.writer = Some(Writer::of(self.producer_id()));
+                self.lane(partition).in_flight.push_back(batch);
+            }
             // The partition has halted meanwhile: keep the batch until all answers have arrived.
             Err(ClientError::Halted { .. }) => self.lane(partition).waiting.push_front(batch),
             Err(error) => return Err(session::failure(&error).into()),

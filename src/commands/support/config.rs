@@ -132,6 +132,15 @@ impl Files {
         self.contents.iter().find_map(|file| file.current.clone())
     }
 
+    /// Returns the entries of a profile, without any defaults.
+    ///
+    /// # Errors
+    /// Exit 2 if no file has the profile.
+    pub(crate) fn profile(&self, name: &str) -> Result<&Layer> {
+        let found = self.contents.iter().find_map(|file| file.profiles.get(name));
+        Ok(found.ok_or_else(|| unknown_profile(name, &self.contents))?)
+    }
+
     /// Returns the layers for a profile.
     ///
     /// # Errors
@@ -139,8 +148,7 @@ impl Files {
     pub(crate) fn select(&self, profile: Option<&str>) -> Result<Config> {
         let mut layers = Vec::new();
         if let Some(name) = profile {
-            let found = self.contents.iter().find_map(|file| file.profiles.get(name));
-            layers.push(found.cloned().ok_or_else(|| unknown_profile(name, &self.contents))?);
+            layers.push(self.profile(name)?.clone());
         }
         layers.extend(self.contents.iter().map(|file| file.defaults.clone()));
         Ok(Config { profile: profile.map(str::to_owned), layers })

@@ -1,6 +1,9 @@
 //! Points in time in the zone that a command uses.
 
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values::Parsed,
+};
 
 use crate::support::{
     output::{Cell, TimeStyle, UnitStyle},
@@ -18,6 +21,17 @@ pub(crate) fn parse_zone(text: &str) -> std::result::Result<Zone, String> {
         "local" => zone::check_local().map(|()| Zone::Local),
         _ => text.parse().map(Zone::Fixed).map_err(|_| "not local or +HH:MM".to_owned()),
     }
+}
+
+/// Parses a time, with an optional @ before it.
+///
+/// # Errors
+/// The expected forms.
+pub(crate) fn argument(text: &str) -> std::result::Result<Parsed<Moment>, String> {
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
+    let moment = Moment::parse(text.strip_prefix('@').unwrap_or(text));
+    // A number alone could be meant as an offset.
+    moment.filter(|_| !is_number).ok_or_else(|| format!("not a time; {FORMS} after an @"))
 }
 
 /// Returns the zone that a command uses for output.

@@ -13,7 +13,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::support::{interrupt, session::Session};
+use crate::support::{interrupt, output::Output, session::Session};
 
 /// Time for a command to clean up after a signal.
 pub(crate) const CLEARING_UP: Duration = Duration::from_secs(5);
@@ -43,6 +43,21 @@ pub fn block_on_beside(
     let runtime = threaded_runtime()?;
     runtime.spawn(end_a_stuck_process());
     run_in(runtime, &session.is_writing.clone(), Box::pin(command(session)))
+}
+
+/// Like [`block_on_beside`], for a command that prints while other parts of it use the session.
+///
+/// # Errors
+/// As [`block_on`].
+pub(crate) fn block_on_with_output(
+    session: &mut Session,
+    command: impl AsyncFnOnce(&Session, &mut Output) -> Result,
+) -> Result {
+    let unused = Output::to(Box::new(std::io::sink()), session.output.options.clone());
+    let mut output = std::mem::replace(&mut session.output, unused);
+    let ended = block_on_beside(session, async |session| command(session, &mut output).await);
+    session.output = output;
+    ended
 }
 
 /// Takes the command boxed, so that the runtime's code is compiled once and not for each command.

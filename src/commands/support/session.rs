@@ -117,11 +117,16 @@ impl Session {
     /// # Errors
     /// Exit 4 if no server answers.
     pub async fn client(&self) -> Result<Client> {
+        self.client_of(&self.options).await
+    }
+
+    /// Like [`Session::client`], for any cluster.
+    pub(crate) async fn client_of(&self, options: &ClientOptions) -> Result<Client> {
         let Patience { mut retries, time, limit } = self.patience;
         let (started, mut pause) = (Instant::now(), CONNECT_PAUSES.0);
         loop {
             let deadline = limit.map(|limit| started + limit).or_else(|| self.deadline());
-            let connected = self.client_until(deadline).await;
+            let connected = self.client_until(options, deadline).await;
             let is_refused = matches!(&connected, Err(Stop::Failed(failure))
                 if failure.code() == ErrorCode::Unreachable.name());
             let next = started.elapsed() + pause;
@@ -166,8 +171,12 @@ impl Session {
         Ok(self.client().await?.with_deadline(None))
     }
 
-    async fn client_until(&self, deadline: Option<Instant>) -> Result<Client> {
-        let connecting = Client::connect(self.options.clone());
+    async fn client_until(
+        &self,
+        options: &ClientOptions,
+        deadline: Option<Instant>,
+    ) -> Result<Client> {
+        let connecting = Client::connect(options.clone());
         let connected = match deadline {
             None => connecting.await,
             Some(deadline) => match tokio::time::timeout_at(deadline, connecting).await {

@@ -184,6 +184,8 @@ pub(crate) struct Settings {
     pub(crate) warnings: Vec<String>,
     has_tls_ca_option: bool,
     pub(crate) selection: Selection,
+    /// The configuration file that an option or a variable selects.
+    pub(crate) config_file: Option<PathBuf>,
     as_parent: Parent,
 }
 
@@ -246,7 +248,9 @@ pub(crate) fn resolve(
              '{other}'; set PRKDB_PROFILE for both commands, or pass -c"
         )
     });
-    let collection = (*origin == Origin::File).then(|| collection.clone());
+    // A nested `lock` does not use a collection itself, so it passes on that of its parent.
+    let collection =
+        if *origin == Origin::File { Some(collection.clone()) } else { other.cloned() };
     if let Some(parent) = parent.filter(|it| !it.servers.iter().any(|one| servers.contains(one))) {
         settings.warnings.push(format!(
             "this command uses {}, but the prkdb command that runs it uses {}; set PRKDB_PROFILE or PRKDB_SERVER for \
@@ -337,6 +341,7 @@ impl Settings {
             warnings,
             has_tls_ca_option: options.tls_ca.is_some(),
             selection: Selection::of(options, environment),
+            config_file: config_file(options, environment),
             as_parent: Parent::default(),
         })
     }
@@ -397,7 +402,7 @@ fn addresses(servers: &[Endpoint]) -> Vec<String> {
 }
 
 /// Lists written by people or scripts can contain spaces, and a comma at the end.
-fn endpoints(addresses: &[String]) -> Result<Vec<Endpoint>> {
+pub(crate) fn endpoints(addresses: &[String]) -> Result<Vec<Endpoint>> {
     let addresses = addresses.iter().map(|address| address.trim()).filter(|it| !it.is_empty());
     addresses
         .map(|address| Ok(Endpoint::parse(address).map_err(|error| failure(&error))?))

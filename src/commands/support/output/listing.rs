@@ -208,13 +208,36 @@ impl Rows {
     ///
     /// # Errors
     /// As [`Output::bytes`].
-    pub fn end(mut self, output: &mut Output, stderr: &Stderr) -> Result {
+    pub fn end(self, output: &mut Output, stderr: &Stderr) -> Result {
+        self.end_with(output, stderr, &Object::default())
+    }
+
+    /// Like [`Rows::end`]. The document of the format `json` gets further members after its items.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn end_with(mut self, output: &mut Output, stderr: &Stderr, members: &Object) -> Result {
         match output.options.format {
             Format::Table => self.flush_page(output)?,
-            Format::Json if self.has_begun => output.bytes(b"\n  ]\n}\n")?,
             Format::Json => {
-                let schema = serde_json::Value::from(self.listing.schema);
-                output.line(&format!("{{\n  \"schema\": {schema},\n  \"items\": []\n}}"))?;
+                if self.has_begun {
+                    output.bytes(b"\n  ]")?;
+                } else {
+                    let schema = serde_json::Value::from(self.listing.schema);
+                    output.bytes(
+                        format!("{{\n  \"schema\": {schema},\n  \"items\": []").as_bytes(),
+                    )?;
+                }
+                let mut text = Vec::new();
+                json::write(&mut text, members, true, output.options.has_int_strings)
+                    .map_err(|error| Failure::io("write to standard output", &error.into()))?;
+                // The members continue the open document, so they lose their opening brace.
+                match text.as_slice() {
+                    [b'{', rest @ ..] if rest != b"}" => {
+                        output.bytes(&[b",", rest, b"\n"].concat())?;
+                    }
+                    _ => output.bytes(b"\n}\n")?,
+                }
             }
             Format::Ndjson => {}
             _ => self.header(output)?,

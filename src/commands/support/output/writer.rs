@@ -1,6 +1,9 @@
 //! Writes results in the selected output format.
 
-use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::{
+    io::{self, BufWriter, IsTerminal as _, Write},
+    sync::Once,
+};
 
 use prkdb_documents::{
     escape::escape_json,
@@ -15,6 +18,7 @@ use super::{
     cell::{TimeStyle, UnitStyle},
     json,
 };
+use crate::support::stderr::Stderr;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -155,9 +159,14 @@ impl Output {
         self.position
     }
 
-    /// Returns whether CSV was printed with a cell that a spreadsheet would run.
-    pub fn has_printed_formula(&self) -> bool {
-        self.has_formula
+    /// Warns if CSV was printed with a cell that a spreadsheet would run. A process warns only once.
+    pub fn warn_of_formulas(&self, stderr: Stderr) {
+        static WARNING: Once = Once::new();
+        if self.has_formula {
+            WARNING.call_once(|| stderr.warning(
+                "the CSV has a cell that a spreadsheet would run as a formula; pass --escape-formulas before you open it in one",
+            ));
+        }
     }
 
     /// Returns `--limit`, which the caller must then apply.

@@ -1,0 +1,91 @@
+//! One of the two collections of a comparison. Every error of its cluster says which side has failed.
+
+use std::{cell::Cell, fmt};
+
+use prkdb_client::{Client, ClientError, ClientOptions};
+use prkdb_documents::failure::{Result, Stop};
+use tokio::sync::OnceCell;
+
+use crate::support::{
+    log::State,
+    session::{Session, failure},
+};
+
+pub(super) struct Side<'a> {
+    role: &'static str,
+    pub(super) name: &'a str,
+    options: ClientOptions,
+    /// It is not in the cluster that the usual settings select.
+    is_remote: bool,
+    client: OnceCell<Client>,
+    has_failed: Cell<bool>,
+}
+
+impl<'a> Side<'a> {
+    pub(super) fn new(
+        role: &'static str,
+        name: &'a str,
+        options: ClientOptions,
+        is_remote: bool,
+    ) -> Self {
+        Self {
+            role,
+            name,
+            options,
+            is_remote,
+            client: OnceCell::new(),
+            has_failed: Cell::new(false),
+        }
+    }
+
+    /// Connects at the first call. The caller passes an error to [`Self::blame`].
+    pub(super) async fn client(&self, session: &Session) -> Result<&Client> {
+        self.client.get_or_try_init(|| Box::pin(session.client_of(&self.options))).await
+    }
+
+    pub(super) async fn state(&self, session: &Session) -> Result<State> {
+        let state =
+            async { Box::pin(State::of(session, self.client(session).await?, self.name)).await };
+        state.await.map_err(|stop| self.blame(stop))
+    }
+
+    pub(super) fn failure(&self, error: &ClientError) -> Stop {
+        self.blame(failure(error).into())
+    }
+
+    /// Adds this side to an error.
+    pub(super) fn blame(&self, stop: Stop) -> Stop {
+        let Stop::Failed(failure) = stop else { return stop };
+        self.has_failed.set(true);
+        let mut failure = failure.context(self);
+        // The commands and options in the usual hints would select the cluster of the source.
+        let is_for_source = |hint: String| {
+            ["prkdb ", "--server", "--token-file"].iter().any(|it| hint.contains(it))
+        };
+        if self.is_remote && failure.hint_text().is_some_and(is_for_source) {
+            failure = failure.hint(
+                "check the target's name, and its cluster and credentials: --target-profile, or --target-server with \
+                 --target-token-file",
+            );
+        }
+        failure.into()
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.get()
+    }
+
+    pub(super) fn into_options(self) -> ClientOptions {
+        self.options
+    }
+
+    pub(super) fn address(&self) -> String {
+        self.options.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+}
+
+impl fmt::Display for Side<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} '{}' at {}", self.role, self.name, self.address())
+    }
+}

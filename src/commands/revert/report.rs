@@ -1,0 +1,190 @@
+//! The messages of `revert`: what a plan selects, why it is refused, and its result.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
+
+use prkdb_documents::failure::Failure;
+
+use super::{
+    history::Action,
+    plan::{Counts, Incomplete, Plan},
+    review::{KeptKeys, Review},
+};
+use crate::support::{
+    moment::time_text,
+    output::Object,
+    session::Session,
+    writer::{Writer, revert_command},
+};
+
+/// The version of a collection that was never changed.
+const FIRST_VERSION: u64 = 1;
+
+fn name(writer: Option<Writer>) -> String {
+    writer.map_or_else(|| "no writer".to_owned(), |writer| format!("writer {writer}"))
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Prints what a user should check before confirming a plan.
+pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
+    let stderr = session.stderr;
+    for (label, noun, writers) in
+        [("selected", "record", &review.selected), ("source", "value", &review.sources)]
+    {
+        for (writer, records) in &writers.listed {
+            let [first, last] =
+                [records.first_ms, records.last_ms].map(|ms| time_text(session, ms));
+            let times = if first == last {
+                format!("at {first}")
+            } else {
+                format!("from {first} to {last}")
+            };
+            stderr.notice(&format!(
+                "{label}: {} of {}, {times}",
+                counted(records.count, noun),
+                name(*writer)
+            ));
+        }
+        if writers.others > 0 {
+            stderr
+                .notice(&format!("{label}: {} of further writers", counted(writers.others, noun)));
+        }
+    }
+    if review.undeleted > 0 {
+        stderr.warning(&format!(
+            "the plan restores {}; deleting a missing key leaves no record, so a key returns even if a client has deleted it \
+             again since then",
+            counted(review.undeleted, "deleted key")
+        ));
+    }
+    let is_altered = plan.state.collection.version > FIRST_VERSION;
+    if is_altered && review.has_default_lifetime && plan.state.settings().ttl_ms == 0 {
+        stderr.warning(
+            "the collection was altered; if it had a default time to live, the restored values no longer expire",
+        );
+    }
+}
+
+pub(super) fn warn_of_kept(session: &Session, plan: &Plan, kept: &KeptKeys, counts: &Counts) {
+    let count = counts.of(Action::Kept);
+    if count == 0 {
+        return;
+    }
+    let is_kept =
+        |index: usize| plan.keys.get(index).is_some_and(|key| plan.action(key) == Action::Kept);
+    let listed = kept.0.iter().filter(|(index, _)| is_kept(**index));
+    let mut keys: Vec<_> =
+        listed.map(|(_, (key, writer))| format!("{key} ({})", name(*writer))).collect();
+    if count > keys.len() as u64 {
+        keys.push("...".to_owned());
+    }
+    session.stderr.warning(&format!(
+        "later writes are kept for {}: {}; if those writes are wrong too, revert all wrong writers in one command",
+        counted(count, "key"),
+        keys.join(", ")
+    ));
+}
+
+/// Returns the counts as a sentence, for a plan or for a result.
+pub(super) fn summary(counts: &Counts, is_plan: bool) -> String {
+    let [restored, deleted] =
+        if is_plan { ["to restore", "to delete"] } else { ["restored", "deleted"] };
+    let always = [
+        (Action::Restore, restored),
+        (Action::Delete, deleted),
+        (Action::Unchanged, "unchanged"),
+        (Action::Kept, "kept"),
+    ];
+    let refused =
+        Action::REFUSED.into_iter().filter(|it| counts.of(*it) > 0).map(|it| (it, it.name()));
+    let parts = always
+        .into_iter()
+        .chain(refused)
+        .map(|(action, word)| format!("{} {word}", counts.of(action)));
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn add_counts(object: &mut Object, counts: &Counts) {
+    object.add("restored", counts.of(Action::Restore)).add("deleted", counts.of(Action::Delete));
+    for action in [Action::Unchanged, Action::Kept].into_iter().chain(Action::REFUSED) {
+        object.add(action.name(), counts.of(action));
+    }
+}
+
+/// Returns the reasons why a plan is partial.
+pub(super) fn reasons(plan: &Plan, counts: &Counts) -> String {
+    let of_keys = [
+        (Action::Repeated, "a later record repeats the wrong value of"),
+        (Action::Unknown, "the log does not prove the earlier value of"),
+        (Action::Expiring, "a time to live applies to the earlier value of"),
+        (Action::Headers, "headers belong to the earlier value of"),
+    ];
+    let of_keys = of_keys.into_iter().filter(|(action, _)| counts.of(*action) > 0);
+    let of_keys = of_keys.map(|(action, text)| {
+        format!("{text} {} ({})", counted(counts.of(action), "key"), action.name())
+    });
+    let of_plan = plan.incomplete.map(|why| match why {
+        Incomplete::Keyless => "selected records without a key cannot be reverted".to_owned(),
+        Incomplete::Hole(partition) => {
+            format!("selected records may have been removed from partition {partition}")
+        }
+    });
+    of_keys.chain(of_plan).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns the error that refuses a partial plan, with the ways out.
+pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &Counts) -> Failure {
+    let collection = &plan.state.collection.name;
+    let has = |action| counts.of(action) > 0;
+    let mut ways = Vec::new();
+    if has(Action::Expiring) {
+        ways.push("--restart-ttl restores values with their full time to live".to_owned());
+    }
+    if has(Action::Headers) {
+        ways.push("--drop-headers restores values without their headers".to_owned());
+    }
+    if has(Action::Unknown) || matches!(plan.incomplete, Some(Incomplete::Hole(_))) {
+        if plan.has_gap() && !plan.allowances.across_gaps && !plan.state.is_compacted() {
+            ways.push("--across-gaps accepts the gap of a restore or a recovery, if the collection was never compacted".to_owned());
+        }
+        let restore = format!("archive restore --collection {collection} --as NAME --at TIME");
+        ways.push(format!(
+            "an archive has the earlier state ({})",
+            session.settings.command(restore)
+        ));
+    }
+    ways.push("--partial reverts only the other keys".to_owned());
+    if has(Action::Repeated) {
+        ways.push(for_repeated(session, plan, review));
+    }
+    let mut details = Object::default();
+    details.add("writer", serde_json::Value::Null);
+    add_counts(&mut details, counts);
+    let message = format!("{}; nothing was written", reasons(plan, counts));
+    Failure::revert_refused(message).hint(ways.join("; ")).details(details.into())
+}
+
+fn for_repeated(session: &Session, plan: &Plan, review: &Review) -> String {
+    let Plan { selection, state, .. } = plan;
+    let repeaters: Option<Vec<Writer>> = review.repeaters.listed.keys().copied().collect();
+    let is_listable = review.repeaters.others == 0 && selection.between.is_none();
+    let mut words = match repeaters.filter(|_| is_listable) {
+        Some(repeaters) => {
+            selection.writers.iter().chain(&repeaters).map(Writer::to_string).collect()
+        }
+        None => {
+            let all = || review.selected.listed.values().chain(review.repeaters.listed.values());
+            let from = all().map(|it| it.first_ms).min().unwrap_or_default();
+            let to = all().map(|it| it.last_ms).max().unwrap_or_default().saturating_add(1);
+            vec![format!("--between @{from} @{to}")]
+        }
+    };
+    if !selection.prefix.is_empty() {
+        let prefix = OsStr::from_bytes(&selection.prefix);
+        words.push(format!("--prefix={}", prkdb_types::shell::quoted(prefix)));
+    }
+    let command = revert_command(session, &state.collection.name, words.join(" "));
+    format!("to revert the repeating records too, review this plan: {command} --dry-run")
+}

@@ -1,0 +1,128 @@
+//! Finds the holes of a log: ranges of offsets without records, where earlier values of a key may have been.
+
+use prkdb_storage::sequencer::{GAP_MIN, JUMP_OFFSET_MIN};
+
+use super::State;
+
+#[derive(Clone, Debug, Default)]
+struct Partition {
+    /// The offset after the last record that was read.
+    next: u64,
+    log_start: u64,
+    parent: Option<u32>,
+    /// The partitions that were split from it, each with the offset of that split.
+    children: Vec<(u32, u64)>,
+    /// The end of its last hole; 0 without one.
+    own: u64,
+    /// The end of the parent's last hole before the split.
+    inherited: u64,
+}
+
+/// The last hole of each partition, among the offsets that were read.
+#[derive(Clone, Debug)]
+pub(crate) struct Holes {
+    partitions: Vec<Partition>,
+    /// The gap after a restore or a recovery is not a hole.
+    ignores_gaps: bool,
+}
+
+impl Holes {
+    pub(crate) fn new(state: &State, ignores_gaps: bool) -> Self {
+        let new =
+            |bounds: &super::Bounds| Partition { log_start: bounds.start, ..Partition::default() };
+        let mut partitions: Vec<_> = state.bounds.iter().map(new).collect();
+        for (number, range) in (0..).zip(&state.collection.ranges) {
+            let parent = range.parent.filter(|parent| *parent < number);
+            if let Some(child) = partitions.get_mut(number as usize) {
+                (child.next, child.parent) = (range.first_offset, parent);
+            }
+            if let Some(parent) = parent.and_then(|it| partitions.get_mut(it as usize)) {
+                // The offset is 0 until the split has ended, so any hole may precede it.
+                let split = if range.first_offset == 0 { u64::MAX } else { range.first_offset };
+                parent.children.push((number, split));
+            }
+        }
+        Self { partitions, ignores_gaps }
+    }
+
+    /// Adds the next record of a partition.
+    pub(crate) fn add_record(&mut self, partition: u32, offset: u64) {
+        self.skip_to(partition, offset);
+        if let Some(it) = self.partitions.get_mut(partition as usize) {
+            it.next = offset.saturating_add(1);
+        }
+    }
+
+    /// States that a partition has no further records before `end`.
+    pub(crate) fn skip_to(&mut self, partition: u32, end: u64) {
+        let Some(it) = self.partitions.get_mut(partition as usize).filter(|it| it.next < end)
+        else {
+            return;
+        };
+        let start = std::mem::replace(&mut it.next, end);
+        let is_gap = start >= it.log_start && end - start >= GAP_MIN && end >= JUMP_OFFSET_MIN;
+        if is_gap && self.ignores_gaps || prkdb_storage::bug!(RevertIgnoresHoles) {
+            return;
+        }
+        it.own = end;
+        for (child, split) in it.children.clone() {
+            if let Some(child) = self.partitions.get_mut(child as usize).filter(|_| start < split) {
+                child.inherited = end.min(split);
+            }
+        }
+    }
+
+    /// Returns the end of the last hole in the partition itself; 0 without one.
+    pub(crate) fn own_end(&self, partition: u32) -> u64 {
+        self.partitions.get(partition as usize).map_or(0, |it| it.own)
+    }
+
+    /// Returns the end of the last hole in the history of a partition's keys; 0 without one.
+    pub(crate) fn end(&self, partition: u32) -> u64 {
+        let lineage = self.lineage(partition).filter_map(|it| self.partitions.get(it as usize));
+        lineage.map(|it| it.inherited).fold(self.own_end(partition), u64::max)
+    }
+
+    /// Returns a partition, and then those that it was split from.
+    pub(crate) fn lineage(&self, partition: u32) -> impl Iterator<Item = u32> {
+        std::iter::successors(Some(partition), |it| self.partitions.get(*it as usize)?.parent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_client::latest::wire::PartitionRange;
+
+    use super::*;
+    use crate::support::log::Bounds;
+
+    #[test]
+    fn child_inherits_only_the_holes_before_its_split() {
+        let mut state = State { bounds: vec![Bounds::default(); 3], ..State::default() };
+        state.collection.ranges = [(None, 0), (Some(0), 5), (Some(1), 6)]
+            .map(|(parent, first_offset)| PartitionRange {
+                parent,
+                first_offset,
+                ..PartitionRange::default()
+            })
+            .into();
+        let mut holes = Holes::new(&state, false);
+        for (partition, offset) in [(0, 0), (0, 3), (0, 4), (0, 9), (1, 5), (1, 8), (2, 6)] {
+            holes.add_record(partition, offset);
+        }
+        assert_eq!([0, 1, 2].map(|partition| holes.end(partition)), [9, 8, 3]);
+    }
+
+    #[test]
+    fn gap_is_ignored_only_on_request_and_after_the_log_start() {
+        for (start, ignores_gaps, end) in
+            [(0, true, 0), (0, false, JUMP_OFFSET_MIN), (1, true, JUMP_OFFSET_MIN)]
+        {
+            let state =
+                State { bounds: vec![Bounds { start, ..Bounds::default() }], ..State::default() };
+            let mut holes = Holes::new(&state, ignores_gaps);
+            holes.add_record(0, JUMP_OFFSET_MIN);
+            assert_eq!(holes.end(0), end);
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! `revert` and `get --history` on a real node. The model in `src/commands/revert` covers the decisions and the races.
+
+use prkdb_testkit::wait_until;
+use serde_json::Value;
+
+use crate::{
+    archive::json,
+    serve::Node,
+    support::lines,
+    terminal::{end, start_with},
+};
+
+/// Loads lines into the collection `c`, and returns the writer.
+fn load(node: &Node, text: &str, options: &str) -> String {
+    node.write("pairs", text);
+    writer_of(node, &format!("batch-put -c c pairs {options}"))
+}
+
+fn writer_of(node: &Node, line: &str) -> String {
+    json(node, line)["writer"].as_str().unwrap().to_owned()
+}
+
+fn keys(node: &Node) -> String {
+    node.done("scan -c c --no-headers --columns key,value").replace('\t', "=").replace('\n', " ")
+}
+
+fn with_collection(options: &str) -> Node {
+    let node = Node::start();
+    node.done(&format!("collection create c {options}"));
+    node
+}
+
+/// Expects an exit code and a message, and that nothing is written.
+fn refuses(node: &Node, arguments: &str, code: i32, message: &str) {
+    let log = || node.done("consume c --exit-at-end -f x");
+    let before = log();
+    let run = node.run(&format!("revert -c c {arguments}"));
+    assert!(
+        run.code == code && run.stderr.contains(message),
+        "{arguments}: {}: {}",
+        run.code,
+        run.stderr
+    );
+    assert_eq!(log(), before, "{arguments}");
+}
+
+#[test]
+fn wrong_load_is_reverted_and_the_revert_can_be_undone() {
+    let node = with_collection("--partitions 1");
+    let old = load(&node, "a,1\nb,1\nc,1\n", "");
+    let wrong = load(&node, "a,1\nb,2\nc,2\nd,2\n", "");
+    node.done("put -c c c 3");
+    assert_eq!(
+        node.done("revert -c c --list --columns writer,puts --no-headers"),
+        format!("{wrong}\t4\n{old}\t3\n")
+    );
+    let plan = node
+        .done(&format!("revert -c c {wrong} --dry-run --no-headers --columns key,action,value"));
+    assert_eq!(plan, "b\trestore\t1\na\tunchanged\t1\nd\tdelete\t-\nc\tkept\t3\n");
+    refuses(&node, &wrong, 9, &format!("source: 1 value of writer {old}"));
+    let run = node.run(&format!("revert -c c {wrong} --yes"));
+    assert_eq!(run.text(), "1 restored, 1 deleted, 1 unchanged, 1 kept\n", "{}", run.stderr);
+    assert!(
+        run.stderr.contains("kept for 1 key: c (writer") && !run.stderr.contains("altered"),
+        "{}",
+        run.stderr
+    );
+    assert_eq!(keys(&node), "a=1 b=1 c=3 ");
+    refuses(&node, &wrong, 0, "kept");
+
+    let undo = run.stderr.lines().find(|line| line.starts_with("undo: ")).unwrap();
+    let own = undo.rsplit(' ').next().unwrap();
+    let history = node.done("get -c c b --history --no-headers --columns writer,value");
+    assert_eq!(history, format!("{old}\t1\n{wrong}\t2\n{own}\t1\n"));
+    node.done(&format!("revert -c c {own} --yes"));
+    assert_eq!(keys(&node), "a=1 b=2 c=3 d=2 ");
+}
+
+#[test]
+fn mistakes_are_refused_before_the_first_write() {
+    let node = with_collection("--partitions 1");
+    let writer = load(&node, "a,1\nb,1\n", "");
+    node.write("events", "no key\n");
+    let events = writer_of(&node, "produce c events");
+    for (arguments, code, message) in [
+        ("--prefix a", 2, "no records are selected"),
+        ("W --prefix=", 2, "is empty"),
+        ("W --limit 1", 2, "--limit"),
+        ("--between 2020-01-01 2200-01-01", 2, "future"),
+        ("W 0123456789abcdef", 3, "no records of writer 0123456789abcdef"),
+        ("W --prefix z", 3, "no record is selected"),
+        (&events, 7, "without a key"),
+    ] {
+        refuses(&node, &format!("{} --yes", arguments.replace('W', &writer)), code, message);
+    }
+    node.done("collection alter c --retention 1GiB");
+    refuses(&node, &format!("{writer} --yes --partial"), 7, "retention by size");
+    assert_eq!(json(&node, "batch-put pairs --if-absent")["writer"], Value::Null);
+    assert_eq!(node.run("get -c c z --history").code, 3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_loss_needs_its_own_option() {
+    let node = with_collection("--partitions 1");
+    load(&node, "gone,1\nplain,1\n", "");
+    node.done("put -c c session 1 --ttl 1h");
+    node.write("value", "1\n");
+    node.done("produce c value --key tagged --header type=csv");
+    let wrong = load(&node, "gone,2\nplain,2\nsession,2\ntagged,2\n", "--ttl 1ms");
+    wait_until("the tombstones are written", || {
+        node.done("consume c --exit-at-end -f x").len() == 12
+    });
+    node.done("collection truncate c --before 1 --yes");
+    assert!(
+        node.run("get -c c gone --history").stderr.contains("versions before 1 may be missing")
+    );
+    refuses(&node, &format!("{wrong} --yes"), 7, "--restart-ttl");
+    refuses(&node, &format!("{wrong} --yes --restart-ttl"), 7, "--drop-headers");
+    refuses(
+        &node,
+        &format!("{wrong} --yes --restart-ttl --drop-headers"),
+        7,
+        "archive restore --collection c",
+    );
+    assert_eq!(node.run(&format!("revert -c c {wrong} --yes --partial")).code, 8);
+    assert_eq!(keys(&node), "plain=1 ");
+    let run =
+        node.run(&format!("revert -c c {wrong} --yes --partial --restart-ttl --drop-headers"));
+    assert_eq!((run.code, keys(&node).as_str()), (8, "plain=1 session=1 tagged=1 "));
+    assert!(json(&node, "get -c c session")["ttl_ms"].is_u64());
+    // The truncation precedes the revert, so its plan is complete.
+    let own = run
+        .stderr
+        .lines()
+        .find(|line| line.starts_with("undo: "))
+        .unwrap()
+        .rsplit(' ')
+        .next()
+        .unwrap();
+    node.done(&format!("revert -c c {own} --yes"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn hint_for_a_repeated_value_selects_its_record() {
+    let node = with_collection("");
+    load(&node, "a,1\nb,1\n", "");
+    let first = load(&node, "a,2\n", "");
+    let second = load(&node, "a,2\n", "");
+    let third = load(&node, "b,2\n", "--ttl 1h");
+    node.done("persist -c c b");
+    for (writer, selected) in [(first, second.as_str()), (third, "--between")] {
+        let refused = node.run(&format!("revert -c c {writer} --yes")).stderr;
+        let hint = refused.trim_end().rsplit("prkdb ").next().unwrap();
+        assert!(refused.contains("(repeated)") && hint.contains(selected), "{refused}");
+        node.done(&hint.replace("--dry-run", "--yes"));
+    }
+    assert_eq!(keys(&node), "a=1 b=1 ");
+}
+
+#[test]
+#[ignore = "slow"]
+fn revert_finds_earlier_values_in_the_parent_of_a_split() {
+    let node = with_collection("--partitioner range");
+    load(&node, &lines(5000, |n| format!("k{n:04},{n}")), "");
+    let before = keys(&node);
+    let first = load(&node, "k0001,wrong\nk4000,wrong\n", "");
+    node.done("partition split c:0 --at k2000 --wait --yes");
+    let second = writer_of(&node, "delete -c c --prefix k --yes");
+    node.done(&format!("revert -c c {first} {second} --yes"));
+    assert!(keys(&node) == before);
+    assert_eq!(node.done("get -c c k4000 --history --columns value"), "4000\nwrong\n-\n4000\n");
+}
+
+#[test]
+fn terminal_shows_the_undo_command_and_changes_during_the_prompt_are_kept() {
+    let node = with_collection("");
+    let on_terminal =
+        |args: &[&str]| start_with(node.home.dir.path(), &node.address, "xterm", args);
+    load(&node, "a,1\nb,1\nc,1\n", "");
+    let (printed, _) = end(on_terminal(&["batch-put", "-c", "c", "pairs"]));
+    assert!(printed.contains("prkdb revert -c c "), "{printed}");
+    let (printed, _) = end(on_terminal(&["delete", "-c", "c", "--prefix", "a", "--yes"]));
+    let deletion = printed.trim_end().rsplit(' ').next().unwrap();
+    let wrong = load(&node, "b,2\nc,2\n", "");
+    let mut session = on_terminal(&["revert", "-c", "c", deletion, &wrong]);
+    session.exp_string("restore 3 and delete 0 keys").unwrap();
+    for line in ["put a 3", "delete a", "put b 3"] {
+        node.done(&format!("{line} -c c"));
+    }
+    session.send_line("y").unwrap();
+    let (printed, status) = end(session);
+    assert!(status.contains(", 0)") && printed.contains("2 kept"), "{printed}");
+    assert_eq!(keys(&node), "b=3 c=1 ");
+}
