@@ -33,6 +33,7 @@ pub(crate) async fn run(session: &mut Session, collection: &str, key: &[u8]) -> 
     let mut rows = session.output.begin_first(HISTORY, shown)?;
     let client = session.client().await?;
     let state = State::of(session, &client, collection).await?;
+    state.warn_of_hidden_records(session);
     let own = client.partitions(collection).await.map_err(|error| failure(&error))?.of(key);
     let mut holes = Holes::new(&state, false);
     let mut spans = state.spans();
@@ -76,7 +77,7 @@ pub(crate) async fn run(session: &mut Session, collection: &str, key: &[u8]) -> 
     if let Some(end @ 1..) = end {
         session.stderr.warning(&format!(
             "versions before {end} may be missing, because the log has offsets without records, as after a retention, a \
-             truncation or compaction"
+             truncation, compaction or the gap of a restore"
         ));
     }
     if is_found {

@@ -66,6 +66,7 @@ fn wrong_load_is_reverted_and_the_revert_can_be_undone() {
         run.stderr
     );
     assert_eq!(keys(&node), "a=1 b=1 c=3 ");
+    refuses(&node, "--between -1h -0s --yes", 7, "selects the records of the revert");
     refuses(&node, &wrong, 0, "kept");
 
     let undo = run.stderr.lines().find(|line| line.starts_with("undo: ")).unwrap();
@@ -171,6 +172,21 @@ fn revert_finds_earlier_values_in_the_parent_of_a_split() {
     node.done(&format!("revert -c c {first} {second} --yes"));
     assert!(keys(&node) == before);
     assert_eq!(node.done("get -c c k4000 --history --columns value"), "4000\nwrong\n-\n4000\n");
+}
+
+// The hint was to run the command again, whose relative times then selected newer, correct writes.
+#[test]
+#[ignore = "slow"]
+fn failure_after_the_first_write_prints_a_command_with_absolute_times() {
+    let node = with_collection("--partitions 1");
+    load(&node, &format!("a,1\nlarge,{}\n", "x".repeat(2000)), "");
+    let wrong = load(&node, "a,2\nlarge,2\n", "");
+    let node = Node::start_with(node.killed(), &["--max-value", "1KiB"]);
+    let failed = node.run(&format!("revert -c c {wrong} --between -1h -0s --yes"));
+    let again = failed.stderr.trim_end().rsplit("prkdb ").next().unwrap();
+    assert!(failed.code == 8 && again.contains("--between @"), "{}", failed.stderr);
+    let node = Node::start_in(node.killed());
+    assert!(node.done(&format!("{again} --yes")).starts_with("1 restored, 0 deleted, 1 unchanged"));
 }
 
 #[test]

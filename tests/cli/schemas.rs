@@ -100,7 +100,7 @@ fn documents_have_the_fields_they_always_had() {
         ("get a --history", 0),
         ("revert --list", 0),
         ("revert --between 2020-01-01 -0s --prefix b --dry-run", 0),
-        ("revert --between 2020-01-01 -0s --prefix b --yes", 0),
+        ("revert --between 2020-01-01 -0s --prefix b --yes", 7),
         ("produce c e.jsonl --create", 0),
         ("produce c bad.jsonl", 1),
         ("produce c e.jsonl --print-offsets", 0),

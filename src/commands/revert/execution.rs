@@ -196,7 +196,7 @@ impl<S: Store> Execution<'_, S> {
                 let failure = Failure::revert_refused(
                     "a new record matches the selection, so the load is still running",
                 );
-                return Err(failure.hint("stop the load, and run the command again").into());
+                return Err(failure.hint("stop the load first").into());
             }
             self.plan.add(entry, index);
             if let Some(index) = index

@@ -55,7 +55,9 @@ pub(super) async fn run(session: &mut Session, collection: &str) -> Result {
     // Refuse unknown columns before the log is read.
     session.output.begin(WRITERS)?;
     let client = session.client().await?;
-    let spans = State::of(session, &client, collection).await?.spans();
+    let state = State::of(session, &client, collection).await?;
+    state.warn_of_hidden_records(session);
+    let spans = state.spans();
     let now_ms = session.options.clock.now_ms();
     let mut times: HashMap<u32, i64> = HashMap::new();
     let mut writers: HashMap<Writer, Records> = HashMap::new();

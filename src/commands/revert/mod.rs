@@ -51,7 +51,8 @@ A WRITER is one run of batch-put, produce, delete --prefix or revert, or the pro
 that it would have if the selected records had never been written, so later writes of other clients are kept. If the log cannot \
 prove that value for every key, the command exits with code 7 before its first write.
 
-A revert is not atomic. After its first write, every failure exits with code 8; run the command again to complete it.
+A revert is not atomic. After its first write, every failure other than a signal exits with code 8; run the command from its hint to complete it. An age such as \
+-2h selects other records at each run.
 
 TIME is RFC 3339, a date, an age (-2h), 'yesterday 14:00', or @ and a number of 10 digits (seconds) or 13 digits \
 (milliseconds) since 1970. A time without a zone is UTC, unless you pass --tz or --time local.";
@@ -167,6 +168,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         collection: &collection,
         writer: Writer::draw_for_revert()?,
         written: Written::default(),
+        command: report::command(session, &collection, &selection, args.allowances),
         is_done: Cell::new(false),
     };
     session.wait_for_restarts();
@@ -181,6 +183,8 @@ struct Run<'a> {
     collection: &'a str,
     writer: Writer,
     written: Written,
+    /// The command that selects the same records again.
+    command: String,
     /// The result is known, so an error already describes it.
     is_done: Cell<bool>,
 }
@@ -279,9 +283,11 @@ impl Run<'_> {
         }
         let mut details = Object::default();
         details.add("writer", self.writer).add("restored", restored).add("deleted", deleted);
-        let hint = failure.hint_text().filter(|_| !failure.is_transient());
-        let hint =
-            hint.unwrap_or_else(|| "run the command again to complete the revert".to_owned());
+        let cause = failure
+            .hint_text()
+            .filter(|_| !failure.is_transient() && failure.exit() != exit::NOT_FOUND);
+        let first = cause.map(|hint| format!("{hint}; ")).unwrap_or_default();
+        let hint = format!("{first}complete the revert with: {}", self.command);
         let failure = failure.context(format_args!("revert of collection '{}'", self.collection));
         let done = format!("at least {restored} restored and {deleted} deleted before it");
         let failure = if is_signal { failure.after(done) } else { failure.into_partial(done) };

@@ -191,7 +191,7 @@ pub(super) async fn readable_state(store: &impl Store) -> Result<State> {
 /// Returns the error for a collection that is no longer the one that was read.
 pub(super) fn changed() -> Failure {
     Failure::revert_refused("it was altered, split, replaced or recovered while the revert ran")
-        .hint("run the command again")
+        .hint("check the collection, and review a new plan with --dry-run")
 }
 
 impl Plan {
@@ -277,6 +277,17 @@ impl Plan {
                        records were removed from its original";
             return Err(Failure::revert_refused(why)
                 .hint("select the records only by their writer; see --list")
+                .into());
+        }
+        // A command with an age would otherwise undo its own earlier run.
+        if let Some(writer) =
+            entry.writer.filter(|it| it.is_revert() && self.selection.writers.is_empty())
+        {
+            let failure = Failure::revert_refused(format!(
+                "--between selects the records of the revert {writer}"
+            ));
+            return Err(failure
+                .hint("pass times before that revert, or also pass the writers; see --list")
                 .into());
         }
         if entry.key.is_empty() {

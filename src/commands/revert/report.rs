@@ -3,10 +3,11 @@
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
 use prkdb_documents::failure::Failure;
+use prkdb_types::shell::quoted;
 
 use super::{
-    history::Action,
-    plan::{Counts, Incomplete, Plan},
+    history::{Action, Allowances},
+    plan::{Counts, Incomplete, Plan, Selection},
     review::{KeptKeys, Review},
 };
 use crate::support::{
@@ -62,7 +63,7 @@ pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
     let is_altered = plan.state.collection.version > FIRST_VERSION;
     if is_altered && review.has_default_lifetime && plan.state.settings().ttl_ms == 0 {
         stderr.warning(
-            "the collection was altered; if it had a default time to live, the restored values no longer expire",
+            "the collection was altered, renamed or split; if it once had a default time to live, the restored values no longer expire",
         );
     }
 }
@@ -167,24 +168,43 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
 }
 
 fn for_repeated(session: &Session, plan: &Plan, review: &Review) -> String {
-    let Plan { selection, state, .. } = plan;
+    let mut selection = plan.selection.clone();
     let repeaters: Option<Vec<Writer>> = review.repeaters.listed.keys().copied().collect();
     let is_listable = review.repeaters.others == 0 && selection.between.is_none();
-    let mut words = match repeaters.filter(|_| is_listable) {
-        Some(repeaters) => {
-            selection.writers.iter().chain(&repeaters).map(Writer::to_string).collect()
-        }
-        None => {
-            let all = || review.selected.listed.values().chain(review.repeaters.listed.values());
-            let from = all().map(|it| it.first_ms).min().unwrap_or_default();
-            let to = all().map(|it| it.last_ms).max().unwrap_or_default().saturating_add(1);
-            vec![format!("--between @{from} @{to}")]
-        }
-    };
-    if !selection.prefix.is_empty() {
-        let prefix = OsStr::from_bytes(&selection.prefix);
-        words.push(format!("--prefix={}", prkdb_types::shell::quoted(prefix)));
+    if let Some(repeaters) = repeaters.filter(|_| is_listable) {
+        selection.writers.extend(repeaters);
+    } else {
+        let all = || review.selected.listed.values().chain(review.repeaters.listed.values());
+        let from = all().map(|it| it.first_ms).min().unwrap_or_default();
+        let to = all().map(|it| it.last_ms).max().unwrap_or_default().saturating_add(1);
+        selection.writers.clear();
+        selection.between = Some(from..to);
     }
-    let command = revert_command(session, &state.collection.name, words.join(" "));
+    let command = command(session, &plan.state.collection.name, &selection, plan.allowances);
     format!("to revert the repeating records too, review this plan: {command} --dry-run")
+}
+
+/// Returns the command for a selection. Its times are absolute, so that it selects the same records when it runs later.
+pub(super) fn command(
+    session: &Session,
+    collection: &str,
+    selection: &Selection,
+    allowances: Allowances,
+) -> String {
+    let mut words: Vec<_> = selection.writers.iter().map(Writer::to_string).collect();
+    words.extend(
+        selection.between.as_ref().map(|it| format!("--between @{} @{}", it.start, it.end)),
+    );
+    if !selection.prefix.is_empty() {
+        words.push(format!("--prefix={}", quoted(OsStr::from_bytes(&selection.prefix))));
+    }
+    let options = [
+        ("--restart-ttl", allowances.restart_ttl),
+        ("--drop-headers", allowances.drop_headers),
+        ("--across-gaps", allowances.across_gaps),
+        ("--partial", allowances.partial),
+    ];
+    words
+        .extend(options.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned()));
+    revert_command(session, collection, words.join(" "))
 }
