@@ -145,7 +145,7 @@ fn print(session: &mut Session, steps: &[Step], code: Option<&str>) -> Result {
     });
     let mut fields = Object::default();
     fields.add("risks", risks.collect::<Vec<_>>()).add("confirm", code);
-    session.output.list_with(PLAN, rows, fields, &session.stderr)?;
+    session.output.list_with(PLAN, rows, &fields, &session.stderr)?;
     for step in steps {
         for risk in &step.risks {
             session.stderr.warning(&format!("{} '{}': {risk}", step.kind(), step.name));

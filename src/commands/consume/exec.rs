@@ -38,6 +38,8 @@ use crate::support::{
 
 /// Longest key that is passed in a variable.
 const KEY_BYTES_MAX: usize = 64 << 10;
+/// The variable that distinguishes a deletion from an empty value.
+const TOMBSTONE: &str = "PRKDB_RECORD_TOMBSTONE";
 /// The exit codes with which a shell reports that it could not run a program.
 const NOT_RUN: [u8; 2] = [126, 127];
 
@@ -60,7 +62,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             opened = open(session, args) => opened?,
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
-        let (outages, stderr) = (Outages::new(args, session.stderr), session.stderr);
+        let (outages, stderr) = (Outages::new(args, &client, session.stderr), session.stderr);
         let job = Job::start(stderr).await?;
         let mut handler = Handler {
             args,
@@ -72,10 +74,11 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             signals,
             outages,
             stderr,
+            has_seen_tombstone: false,
         };
         let ended = Box::pin(handler.handle_all(limit.unwrap_or(u64::MAX))).await;
         handler.outages.report_trimmed(&handler.source);
-        let Handler { source, job, .. } = handler;
+        let Handler { source, job, outages, .. } = handler;
         // Kill what is left of a failed command before another member can get its record.
         if ended.is_ok() {
             job.release().await;
@@ -83,7 +86,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             stderr.warning(&survivors);
         }
         let is_member = matches!(source, Source::Group(_));
-        let left = source.leave(stderr).await;
+        let left = source.leave(&outages, &ended).await;
         let is_at_end = ended?;
         left?;
         if is_at_end && is_member {
@@ -105,6 +108,7 @@ struct Handler<'a> {
     signals: Signals,
     outages: Outages,
     stderr: Stderr,
+    has_seen_tombstone: bool,
 }
 
 impl Handler<'_> {
@@ -130,7 +134,7 @@ impl Handler<'_> {
             let next = tokio::select! {
                 biased;
                 code = self.signals.next() => return Err(Stop::Quiet(code)),
-                next = self.source.next_record() => next.transpose(),
+                next = self.outages.reachability.bound(self.source.next_record().map(Option::transpose)) => next,
                 () = sleep(PAUSE), if self.outages.skips_trimmed => {
                     self.outages.report_trimmed(&self.source);
                     continue;
@@ -152,6 +156,7 @@ impl Handler<'_> {
     async fn handle(&mut self, record: &ConsumedRecord) -> Result<Option<u8>> {
         let (collection, partition) = (record.collection(), record.partition);
         let place = format!("offset {} of {collection}/{partition}", record.offset);
+        self.report_first_tombstone(record, &place);
         self.spawn(record)?;
         let limit = self.args.processing_timeout();
         let mut overdue = pin!(sleep(limit));
@@ -217,8 +222,16 @@ impl Handler<'_> {
         Err(Failure::command_failed(message).hint(hint).into())
     }
 
+    fn report_first_tombstone(&mut self, record: &ConsumedRecord, place: &str) {
+        if record.value.is_none() && !std::mem::replace(&mut self.has_seen_tombstone, true) {
+            self.stderr.notice(&format!(
+                "the record at {place} is a deletion; for such records, the command gets no value and {TOMBSTONE}=1"
+            ));
+        }
+    }
+
     fn spawn(&self, record: &ConsumedRecord) -> Result {
-        let input = file_in_memory(&self.input.of_record(self.args, record)?)
+        let input = file_in_memory(&self.input.of_record(self.args, record, self.stderr)?)
             .map_err(|error| Failure::io("start the command of --exec", &error))?;
         let key = record.key.as_ref().filter(|it| it.len() <= KEY_BYTES_MAX && !it.contains(&0));
         let variables = [
@@ -228,6 +241,7 @@ impl Handler<'_> {
             ("PRKDB_RECORD_TIMESTAMP", Some(record.timestamp_ms.to_string().into())),
             ("PRKDB_RECORD_DELIVERY", Some("1".into())),
             ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
+            (TOMBSTONE, record.value.is_none().then(|| "1".into())),
             self.settings.for_children(),
         ];
         let command = Command {
@@ -244,7 +258,7 @@ impl Handler<'_> {
         let Source::Group(member) = &mut self.source else { return Ok(()) };
         let started = Instant::now();
         loop {
-            let failure = match member.commit().await {
+            let failure = match self.outages.reachability.bound(member.commit()).await {
                 Ok(()) => return Ok(()),
                 Err(error) if error.code() == ErrorCode::NotOwner => {
                     self.stderr.warning(
@@ -254,7 +268,9 @@ impl Handler<'_> {
                 }
                 Err(error) => session::failure(&error),
             };
-            if !failure.is_transient() || started.elapsed() >= self.outages.patience {
+            let is_over =
+                started.elapsed() >= self.outages.patience || self.outages.reachability.is_lost();
+            if !failure.is_transient() || is_over {
                 return Err(failure.into());
             }
             tokio::select! {
@@ -296,13 +312,14 @@ impl Input {
         Ok(Self(Some(OutputOptions { has_headers: false, is_coloured: false, ..options })))
     }
 
-    fn of_record(&self, args: &Args, record: &ConsumedRecord) -> Result<Bytes> {
+    fn of_record(&self, args: &Args, record: &ConsumedRecord, stderr: Stderr) -> Result<Bytes> {
         let Some(options) = &self.0 else { return Ok(record.value.clone().unwrap_or_default()) };
         let buffer = Buffer::default();
         let mut output = Output::to(Box::new(buffer.clone()), options.clone());
         let mut printer = Printer::begin(&mut output, &args.collection, args.format.clone())?;
         printer.record(&mut output, record.partition, &record.view())?;
         printer.end(&mut output, Stderr { is_quiet: true, ..Stderr::plain() })?;
+        output.warn_of_formulas(stderr);
         Ok(buffer.0.take().into())
     }
 }

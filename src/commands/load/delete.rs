@@ -23,8 +23,10 @@ use super::{
 use crate::{
     delete::midway,
     support::{
+        output::Object,
         runtime::{Signals, runtime},
         session::{self, Session},
+        writer::Writer,
     },
 };
 
@@ -39,24 +41,47 @@ const WINDOW: usize = 8;
 /// Time for unacknowledged batches after an interrupt.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Deletes the keys that a scan finds; returns their number.
+/// The result of a deletion.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Deleted {
+    pub(crate) count: u64,
+    pub(crate) writer: Option<Writer>,
+    pub(crate) is_revertible: bool,
+}
+
+/// Deletes the keys that a scan finds.
 ///
 /// # Errors
 /// 8 if an error follows after some keys were deleted; 130 or 143 after a signal, with the number of deleted keys.
-pub(crate) fn delete_found(session: &Session, collection: &str, scan: Scan) -> Result<u64> {
+pub(crate) fn delete_found(session: &Session, collection: &str, scan: Scan) -> Result<Deleted> {
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
         let prepared = tokio::select! {
             prepared = prepare(session, collection, scan) => prepared?,
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
-        Box::pin(run(prepared, signals)).await
+        let Prepared { mut pipeline, rows, follows_values } = prepared;
+        let ended = Box::pin(run(&mut pipeline, rows, follows_values, signals)).await;
+        let (count, writer) = (pipeline.tally.written, pipeline.tally.writer);
+        match ended {
+            Ok(()) => {
+                Ok(Deleted { count, writer, is_revertible: pipeline.revertible_writer().is_some() })
+            }
+            Err(Stop::Failed(failure)) => {
+                let mut details = Object::default();
+                details.add("deleted", count).add("writer", writer);
+                Err(failure.details(details.into()).into())
+            }
+            Err(stop) => Err(stop),
+        }
     })
 }
 
 struct Prepared {
     pipeline: Pipeline<'static>,
     rows: ScanStream,
+    /// Producers choose the partitions, so a tombstone must go to the partition of its value.
+    follows_values: bool,
 }
 
 async fn prepare(session: &Session, collection: &str, scan: Scan) -> Result<Prepared> {
@@ -83,20 +108,26 @@ async fn prepare(session: &Session, collection: &str, scan: Scan) -> Result<Prep
         has_default_ttl: false,
     };
     limit(&mut options, &writer.limits());
+    let follows_values = partitions.has_client_partitioner();
     let link = Link::Batches { writer, answers, partitions };
     let progress = Progress::new(session.stderr.has_progress, None);
     let rows = client.scan(scan.keys_only()).await.map_err(failed)?;
-    Ok(Prepared { pipeline: Pipeline::new(link, options, progress), rows })
+    Ok(Prepared { pipeline: Pipeline::new(link, options, progress), rows, follows_values })
 }
 
-async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
-    let Prepared { mut pipeline, rows } = prepared;
+async fn run(
+    pipeline: &mut Pipeline<'_>,
+    rows: ScanStream,
+    follows_values: bool,
+    mut signals: Signals,
+) -> Result {
     let (sender, chunks) = mpsc::channel(CHUNKS);
-    let reading = tokio::spawn(read(rows, sender));
+    let reading = tokio::spawn(read(rows, follows_values, sender));
     let skipped = Arc::new(AtomicU64::new(0));
     let mut source = Source {
         chunks,
         skipped,
+        records: Arc::default(),
         doubts: Arc::default(),
         header_row: None,
         warnings: Vec::new(),
@@ -106,21 +137,21 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     let ended = tokio::select! {
         ended = pipeline.run(&mut source) => ended,
         code = signals.next() => {
-            drain(&mut pipeline).await;
+            drain(pipeline).await;
             let deleted = pipeline.tally.written;
             let message = match pipeline.unanswered() {
                 0 => format!("interrupted; {deleted} deleted"),
                 sent => format!("interrupted; {deleted} deleted, and {sent} more may be deleted"),
             };
             let failure = Failure::interrupted(code, message);
-            return Err(doubted(failure, &pipeline).into());
+            return Err(doubted(failure, pipeline).into());
         }
     };
     drop(source);
     match ended {
         Err(Stop::Failed(failure)) => {
-            drain(&mut pipeline).await;
-            return Err(midway(doubted(*failure, &pipeline), pipeline.tally.written).into());
+            drain(pipeline).await;
+            return Err(midway(doubted(*failure, pipeline), pipeline.tally.written).into());
         }
         Err(stop) => return Err(stop),
         Ok(()) => {}
@@ -131,7 +162,7 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     }
     match reading.await {
         Ok(Err(error)) => Err(midway(session::failure(&error), deleted).into()),
-        _ => Ok(deleted),
+        _ => Ok(()),
     }
 }
 
@@ -149,6 +180,7 @@ fn doubted(failure: Failure, pipeline: &Pipeline<'_>) -> Failure {
 /// Reads the keys of a scan, until the receiver ends.
 async fn read(
     mut rows: ScanStream,
+    follows_values: bool,
     sender: mpsc::Sender<Chunk>,
 ) -> std::result::Result<(), ClientError> {
     let mut place = InputPosition::default();
@@ -160,7 +192,8 @@ async fn read(
             record: start.record + 1,
             line: start.line + 1,
         };
-        let record = Record { key: Some(row.key.to_vec()), ..Record::default() };
+        let partition = follows_values.then_some(row.partition);
+        let record = Record { key: Some(row.key.to_vec()), partition, ..Record::default() };
         chunk.push(Item { start, end: place, content: Ok(record), raw: Vec::new() });
         if chunk.len() == CHUNK_KEYS {
             let full = std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_KEYS));

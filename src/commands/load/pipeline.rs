@@ -23,7 +23,10 @@ use super::{
     source::{Chunk, Source},
     sticky::Sticky,
 };
-use crate::support::stderr::Stderr;
+use crate::{
+    revert,
+    support::{stderr::Stderr, writer::Writer},
+};
 
 /// Number of conditional puts that may wait for an earlier put in the same lane.
 pub(super) const PUTS_WAITING: usize = 1024;
@@ -124,6 +127,8 @@ pub(crate) struct Pipeline<'a> {
     progress: Progress,
     /// Receives the warnings about single rows.
     pub(super) stderr: Option<Stderr>,
+    /// A dry run has warned of a record above the default limits.
+    pub(super) has_large_record: bool,
     /// The time from which `--rate` counts.
     pub(super) started: Instant,
     /// Number of records that `--rate` has allowed so far.
@@ -157,6 +162,7 @@ impl<'a> Pipeline<'a> {
             save: None,
             progress,
             stderr: None,
+            has_large_record: false,
             started: Instant::now(),
             admitted: 0,
         }
@@ -191,6 +197,16 @@ impl<'a> Pipeline<'a> {
         Tally { partitions, ..self.tally.clone() }
     }
 
+    /// Returns the writer of the run, if `revert` accepts its collection and its records.
+    pub(crate) fn revertible_writer(&self) -> Option<Writer> {
+        let Link::Batches { partitions, .. } = &self.link else { return None };
+        let settings = partitions.collection().settings.unwrap_or_default();
+        let is_accepted = revert::obstacle(settings, partitions.has_client_partitioner()).is_none();
+        self.tally
+            .writer
+            .filter(|_| is_accepted && self.tally.written > 0 && !self.tally.has_keyless)
+    }
+
     /// Returns the id of the producer.
     pub(crate) fn producer_id(&self) -> u64 {
         self.link.producer_id()
@@ -222,6 +238,14 @@ impl<'a> Pipeline<'a> {
             self.items(items).await?;
             self.progress.set(self.read_to.offset, self.tally.written);
         }
+        self.finish().await
+    }
+
+    /// Sends the records that the lanes have, and waits for all acknowledgements.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub(super) async fn finish(&mut self) -> Result {
         self.is_read = true;
         self.lanes.iter_mut().for_each(Lane::close);
         self.settle().await?;

@@ -25,7 +25,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 pub(crate) use prkdb_documents::nearest::nearest;
 
 /// The system's configuration file.
-const SYSTEM_FILE: &str = "/etc/prkdb/config.toml";
+pub(crate) const SYSTEM_FILE: &str = "/etc/prkdb/config.toml";
 
 /// Largest size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -132,6 +132,15 @@ impl Files {
         self.contents.iter().find_map(|file| file.current.clone())
     }
 
+    /// Returns the entries of a profile, without any defaults.
+    ///
+    /// # Errors
+    /// Exit 2 if no file has the profile.
+    pub(crate) fn profile(&self, name: &str) -> Result<&Layer> {
+        let found = self.contents.iter().find_map(|file| file.profiles.get(name));
+        Ok(found.ok_or_else(|| unknown_profile(name, &self.contents))?)
+    }
+
     /// Returns the layers for a profile.
     ///
     /// # Errors
@@ -139,8 +148,7 @@ impl Files {
     pub(crate) fn select(&self, profile: Option<&str>) -> Result<Config> {
         let mut layers = Vec::new();
         if let Some(name) = profile {
-            let found = self.contents.iter().find_map(|file| file.profiles.get(name));
-            layers.push(found.cloned().ok_or_else(|| unknown_profile(name, &self.contents))?);
+            layers.push(self.profile(name)?.clone());
         }
         layers.extend(self.contents.iter().map(|file| file.defaults.clone()));
         Ok(Config { profile: profile.map(str::to_owned), layers })
@@ -192,6 +200,15 @@ pub(crate) fn own_file(named: Option<&Path>) -> Option<PathBuf> {
         Some(path) => (path != Path::new("none")).then(|| path.to_owned()),
         None => Xdg::new().ok().map(|xdg| xdg.config_dir().join("prkdb/config.toml")),
     }
+}
+
+/// Returns the system's file, which is empty if it does not exist or another file is named.
+///
+/// # Errors
+/// As [`Files::read`].
+pub(crate) fn system_file(named: Option<&Path>) -> Result<File> {
+    let path = Path::new(SYSTEM_FILE);
+    if named.is_none() && path.exists() { read(path) } else { Ok(File::default()) }
 }
 
 fn read(path: &Path) -> Result<File> {

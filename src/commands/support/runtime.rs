@@ -13,7 +13,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::support::session::Session;
+use crate::support::{interrupt, output::Output, session::Session};
 
 /// Time for a command to clean up after a signal.
 pub(crate) const CLEARING_UP: Duration = Duration::from_secs(5);
@@ -45,6 +45,21 @@ pub fn block_on_beside(
     run_in(runtime, &session.is_writing.clone(), Box::pin(command(session)))
 }
 
+/// Like [`block_on_beside`], for a command that prints while other parts of it use the session.
+///
+/// # Errors
+/// As [`block_on`].
+pub(crate) fn block_on_with_output(
+    session: &mut Session,
+    command: impl AsyncFnOnce(&Session, &mut Output) -> Result,
+) -> Result {
+    let unused = Output::to(Box::new(std::io::sink()), session.output.options.clone());
+    let mut output = std::mem::replace(&mut session.output, unused);
+    let ended = block_on_beside(session, async |session| command(session, &mut output).await);
+    session.output = output;
+    ended
+}
+
 /// Takes the command boxed, so that the runtime's code is compiled once and not for each command.
 fn run_in(
     runtime: tokio::runtime::Runtime,
@@ -70,7 +85,21 @@ pub async fn end_a_stuck_process() {
     let code = signals.next().await;
     tokio::time::sleep(STUCK).await;
     #[expect(clippy::exit, reason = "the thread that would return from main does not come back")]
-    std::process::exit(i32::from(code));
+    std::process::exit(interrupt::pass_on(code).into());
+}
+
+/// Runs a read that may wait for a pipe on its own thread, so that a signal can stop the command meanwhile. The thread is never
+/// joined.
+///
+/// # Errors
+/// Errors of the read; exit 13 if the thread cannot be started.
+pub(crate) async fn read_beside<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().spawn(move || drop(sender.send(read())));
+    thread.map_err(|error| Failure::io("start the reading thread", &error))?;
+    result.await.map_err(|ended| Failure::io("read the input", &std::io::Error::other(ended)))?
 }
 
 /// Waits until the reader of stdout has ended; forever if that cannot be detected.
@@ -148,7 +177,10 @@ impl Signals {
     /// Cancel safety: dropping the future loses no signal.
     pub async fn next(&mut self) -> u8 {
         tokio::select! {
-            _ = self.interrupt.recv() => exit::INTERRUPTED,
+            _ = self.interrupt.recv() => {
+                interrupt::record();
+                exit::INTERRUPTED
+            }
             _ = self.terminate.recv() => exit::TERMINATED,
         }
     }

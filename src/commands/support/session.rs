@@ -117,11 +117,16 @@ impl Session {
     /// # Errors
     /// Exit 4 if no server answers.
     pub async fn client(&self) -> Result<Client> {
+        self.client_of(&self.options).await
+    }
+
+    /// Like [`Session::client`], for any cluster.
+    pub(crate) async fn client_of(&self, options: &ClientOptions) -> Result<Client> {
         let Patience { mut retries, time, limit } = self.patience;
         let (started, mut pause) = (Instant::now(), CONNECT_PAUSES.0);
         loop {
             let deadline = limit.map(|limit| started + limit).or_else(|| self.deadline());
-            let connected = self.client_until(deadline).await;
+            let connected = self.client_until(options, deadline).await;
             let is_refused = matches!(&connected, Err(Stop::Failed(failure))
                 if failure.code() == ErrorCode::Unreachable.name());
             let next = started.elapsed() + pause;
@@ -147,6 +152,12 @@ impl Session {
         self.patience.time = self.patience.time.max(time.unwrap_or_default());
     }
 
+    /// Makes the writes of a load wait for a restarting node without a limit if there is no timeout. The client waits for a
+    /// restart only as long as its timeout, so it would otherwise not wait at all.
+    pub(crate) fn wait_for_restarts(&mut self) {
+        self.options.timeout.get_or_insert(settings::UNLIMITED);
+    }
+
     /// Returns the deadline of an operation that starts now; `None` = no limit.
     pub fn deadline(&self) -> Option<Instant> {
         self.timeout.map(|timeout| Instant::now() + timeout)
@@ -160,8 +171,12 @@ impl Session {
         Ok(self.client().await?.with_deadline(None))
     }
 
-    async fn client_until(&self, deadline: Option<Instant>) -> Result<Client> {
-        let connecting = Client::connect(self.options.clone());
+    async fn client_until(
+        &self,
+        options: &ClientOptions,
+        deadline: Option<Instant>,
+    ) -> Result<Client> {
+        let connecting = Client::connect(options.clone());
         let connected = match deadline {
             None => connecting.await,
             Some(deadline) => match tokio::time::timeout_at(deadline, connecting).await {
@@ -209,6 +224,7 @@ fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions>
         time: settings.time.value,
         is_coloured: stderr::is_coloured(global.color, is_terminal),
         is_quiet: global.quiet,
+        escapes_formulas: global.escape_formulas,
         has_int_strings: global.json_int_strings,
         width: terminal_width(),
     })

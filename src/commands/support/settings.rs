@@ -94,6 +94,9 @@ struct Parent {
     /// The parent's `PRKDB_SERVER` and `PRKDB_PROFILE`. A child that only inherits them has not selected a cluster itself.
     #[serde(default)]
     variables: [Option<String>; 2],
+    /// The collection that the parent's configuration file selects.
+    #[serde(default)]
+    collection: Option<String>,
 }
 
 impl Parent {
@@ -173,12 +176,16 @@ pub(crate) struct Settings {
     pub(crate) retries: Setting<u32>,
     /// The collection of commands that have no `-c`.
     pub(crate) collection: Setting<String>,
+    /// The warning for a command that uses `collection`, if its parent has another one.
+    pub(crate) collection_warning: Option<String>,
     /// The collection that `health` reads. `PRKDB_COLLECTION` does not apply, because `health` has no `-c`.
     pub(crate) health_collection: String,
     pub(crate) confirmation: Confirmation,
     pub(crate) warnings: Vec<String>,
     has_tls_ca_option: bool,
     pub(crate) selection: Selection,
+    /// The configuration file that an option or a variable selects.
+    pub(crate) config_file: Option<PathBuf>,
     as_parent: Parent,
 }
 
@@ -232,6 +239,18 @@ pub(crate) fn resolve(
     let config = files.select(profile.as_deref().or(current.as_deref()))?;
     let mut settings = Settings::of(options, environment, &config)?;
     let servers = addresses(&settings.servers.value);
+    let Setting { value: collection, origin } = &settings.collection;
+    let of_parent = parent.as_ref().and_then(|it| it.collection.as_ref());
+    let other = of_parent.filter(|it| *it != collection && !settings.collection.is_given());
+    settings.collection_warning = other.map(|other| {
+        format!(
+            "this command uses collection '{collection}', but the profile of the prkdb command that runs it selects \
+             '{other}'; set PRKDB_PROFILE for both commands, or pass -c"
+        )
+    });
+    // A nested `lock` does not use a collection itself, so it passes on that of its parent.
+    let collection =
+        if *origin == Origin::File { Some(collection.clone()) } else { other.cloned() };
     if let Some(parent) = parent.filter(|it| !it.servers.iter().any(|one| servers.contains(one))) {
         settings.warnings.push(format!(
             "this command uses {}, but the prkdb command that runs it uses {}; set PRKDB_PROFILE or PRKDB_SERVER for \
@@ -240,8 +259,13 @@ pub(crate) fn resolve(
             parent.servers.join(",")
         ));
     }
-    settings.as_parent =
-        Parent { servers, config: path, current, variables: selecting_variables(environment) };
+    settings.as_parent = Parent {
+        servers,
+        config: path,
+        current,
+        variables: selecting_variables(environment),
+        collection,
+    };
     Ok(settings)
 }
 
@@ -309,6 +333,7 @@ impl Settings {
                 config.get(|layer| layer.collection.clone()),
                 DEFAULT_COLLECTION.to_owned(),
             ),
+            collection_warning: None,
             health_collection: config
                 .get(|layer| layer.collection.clone())
                 .unwrap_or_else(|| DEFAULT_COLLECTION.to_owned()),
@@ -316,6 +341,7 @@ impl Settings {
             warnings,
             has_tls_ca_option: options.tls_ca.is_some(),
             selection: Selection::of(options, environment),
+            config_file: config_file(options, environment),
             as_parent: Parent::default(),
         })
     }
@@ -376,7 +402,7 @@ fn addresses(servers: &[Endpoint]) -> Vec<String> {
 }
 
 /// Lists written by people or scripts can contain spaces, and a comma at the end.
-fn endpoints(addresses: &[String]) -> Result<Vec<Endpoint>> {
+pub(crate) fn endpoints(addresses: &[String]) -> Result<Vec<Endpoint>> {
     let addresses = addresses.iter().map(|address| address.trim()).filter(|it| !it.is_empty());
     addresses
         .map(|address| Ok(Endpoint::parse(address).map_err(|error| failure(&error))?))

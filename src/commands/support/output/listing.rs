@@ -34,8 +34,6 @@ pub struct Rows {
     line: Line,
     count: u64,
     has_begun: bool,
-    /// The members of a JSON document after its items.
-    fields: Object,
 }
 
 impl Output {
@@ -59,7 +57,7 @@ impl Output {
         stderr: &Stderr,
     ) -> Result {
         let stream = self.begin_first(listing, count)?;
-        self.list_into(stream, rows, *stderr)
+        self.list_into(stream, rows, &Object::default(), *stderr)
     }
 
     /// Like [`Output::list`]. With `-o json`, the document has `fields` after its items.
@@ -70,14 +68,20 @@ impl Output {
         &mut self,
         listing: Listing,
         rows: Vec<Row>,
-        fields: Object,
+        fields: &Object,
         stderr: &Stderr,
     ) -> Result {
-        let stream = Rows { fields, ..self.begin(listing)? };
-        self.list_into(stream, rows, *stderr)
+        let stream = self.begin(listing)?;
+        self.list_into(stream, rows, fields, *stderr)
     }
 
-    fn list_into(&mut self, mut stream: Rows, mut rows: Vec<Row>, stderr: Stderr) -> Result {
+    fn list_into(
+        &mut self,
+        mut stream: Rows,
+        mut rows: Vec<Row>,
+        fields: &Object,
+        stderr: Stderr,
+    ) -> Result {
         if let Some((name, is_downwards)) = self.options.sort.clone() {
             let index = position(&stream.listing, &name)?;
             rows.sort_by(|a, b| {
@@ -89,7 +93,7 @@ impl Output {
         for row in rows {
             stream.row(self, &row)?;
         }
-        stream.end(self, &stderr)
+        stream.end_with(self, &stderr, fields)
     }
 
     /// Starts a list whose rows follow one by one.
@@ -113,9 +117,9 @@ impl Output {
             let names = self.options.columns.iter();
             names.map(|name| position(&listing, name)).collect::<Result<_>>()?
         };
-        let (page, widths, fields) = (Vec::new(), Vec::new(), Object::default());
+        let (page, widths) = (Vec::new(), Vec::new());
         let line = Line::new(self);
-        Ok(Rows { listing, shown, page, widths, line, count: 0, has_begun: false, fields })
+        Ok(Rows { listing, shown, page, widths, line, count: 0, has_begun: false })
     }
 
     /// Refuses output formats that only some commands support.
@@ -201,7 +205,10 @@ impl Rows {
     pub fn line(&mut self, output: &mut Output, add_field: impl Fn(&mut Line, usize)) -> Result {
         self.count += 1;
         self.header(output)?;
-        output.bytes(self.line.build(|line| self.shown.iter().for_each(|at| add_field(line, *at))))
+        let line = self.line.build(|line| self.shown.iter().for_each(|at| add_field(line, *at)));
+        let written = output.bytes(line);
+        output.has_formula |= self.line.has_formula;
+        written
     }
 
     /// Flushes all rows so far, since the next one may take a while.
@@ -227,10 +234,18 @@ impl Rows {
     ///
     /// # Errors
     /// As [`Output::bytes`].
-    pub fn end(mut self, output: &mut Output, stderr: &Stderr) -> Result {
+    pub fn end(self, output: &mut Output, stderr: &Stderr) -> Result {
+        self.end_with(output, stderr, &Object::default())
+    }
+
+    /// Like [`Rows::end`]. The document of the format `json` gets further members after its items.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn end_with(mut self, output: &mut Output, stderr: &Stderr, members: &Object) -> Result {
         match output.options.format {
             Format::Table => self.flush_page(output)?,
-            Format::Json => self.end_json(output)?,
+            Format::Json => self.end_json(output, members)?,
             Format::Ndjson => {}
             _ => self.header(output)?,
         }
@@ -241,18 +256,21 @@ impl Rows {
         Ok(())
     }
 
-    fn end_json(&self, output: &mut Output) -> Result {
+    fn end_json(&self, output: &mut Output, members: &Object) -> Result {
         if self.has_begun {
             output.bytes(b"\n  ]")?;
         } else {
             let schema = serde_json::Value::from(self.listing.schema);
             output.bytes(format!("{{\n  \"schema\": {schema},\n  \"items\": []").as_bytes())?;
         }
-        for (name, value) in self.fields.members() {
-            let value = format!("{value:#}").replace('\n', "\n  ");
-            output.bytes(format!(",\n  \"{name}\": {value}").as_bytes())?;
+        let mut text = Vec::new();
+        json::write(&mut text, members, true, output.options.has_int_strings)
+            .map_err(|error| Failure::io("write to standard output", &error.into()))?;
+        // The members continue the open document, so they lose their opening brace.
+        match text.as_slice() {
+            [b'{', rest @ ..] if rest != b"}" => output.bytes(&[b",", rest, b"\n"].concat()),
+            _ => output.bytes(b"\n}\n"),
         }
-        output.bytes(b"\n}\n")
     }
 
     fn columns(&self) -> Vec<Column> {
