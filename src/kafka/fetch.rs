@@ -245,6 +245,18 @@ impl Cursor<'_> {
         self.next_offset = gap_start;
     }
 
+    fn check_in_range(&self, call: &Call, log_start: u64) -> Result<()> {
+        let (from, log_end) = (self.next_offset, self.data.log_end);
+        if prkdb_node::read::is_in_range(from, log_start, log_end) {
+            return Ok(());
+        }
+        // The offset becomes valid when the recovery ends. A reset to the latest offset could skip new records.
+        if from > log_end && call.node().is_recovering_shard(self.place.shard) {
+            return Err(Code::NotLeaderOrFollower.into());
+        }
+        Err(Failure::new(ErrorCode::OffsetOutOfRange, "the partition has no such offset").into())
+    }
+
     /// Adds batches to the answer. Returns whether the partition was read to its end.
     async fn try_read(&mut self, call: &Call, budget: &mut Budget) -> Result<bool> {
         // The right may have been revoked while the fetch waited.
@@ -261,17 +273,7 @@ impl Cursor<'_> {
             }
             (self.data.bounds, self.data.log_end) = (Some(bounds), shard.log_end(partition));
             let end = if self.is_committed { bounds.high_watermark } else { self.data.log_end };
-            if !prkdb_node::read::is_in_range(from, bounds.log_start, self.data.log_end) {
-                // The offset becomes valid when the recovery ends. A reset to the latest offset could skip new records.
-                if from > self.data.log_end && call.node().is_recovering_shard(self.place.shard) {
-                    return Err(Code::NotLeaderOrFollower.into());
-                }
-                return Err(Failure::new(
-                    ErrorCode::OffsetOutOfRange,
-                    "the partition has no such offset",
-                )
-                .into());
-            }
+            self.check_in_range(call, bounds.log_start)?;
             let unreadable = |error| {
                 let at = (self.route.collection.name.as_str(), number, from);
                 scrub::unreadable(at, shard.offset_behind(partition, from), &error)

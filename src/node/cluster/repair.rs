@@ -62,7 +62,8 @@ pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: Can
     let keep = async |shard| {
         let (mut wakeups, mut leaderless_since) = (node.wake.subscribe(), None);
         while let Some(reconciled) = stop.run_until_cancelled(reconcile(&node, shard)).await {
-            let next = match keep_replica(&node, shard, &mut leaderless_since, &stop).await {
+            let kept = Box::pin(keep_replica(&node, shard, &mut leaderless_since, &stop));
+            let next = match kept.await {
                 Ok(next) => next.map_or(reconciled, Next::After),
                 Err(error) => return fatal.raise(error),
             };

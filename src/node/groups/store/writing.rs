@@ -100,6 +100,21 @@ pub async fn write(
     changes.write_for_version(node, COLLECTION, name, deadline).await
 }
 
+fn commit_row(offset: u64, committed_ms: i64, by: (String, u64), note: CommitNote) -> CommitRow {
+    let (CommitNote { metadata, leader_epoch, is_earliest, is_unset }, (member, sequence)) =
+        (note, by);
+    CommitRow {
+        offset,
+        committed_ms,
+        member,
+        sequence,
+        metadata,
+        leader_epoch,
+        is_earliest,
+        is_unset,
+    }
+}
+
 /// Returns the rows that [`write`] writes, with their conditions.
 pub(in crate::groups) fn changes(
     node: &Node,
@@ -112,21 +127,9 @@ pub(in crate::groups) fn changes(
     expected.extend(keys.iter().map(|key| {
         (rows::commit_key(name, *key), group.commits.get(key).map(|commit| commit.version))
     }));
-    let (member, sequence) = edit.by;
     let commit = |key, offset| {
-        let CommitNote { metadata, leader_epoch, is_earliest, is_unset } =
-            edit.notes.get(key).cloned().unwrap_or_default();
-        let (committed_ms, member) = (timestamp_ms, member.clone());
-        CommitRow {
-            offset,
-            committed_ms,
-            member,
-            sequence,
-            metadata,
-            leader_epoch,
-            is_earliest,
-            is_unset,
-        }
+        let note = edit.notes.get(key).cloned().unwrap_or_default();
+        commit_row(offset, timestamp_ms, edit.by.clone(), note)
     };
     let mut values: Vec<(Bytes, Option<Bytes>)> = edit
         .commits
