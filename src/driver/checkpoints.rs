@@ -35,6 +35,7 @@ pub enum NoCheckpoint {
 pub(super) struct Asked {
     /// The entry that the checkpoint must include.
     applied: Option<u64>,
+    may_use_reserve: bool,
     done: oneshot::Sender<Result<(), NoCheckpoint>>,
 }
 
@@ -78,9 +79,19 @@ impl Checkpointer {
     /// Requests a checkpoint of everything applied so far. The receiver gets no result if the
     /// thread ends first.
     pub fn ask(&self) -> oneshot::Receiver<Result<(), NoCheckpoint>> {
+        self.request(false)
+    }
+
+    /// As [`Checkpointer::ask`], but borrows the reserve on a full disk. Full nodes can be replaced only if a new replica
+    /// gets a checkpoint.
+    pub fn ask_for_new_replica(&self) -> oneshot::Receiver<Result<(), NoCheckpoint>> {
+        self.request(true)
+    }
+
+    fn request(&self, may_use_reserve: bool) -> oneshot::Receiver<Result<(), NoCheckpoint>> {
         let (done, answer) = oneshot::channel();
         let applied = self.0.shard.applied().0.map(|id| id.index);
-        self.order(|orders| orders.asked.push(Asked { applied, done }));
+        self.order(|orders| orders.asked.push(Asked { applied, may_use_reserve, done }));
         answer
     }
 
@@ -124,6 +135,8 @@ pub(super) fn run(shared: &Shared) {
         let asked = std::mem::take(&mut lock(&shared.orders).asked);
         let job = if asked.is_empty() {
             shared.shard.next_checkpoint()
+        } else if asked.iter().any(|one| one.may_use_reserve) {
+            shared.shard.checkpoint_now().map(CheckpointJob::even_if_full)
         } else {
             shared.shard.checkpoint_now()
         };

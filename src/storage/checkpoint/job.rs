@@ -82,6 +82,13 @@ impl CheckpointJob {
         self.capture.gives_back.then(|| self.capture.needed_bytes())
     }
 
+    /// Treats it as a checkpoint that frees space, so that it is also written on a full disk.
+    #[must_use]
+    pub fn even_if_full(mut self) -> Self {
+        self.capture.gives_back = true;
+        self
+    }
+
     pub(crate) fn chain(&self) -> Chain {
         self.capture.state.chain
     }
