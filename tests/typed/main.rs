@@ -14,7 +14,6 @@ mod lifecycle;
 mod limits;
 mod mixed_calls;
 mod model;
-mod nested_fields;
 mod opening;
 mod pages;
 mod pending_writes;
@@ -24,7 +23,6 @@ mod results;
 mod rollbacks;
 mod type_changes;
 mod unreadable;
-mod warnings;
 
 use prkdb::{PrkDb, db::Durability};
 use tempfile::TempDir;

@@ -88,7 +88,6 @@ mod query;
 mod retry;
 mod sink;
 mod sql;
-mod warning;
 
 pub use prkdb_macros::Table;
 pub use prkdb_types::{ErrorCode, Isolation as IsolationLevel};

@@ -79,7 +79,7 @@ impl Session {
         self.read_keys(table, keys, locks).await?.into_iter().map(keyed).collect()
     }
 
-    pub(super) async fn read_keys(
+    async fn read_keys(
         &self,
         table: &'static TableInfo,
         keys: Vec<Row>,

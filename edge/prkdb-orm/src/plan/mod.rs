@@ -3,7 +3,6 @@
 mod diff;
 mod live;
 mod types;
-mod warnings;
 
 use std::fmt;
 
@@ -18,7 +17,6 @@ use crate::{
     model::TableInfo,
     retry::Conflicts,
     sql::{Dialect, Statement},
-    warning::warn_once,
 };
 
 /// One table, or a tuple of up to 12. Tuples may be nested.
@@ -47,7 +45,7 @@ macro_rules! tuples {
 
 tuples!(A B C D E F G H I J K L);
 
-/// The statements that make tables fit their structs. It prints as SQL, with its warnings as comments.
+/// The statements that make tables fit their structs. It prints as SQL.
 #[derive(Clone, Debug)]
 #[must_use = "a plan changes nothing until it is applied"]
 pub struct Plan {
@@ -64,7 +62,6 @@ struct Steps {
     tables: Vec<Statement>,
     foreign_keys: Vec<Statement>,
     drops: Vec<Statement>,
-    warnings: Vec<String>,
 }
 
 impl Plan {
@@ -102,7 +99,6 @@ impl Plan {
                 }
             }
         }
-        plan.steps.warnings.iter().for_each(|warning| warn_once(warning));
         Ok(plan)
     }
 
@@ -139,10 +135,6 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for warning in &self.steps.warnings {
-            // A line break in a name would end the comment.
-            writeln!(f, "-- warning: {}", warning.replace(char::is_control, " "))?;
-        }
         self.statements().iter().try_for_each(|statement| writeln!(f, "{};", statement.text()))
     }
 }
