@@ -30,9 +30,17 @@ pub(crate) fn record() {
     IS_RECEIVED.store(true, Ordering::Relaxed);
 }
 
-/// Sends the signal that the terminal would have sent, after Ctrl-C has reached only a prompt or a job.
+/// As [`send_to_foreground`], after Ctrl-C has ended a job. If this process has received the signal, so has its shell.
+pub(crate) fn send_unless_received() {
+    if !IS_RECEIVED.load(Ordering::Relaxed) {
+        send_to_foreground();
+    }
+}
+
+/// Sends the signal that the terminal would have sent, after a prompt has read Ctrl-C as a character.
 pub(crate) fn send_to_foreground() {
-    if !IS_RECEIVED.swap(true, Ordering::Relaxed) && is_in_foreground() {
+    record();
+    if is_in_foreground() {
         let _failed = kill_current_process_group(Signal::INT);
     }
 }

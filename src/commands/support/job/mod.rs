@@ -199,7 +199,7 @@ impl Job {
         self.end_supervisor().await;
         self.warn_of_daemons();
         if self.has_terminal && self.is_interrupted {
-            interrupt::send_to_foreground();
+            interrupt::send_unless_received();
         }
     }
 
