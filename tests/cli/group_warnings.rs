@@ -53,7 +53,7 @@ fn partition_with_new_records_and_without_an_offset_is_reported() {
     node.done("produce t old.jsonl --partition 1");
     assert_eq!((warnings(), metric(&node, "prkdb_group_missing_offsets") > 0.0), (3, true));
     let hint = node.run("consumer describe g").stderr;
-    node.done(hint.split_once("run: prkdb ").unwrap().1.trim());
+    node.done(hint.rsplit_once(" prkdb ").unwrap().1.trim());
     assert_eq!((warnings(), metric(&node, "prkdb_group_missing_offsets") > 0.0), (0, false));
 
     // The records are years old by their timestamps, but have only just been appended.

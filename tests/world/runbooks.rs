@@ -229,8 +229,17 @@ async fn replace_full_nodes(run: &Run) {
         }
     }
     sleep(chance::millis(0..12_000)).await;
-    let leaders = leaders(&client).await;
-    run.count_up("full_with_two_leaders", usize::from(leaders.iter().any(|it| *it != leaders[0])));
+    // The node that has become full last leads every shard. After a pause of that node, each shard has its own election.
+    for _ in 0..4 {
+        let leaders = leaders(&client).await;
+        if leaders.iter().any(|it| *it != leaders[0]) {
+            run.count("full_with_two_leaders");
+            break;
+        }
+        log::note(&format!("node {} freezes", leaders[0]));
+        run.hosts.freeze(leaders[0].try_into().unwrap(), Duration::from_secs(4));
+        sleep(Duration::from_secs(6)).await;
+    }
     for _ in 0..2 {
         add_voter(run, old[0]).await;
     }
