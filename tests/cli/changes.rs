@@ -37,7 +37,7 @@ fn a_token_that_cannot_be_continued_is_refused_by_name() {
     for (line, code, words) in [
         (format!("watch --from {from}"), 3, "--initial"),
         (format!("watch --from {from} -o json"), 3, "token_too_old"),
-        (format!("watch --from {from} -c other"), 3, "not from collection 'other'"),
+        (format!("watch --from {from} -c other"), 3, "history of collection 'other'"),
         (format!("watch --from {}", &from[..20]), 1, "incomplete"),
         ("watch -c events".to_owned(), 1, "prkdb consume events"),
         ("watch -c nope".to_owned(), 3, "nope"),

@@ -8,7 +8,7 @@ import { LATE_MS, failure, pause, problem } from "./view.js";
 /** @typedef {{ node: string, health: string } & Record<string, string | null | undefined>} Member */
 /** @typedef {{ severity: string, node: string | null, message: string, hint: string | null }} Reason */
 /** @typedef {{ from: string | null, lag_ms: string }} Archive */
-/** @typedef {{ cluster: Record<"id" | "state" | "shards" | "version", string>, nodes: Member[], summary: Reason[], warnings: Omit<Reason, "severity">[], archive?: Archive }} Status */
+/** @typedef {{ cluster: Record<"id" | "state" | "shards" | "version", string> & { failure_tolerance?: string | null }, nodes: Member[], summary: Reason[], warnings: Omit<Reason, "severity">[], archive?: Archive }} Status */
 
 const EVERY_MS = 1000;
 /** Further problems are folded away, so that the page stays in sight. */
