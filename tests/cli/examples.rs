@@ -106,6 +106,8 @@ fn expected(example: &str) -> i32 {
         "prkdb collection drop flights" => 9,
         // It has no keys, and so no middle.
         "prkdb partition split users:1 --auto --wait --yes" => 7,
+        // There are no such nodes.
+        "prkdb status --safe-to-stop 2,3" => 3,
         // There is no terminal.
         "prkdb top" | "prkdb top --interval 5s" => 2,
         // One node has none beside it.

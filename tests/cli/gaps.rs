@@ -58,7 +58,7 @@ fn plan_of_a_reset_counts_records_and_not_the_gap() {
     node.done("reset-offset g --topic t:0 --to-latest --allow-new");
     let check = node.run("consumer lag g --fail-above 10");
     assert_eq!((check.code, check.stderr.as_str()), (0, ""), "partition 1 has never had a record");
-    let lags = "--topic t:0 --no-headers --columns lag_before,lag_after";
+    let lags = "--topic t:0 --no-headers --columns lag-before,lag-after";
     assert_eq!(node.done(&format!("reset-offset g {lags} --shift-by -50")), "0\t5\n");
     let said = node.run(&format!("reset-offset g {lags} --to-earliest"));
     assert_eq!(said.text(), "5\t105\n");

@@ -11,7 +11,7 @@ fn metric(node: &Node, name: &str) -> f64 {
 
 fn log_start(node: &Node) -> u64 {
     let line = "reset-offset g --topic t --to-earliest --allow-new --dry-run --no-headers";
-    node.done(&format!("{line} --columns log_start")).trim().parse().unwrap()
+    node.done(&format!("{line} --columns log-start")).trim().parse().unwrap()
 }
 
 #[test]
