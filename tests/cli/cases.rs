@@ -38,18 +38,13 @@ const CASES: &[Case] = &[
     case("backup rotate", "b --keep 0", "b", 4),
     case("backup verify", "", "nofile", 13),
     case("backup inspect", "--columns nope", "nofile", 13),
-    case("backup restore", "b", "nofile --data-dir x --offset-gap", 13),
+    case("backup restore", "b", "nofile --data-dir x", 13),
     case("archive", "", "--help", 0),
     case("archive sync", "--nope", "", 4),
     case("archive accept", "--nope", "", 4),
     case("archive list", "nourl", "file:///nonexistent", 3),
     case("archive verify", "nourl", "file:///nonexistent", 3),
-    case(
-        "archive restore",
-        "file:///nonexistent",
-        "file:///nonexistent --data-dir x --offset-gap",
-        3,
-    ),
+    case("archive restore", "file:///nonexistent", "file:///nonexistent --data-dir x", 3),
     case("snapshot", "", "--help", 0),
     case("snapshot create", "--node x", "", 4),
     case("snapshot list", "--columns nope", "", 4),
@@ -224,7 +219,9 @@ fn an_error_is_also_one_json_line_on_stderr() {
             let said = home.run(&line);
             assert_eq!(said.code, case.exit, "{line}\n{}", said.stderr);
             assert!(said.stdout.is_empty(), "{line}");
-            assert!(said.stderr.starts_with("prkdb: "), "{line}\n{}", said.stderr);
+            // A restore prints its warning before it reads anything.
+            let first = said.stderr.lines().find(|it| !it.starts_with("warning: new records"));
+            assert!(first.unwrap().starts_with("prkdb: "), "{line}\n{}", said.stderr);
             let json: serde_json::Value =
                 serde_json::from_str(said.stderr.lines().last().unwrap()).unwrap();
             assert_eq!(json["schema"], "prkdb.error/1", "{line}");

@@ -34,8 +34,11 @@ fn founders_that_a_member_calls_begin_no_cluster() {
     wait_until("the other founder waits", || {
         cluster.has_logged(1, "waiting for node 1 to bootstrap")
     });
-    assert!(!cluster.data(0).exists());
     cluster.kill(&[2]);
+    wait_until("the calls have ended", || cluster.has_logged(0, "creates a separate cluster"));
+    assert!(!cluster.data(0).exists());
+    cluster.kill(&[0]);
+    cluster.spawn_alone(0, &["--peers", &format!("2={second}")]);
     cluster.await_ready(0);
 }
 
