@@ -89,9 +89,12 @@ async fn reset(client: &Client, group: &str, known: Range<u64>) -> Result<u64, C
     );
     let request =
         wire::ResetConsumerOffsetRequest { group: group.to_owned(), offsets, ..Default::default() };
-    client.reset_consumer_offset(request).await?;
+    let applied = client.reset_consumer_offset(request).await?.offsets[0].new.unwrap();
+    // Only a target at the log start follows the retention.
+    let highest = if new == start { known.end.saturating_sub(KEPT.start) } else { new };
+    assert!((new..=highest).contains(&applied), "a reset to {new} was applied as {applied}");
     let fetched = client.fetch_offsets(group, COLLECTION).await?.offsets;
-    assert_eq!(fetched.first().map(|it| it.offset), Some(new), "a reset is lost");
+    assert_eq!(fetched.first().map(|it| it.offset), Some(applied), "a reset is lost");
     Ok(start)
 }
 

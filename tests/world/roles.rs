@@ -82,7 +82,12 @@ fn opening(seed: u64) -> &'static [Command] {
 
 /// Returns the numbers of nodes with which a seed may begin.
 pub(crate) fn sizes(seed: u64) -> &'static [u8] {
-    if seed.is_multiple_of(6) { &[6] } else { &[1, 1, 2, 3, 3, 4] }
+    match seed % 6 {
+        0 => &[6],
+        // Its opening replaces a node, which needs three voters.
+        5 => &[3, 3, 4],
+        _ => &[1, 1, 2, 3, 3, 4],
+    }
 }
 
 struct Operator<'a> {
@@ -289,9 +294,11 @@ impl Operator<'_> {
         let running = async {
             if let Err(error) = Box::pin(command).await {
                 log::note(&format!("the operator is told: {error}"));
-                return refuse_internal(&error);
+                refuse_internal(&error);
+            } else {
+                is_done = true;
             }
-            is_done = true;
+            // A command that has failed may have appended entries too.
             if situation.is_some() {
                 sleep(Duration::from_secs(2)).await;
             }
