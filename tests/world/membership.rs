@@ -35,6 +35,8 @@ struct Observed {
     forced: BTreeSet<ReplicaId>,
     /// The nodes that the operator has added as standbys, and has not tried to promote.
     standbys: BTreeSet<u64>,
+    /// The newest membership of each shard, and the replica that has appended it first.
+    newest: BTreeMap<u64, (u64, Vec<u8>)>,
     /// Each different membership of each shard.
     records: BTreeSet<(u64, Vec<u8>)>,
 }
@@ -94,7 +96,11 @@ pub(crate) fn observe(line: &str) {
         let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
         let record = MembershipRecord::decode(bytes.as_slice()).unwrap();
         observed.check(own.0, &record);
-        if observed.records.insert((own.0, bytes)) {
+        // The removal of the newest learner returns to an earlier membership.
+        let is_return =
+            observed.newest.get(&own.0).is_some_and(|it| it.0 == own.1 && it.1 != bytes);
+        if observed.records.insert((own.0, bytes.clone())) || is_return {
+            observed.newest.insert(own.0, (own.1, bytes));
             CHANGED.notify_waiters();
         }
         if record.replicas.iter().any(|it| it.id == own.1) {

@@ -92,7 +92,7 @@ pub(super) const OF_KAFKA_CLIENTS: &[Row] = &[
     ("Kafka/DeleteRecords", "", "kafka root DeleteRecords shop.c t", "offset_out_of_range collection 'shop.c', shop.c/0 offset 4|ok collection 't', t/0 offset 4", RECORDS),
     ("Kafka/DeleteRecords", "", "kafka root DeleteRecords t", "ok collection 't', t/0 offset 4, unchanged", RECORDS),
     ("Kafka/OffsetCommit", "", "kafka ann OffsetCommit default t", "permission_denied collection 'default'|ok group 'k', t/0 offset 7", OF_KAFKA),
-    ("Kafka/OffsetDelete", "", "kafka ann OffsetDelete default", "permission_denied collection 'default'|permission_denied group 'k'", OF_KAFKA),
+    ("Kafka/OffsetDelete", "", "kafka ann OffsetDelete default", "permission_denied collection 'default'|permission_denied group 'k', unchanged", OF_KAFKA),
     ("Kafka/OffsetDelete", "", "kafka ann OffsetDelete t", "ok group 'k', t/0 offset none", OF_KAFKA),
     ("Kafka/TxnOffsetCommit", "", "kafka root TxnOffsetCommit t", "ok group 'k', t/0 offset 8", OF_KAFKA),
     ("Kafka/DeleteGroups", "", "kafka ann DeleteGroups other k", "permission_denied group 'other'|ok group 'k'", OF_KAFKA),
