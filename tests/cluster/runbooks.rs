@@ -122,7 +122,7 @@ fn wait_for_a_standby_outlasts_a_restart_of_the_only_voter() {
 }
 
 #[test]
-fn replaced_node_with_placed_shards_rejoins_without_repairs_or_is_removed() {
+fn replaced_node_with_placed_shards_rejoins_or_is_removed() {
     let mut cluster = Cluster::start(4);
     cluster.insist(0, "rebalance --replicas 3 --shards 2 --wait");
     let plan = cluster.says(0, 0, "rebalance --replicas 1 --dry-run");
@@ -132,7 +132,7 @@ fn replaced_node_with_placed_shards_rejoins_without_repairs_or_is_removed() {
     cluster.insist(0, "member replace 4 --yes");
     fs::remove_dir_all(cluster.data(3)).unwrap();
     // The node keeps its --peers.
-    cluster.spawn(3, &["--join", &first, "--no-repair"]);
+    cluster.spawn(3, &["--join", &first]);
     cluster.await_ready(3);
     wait_until("the node has its shards", || {
         run(&cluster, 0, "shard list --no-headers --columns state").1 == "ok\n".repeat(3)

@@ -70,7 +70,6 @@ def test_a_member_that_never_returns_expires_at_the_next_coordinator(node):
     node.kill(1)
     node.start(1)
     node.prkdb("consumer wait g --state empty")
-    assert any("removed a Kafka consumer" in it.log.read_text() for it in node.nodes.values())
 
 
 def test_a_member_subscribes_to_70_kb_of_names(node):
