@@ -2,11 +2,16 @@
 //!
 //! A replica whose log ends before an entry that it has acknowledged may have forgotten votes, too.
 
+use futures_util::future::join_all;
 use prkdb_proto::v1;
 
 use super::{
     Cluster,
-    join::{admission::mismatch, bootstrap::refuse, joining::Answer},
+    join::{
+        admission::mismatch,
+        bootstrap::{refuse, refuse_twin},
+        joining::Answer,
+    },
 };
 use crate::{
     Node, NodeError,
@@ -90,7 +95,13 @@ pub(crate) async fn check_directory(
         request.logs.first().filter(|log| log.shard == 0).map_or(0, |log| log.replica);
     match node.cluster().ask_for_admission(others.to_vec(), request).await {
         Answer::Refused(error) => Err(error),
-        Answer::Short(short) => Ok(short),
+        Answer::Short(short) => {
+            // The original of an outdated copy may run at an address that the copy's log does not have.
+            let cluster = node.cluster();
+            let replies = join_all(others.iter().map(|address| cluster.introduce(address))).await;
+            refuse_twin(node, replies.iter().flatten()).await?;
+            Ok(short)
+        }
         Answer::Member(_) | Answer::Nobody(_) => Ok(Vec::new()),
     }
 }
