@@ -132,7 +132,7 @@ fn replaced_node_with_placed_shards_rejoins_or_is_removed() {
     cluster.insist(0, "member replace 4 --yes");
     fs::remove_dir_all(cluster.data(3)).unwrap();
     // The node keeps its --peers.
-    cluster.spawn(3, &["--join", &first]);
+    cluster.spawn(3, &["--join", &first, "--no-repair"]);
     cluster.await_ready(3);
     wait_until("the node has its shards", || {
         run(&cluster, 0, "shard list --no-headers --columns state").1 == "ok\n".repeat(3)

@@ -157,6 +157,8 @@ impl Cluster<'_> {
     ) -> Answer {
         // A node that has started has at least one log.
         let was_member = request.was_member || !request.logs.is_empty();
+        // A leader lists the old replica of these shards until the new one has taken its place.
+        let unfinished = self.repairs.open_shards();
         let asked = nodes.iter().map(|address| self.ask_one(address, request.clone()));
         let mut replies = futures_util::future::join_all(asked).await;
         let leader = replies.iter().flatten().map(|reply| &reply.leader);
@@ -175,7 +177,8 @@ impl Cluster<'_> {
         if !short.is_empty() {
             return Answer::Short(short);
         }
-        for shard in own.flat_map(|reply| &reply.replaced_in) {
+        for shard in own.flat_map(|reply| &reply.replaced_in).filter(|it| !unfinished.contains(it))
+        {
             if let Err(error) = self.note_replaced(*shard, &request) {
                 return Answer::Refused(error);
             }

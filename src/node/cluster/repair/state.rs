@@ -167,6 +167,11 @@ impl Repairs {
         !lock(&self.0).open.is_empty()
     }
 
+    /// Returns the shards whose replicas are being repaired, or are moving here.
+    pub(crate) fn open_shards(&self) -> BTreeSet<u32> {
+        lock(&self.0).open.keys().copied().collect()
+    }
+
     /// Returns the repair of a shard, if it has one.
     pub(crate) fn of(&self, shard: u32) -> Option<Repair> {
         lock(&self.0).open.get(&shard).filter(|it| it.finding.cause != Cause::Moved).cloned()
