@@ -52,7 +52,7 @@ class Cluster:
 
     def launch(self, node, kafka=True):
         peers = ",".join(f"{other}={address}" for other, address in self.grpc.items() if other != node)
-        levels = "error,prkdb::kafka=warn,prkdb_node::groups::coordinator=info"
+        levels = "error,prkdb::kafka=warn,prkdb_node::groups::coordinator=info,prkdb_node::groups::classic=info"
         options = [f"--node-id={node}", f"--peers={peers}", f"--log-level={levels}", *self.options]
         options += [f"--kafka={self.kafka[node]}"] if kafka else []
         self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http="none").start()

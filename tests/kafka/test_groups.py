@@ -70,6 +70,7 @@ def test_a_member_that_never_returns_expires_at_the_next_coordinator(node):
     node.kill(1)
     node.start(1)
     node.prkdb("consumer wait g --state empty")
+    assert "removed a Kafka consumer" in node.nodes[1].log.read_text()
 
 
 def test_a_member_subscribes_to_70_kb_of_names(node):
