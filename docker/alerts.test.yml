@@ -278,6 +278,23 @@ tests:
               runbook: prkdb status
               guide: docs/guide/runbooks.md#certificates-and-access
 
+  - interval: 1m
+    input_series:
+      - series: prkdb_token_expiry_timestamp_seconds{job="prkdb",instance="a",user="shop"}
+        values: 1200000+0x1
+      - series: prkdb_token_expiry_timestamp_seconds{job="prkdb",instance="b",user="shop"}
+        values: 1200000+0x1
+    alert_rule_test:
+      - alertname: PrkdbTokenExpires
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: prkdb, severity: warning, user: shop}
+            exp_annotations:
+              summary: A token of shop in prkdb expires soon
+              description: Create another token, give it to the clients, and revoke the old one.
+              runbook: prkdb token list
+              guide: docs/guide/security.md#credentials
+
   - name: every way to write counts
     interval: 1m
     input_series:

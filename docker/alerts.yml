@@ -206,6 +206,15 @@ groups:
           runbook: prkdb status
           guide: docs/guide/runbooks.md#certificates-and-access
 
+      - alert: PrkdbTokenExpires
+        expr: min by (job, user) (prkdb_token_expiry_timestamp_seconds) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A token of {{ $labels.user }} in {{ $labels.job }} expires soon"
+          description: Create another token, give it to the clients, and revoke the old one.
+          runbook: prkdb token list
+          guide: docs/guide/security.md#credentials
+
       - alert: PrkdbReplicaRepaired
         expr: sum by (job, instance, cause) (increase(prkdb_repairs_total[1d])) > 0
         labels: {severity: warning}

@@ -133,6 +133,7 @@ fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Fa
         version: VERSION.to_owned(),
         last_recovery: node.last_loss(|_| true),
         accepts_put_runs: prkdb_node::service::accepts_put_runs(node),
+        expiring_token: node.security().expiring_token(context.principal()),
     })
 }
 

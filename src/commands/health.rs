@@ -143,7 +143,9 @@ async fn ask(
         }
         _ => {}
     }
-    match read(session, &Client::connect(options.clone()).await?).await {
+    let client = Client::connect(options.clone()).await?;
+    crate::support::token_expiry::warn(session.stderr, &client);
+    match read(session, &client).await {
         Err(error)
             if matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) =>
         {

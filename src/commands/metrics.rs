@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_client::{Client, Endpoint};
+use prkdb_client::Endpoint;
 use prkdb_documents::failure::Result;
 use regex_lite::Regex;
 use tokio::time::Instant;
@@ -98,8 +98,7 @@ async fn show(session: &mut Session, args: &Args, readings: &mut Readings) -> Re
         None => session.client().await?,
         Some(node) => {
             let server = Endpoint::parse(node).map_err(|error| session::failure(&error))?;
-            let options = session.options.for_server(&server);
-            Client::connect(options).await.map_err(|error| session::failure(&error))?
+            session.client_of(&session.options.for_server(&server)).await?
         }
     };
     let exposition = client.metrics().await.map_err(|error| session::failure(&error))?;

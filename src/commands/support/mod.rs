@@ -20,6 +20,7 @@ pub mod runtime;
 pub mod session;
 pub(crate) mod settings;
 pub mod stderr;
+pub(crate) mod token_expiry;
 pub(crate) mod unix_time;
 pub(crate) mod usage;
 pub(crate) mod warnings;

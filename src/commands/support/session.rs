@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, io::IsTerminal as _, rc::Rc, str::FromStr as _, time::Duration};
 
-use prkdb_client::{Client, ClientOptions};
+use prkdb_client::{Client, ClientError, ClientOptions};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use crate::support::{
     output::{Format, Output, OutputOptions, TimeStyle, UnitStyle},
     settings::{self, Environment, Origin, Settings},
     stderr::{self, Stderr},
-    zone,
+    token_expiry, zone,
 };
 pub(crate) use prkdb_documents::client_error::failure;
 
@@ -184,7 +184,9 @@ impl Session {
                 Err(_) => return Err(self.deadline_passed("connect").into()),
             },
         };
-        Ok(connected.map_err(|error| failure(&error))?.with_deadline(deadline))
+        let client = connected.map_err(|error| failure(&error))?;
+        token_expiry::warn(self.stderr, &client);
+        Ok(client.with_deadline(deadline))
     }
 
     /// Returns the error of a command that timed out before it sent anything.
@@ -200,6 +202,14 @@ impl Session {
         self.is_writing.set(false);
         done
     }
+}
+
+/// Returns the failure of a call that older nodes do not have.
+pub(crate) fn failure_of_new_call(error: &ClientError) -> Failure {
+    if error.code() != ErrorCode::Unsupported {
+        return failure(error);
+    }
+    failure(error).hint("a node runs an older version; upgrade all nodes to use this option")
 }
 
 fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions> {

@@ -55,6 +55,8 @@ const TABLE: &[Metric] = &[
     gauge("prkdb_build_info", &["version", "commit"], "Always 1", |_| labelled([([VERSION, COMMIT.unwrap_or("")], true)])),
     gauge("prkdb_certificate_expiry_timestamp_seconds", &["certificate"], "When a certificate expires: authority, node or file",
         certificate_samples),
+    gauge("prkdb_token_expiry_timestamp_seconds", &["user"], "When the first token of a user expires, among those that expire soon",
+        |it| labelled(it.node.security().token_expiries().into_iter().map(|(user, ms)| ([user], ms.unsigned_abs() / 1000)))),
     gauge("prkdb_last_backup_timestamp_seconds", &[], "When the newest complete backup of the cluster began; 0 without one",
         |it| single(Some(last_backup::began_ms(it.node).unsigned_abs() / 1000))),
     gauge("prkdb_archive_lag_seconds", &[], "Age of the oldest write that may not be in a restore point, at the leader of shard 0",

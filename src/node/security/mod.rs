@@ -4,6 +4,7 @@
 //! credentials, and [`Policy::authorise`], through the context of a request, for each action.
 
 mod audit;
+mod expiry;
 mod identify;
 mod keys;
 mod marker;

@@ -4,7 +4,7 @@ use std::fs;
 
 use prkdb_testkit::wait_until;
 
-use super::{ADMIN, NOBODY, holder};
+use super::{ADMIN, NOBODY, Said, holder};
 use crate::{nodes::Cluster, shell::Follower};
 
 #[test]
@@ -114,4 +114,37 @@ fn a_new_leader_knows_the_last_complete_backup_and_the_silence_of_a_dead_node() 
     wait_until("its silence grows", || {
         [1, 2].iter().any(|node| metric(&cluster, *node, silence) > Some(1.0))
     });
+}
+
+#[test]
+fn an_expiring_token_causes_one_warning_and_a_metric_until_it_is_revoked() {
+    let cluster = Cluster::secured(1);
+    cluster.user("shop", "writer:*");
+    let young = cluster.ok(ADMIN, "token create --user shop --expires 4d");
+    let has_metric = || {
+        cluster
+            .ok(ADMIN, "metrics -o plain")
+            .lines()
+            .any(|it| it.contains("token_expiry") && it.contains("shop"))
+    };
+    assert_eq!(cluster.run(&holder(&young), "put k v -q", "").2, "");
+    assert!(!has_metric());
+    // On a busy machine, the last quarter of a short lifetime can pass between two commands.
+    let seen = (3..8).find_map(|power| {
+        let token =
+            cluster.ok(ADMIN, &format!("token create --user shop --expires {}s", 1 << power));
+        let mut said = Said::default();
+        wait_until("the token causes a message", || {
+            said = cluster.run(&holder(&token), "get k -q", "");
+            !said.2.is_empty()
+        });
+        (said.0 == 0 && has_metric()).then_some((token, said))
+    });
+    let (token, (_, value, warning)) = seen.unwrap();
+    assert_eq!((value.trim(), warning.lines().count()), ("v", 1), "{warning}");
+    let expected = format!("warning: token {} of 'shop' expires at 20", &token[4..12]);
+    assert!(warning.starts_with(&expected), "{warning}");
+    assert_eq!(cluster.run(&holder(&young), "get k", "").2, "");
+    cluster.ok(ADMIN, &format!("token revoke {}", &token[4..12]));
+    assert!(!has_metric());
 }

@@ -117,6 +117,11 @@ impl Latest<'_> {
         self.0.shared.call(attempts, wire::ListUsersRequest { check_roles }, call).await.map(drop)
     }
 
+    /// Returns the client's token if the greeting of its connection has said that it expires soon. It sends no request.
+    pub fn expiring_token(self) -> Option<wire::ExpiringToken> {
+        self.0.shared.pool.expiring_token()
+    }
+
     /// As [`Client::metadata`].
     pub async fn metadata(self, collections: &[&str]) -> Result<wire::MetadataReply, ClientError> {
         let attempts = self.0.attempts("metadata", Effect::None);

@@ -5567,6 +5567,18 @@ pub struct RebalanceReply {
     pub moves: ::prost::alloc::vec::Vec<crate::v1::LeaderMove>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListVotersReply {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<ShardVoters>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardVoters {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub voters: ::prost::alloc::vec::Vec<crate::v1::ShardVoter>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListShardsReply {
     #[prost(message, repeated, tag = "1")]
     pub shards: ::prost::alloc::vec::Vec<ClusterShard>,

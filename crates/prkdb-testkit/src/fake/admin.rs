@@ -69,6 +69,7 @@ impl admin_server::Admin for Fake {
             version: "0.1.0".to_owned(),
             last_recovery: 0,
             accepts_put_runs: state.accepts_put_runs,
+            expiring_token: None,
         }))
     }
 
