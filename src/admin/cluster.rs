@@ -129,6 +129,23 @@ impl Members for MembersService {
         context.answer(Method::PromoteMember, Box::pin(promoted)).await
     }
 
+    async fn switch_roles(
+        &self,
+        request: Request<v1::SwitchRolesRequest>,
+    ) -> Result<Response<v1::SwitchRolesReply>, Status> {
+        let context = self.admission.of(&request);
+        let v1::SwitchRolesRequest { node, demoted, dry_run } = request.into_inner();
+        let switched = async {
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            let suffix = if dry_run { " (dry run)" } else { "" };
+            context.changes(format_args!("node {node}, demoted nodes {demoted:?}{suffix}"));
+            let demoted = demoted.into_iter().collect();
+            let voters = context.node.cluster().switch_roles(node, &demoted, dry_run).await?;
+            Ok(v1::SwitchRolesReply { voters: Some(to_message(voters)) })
+        };
+        context.answer(Method::SwitchRoles, Box::pin(switched)).await
+    }
+
     async fn remove_member(
         &self,
         request: Request<v1::RemoveMemberRequest>,

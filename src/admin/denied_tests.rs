@@ -78,6 +78,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Members/ListMembers", &["observe cluster"]),
     ("Members/AddMember", &["administer cluster"]),
     ("Members/PromoteMember", &["administer cluster"]),
+    ("Members/SwitchRoles", &["administer cluster"]),
     ("Members/RemoveMember", &["administer cluster"]),
     ("Members/ReplaceMember", &["administer cluster"]),
     ("Members/Rebalance", &["administer cluster"]),

@@ -1,6 +1,7 @@
 //! `prkdb member`: lists, adds and removes nodes of a cluster.
 
 mod above;
+mod switch;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -62,7 +63,7 @@ enum Command {
     List(ListArgs),
     /// Add a node that was started with --standby as a voter, or cancel the removal of a node
     Add(AddArgs),
-    /// Promote a standby to voter
+    /// Promote a standby to voter, optionally in the place of other voters
     Promote(PromoteArgs),
     /// Remove a node permanently, after moving its replicas to other nodes
     Remove(RemoveArgs),
@@ -91,11 +92,16 @@ struct AddArgs {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  prkdb member promote 4\n  prkdb member promote 4 --dry-run")]
+#[command(
+    after_help = "Examples:\n  prkdb member promote 4\n  prkdb member promote 4 --dry-run\n  prkdb member promote 4 --demote 1,2,3"
+)]
 struct PromoteArgs {
     /// ID of the node
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
+    /// Make these voters standbys, and wait until they have lost their votes; no write is lost
+    #[arg(long, value_name = "NODES", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
+    demote: Vec<u64>,
     /// Run all checks and print the resulting voters without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -159,7 +165,10 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     match args.command {
         Command::List(ListArgs {}) => list(session).await,
         Command::Add(args) => add(session, args).await,
-        Command::Promote(PromoteArgs { node, dry_run }) => {
+        Command::Promote(PromoteArgs { node, demote, dry_run }) if !demote.is_empty() => {
+            switch::run(session, node, demote, dry_run).await
+        }
+        Command::Promote(PromoteArgs { node, dry_run, .. }) => {
             if !dry_run {
                 session.confirmation.routine(&format!("promote node {node}"))?;
             }

@@ -77,7 +77,8 @@ async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
     nodes.dedup();
     let failed = |error| session::failure(&error);
     let client = session.client().await?;
-    let shards = client.latest().list_voters().await.map_err(failed)?;
+    let shards =
+        client.latest().list_voters().await.map_err(|it| session::failure_of_new_call(&it))?;
     // The client now talks to the leader, which knows the current members.
     let first = client.latest().status().await.map_err(failed)?;
     let asked = ask_others(&session.options, &client, first).await;

@@ -225,6 +225,8 @@ pub enum Bug {
     CallersForgotten,
     /// A copy of a member's data directory is accepted while the original runs.
     TwinsAccepted,
+    /// A switch to a standby does not check the remaining voters.
+    SwitchWithoutQuorum,
     /// A node with a full disk does not transfer a leadership to another such node.
     FullNodesKeepShards,
     /// A stale backup takes the node's own replicas however old they are, and a start waits for partitions that have left.

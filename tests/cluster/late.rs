@@ -78,6 +78,7 @@ const ON_TWO_NODES: &[Row] = &[
     ("Admin/StopReplication", "@follow", "replication remove 2 --yes", "@standby;@follow", MEMBERS),
     ("Members/ReplaceMember", "@kill", "member replace 2 --yes", "@standby;@follow;@kill", MEMBERS),
     ("Members/PromoteMember", "member remove 2 --yes;@standby;@follow", "member promote 2", "member remove 2 --yes;@standby;@follow", MEMBERS),
+    ("Members/SwitchRoles", "", "member promote 2 --demote 1", "member promote 1 --demote 2", MEMBERS),
     ("Members/RemoveMember", "", "member remove 2 --yes", "@standby;@follow", MEMBERS),
     ("Members/TransferLeader", "member promote 2", "leader transfer --to 2", "@first-leads", "shard list --columns shard,leader"),
     ("Members/Rebalance", "", "rebalance --wait", "@first-leads", "rebalance --dry-run"),

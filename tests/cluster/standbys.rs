@@ -83,3 +83,42 @@ fn a_replaced_standby_stays_a_standby_if_it_returns_with_join() {
     cluster.kill(&[1]);
     done(&cluster, 0, "put k v");
 }
+
+#[test]
+fn a_switch_is_checked_first_survives_a_restart_and_can_be_repeated() {
+    let mut cluster = node_with_standby();
+    let roles = |cluster: &Cluster| done(cluster, 0, "member list --no-headers --columns role");
+    done(&cluster, 0, "put k first");
+    for (line, code) in [
+        ("2 --demote 2", 2),
+        ("2 --demote 1,1", 2),
+        ("2 --demote 9", 3),
+        ("9 --demote 1", 3),
+        ("2 --demote 1 --dry-run", 0),
+    ] {
+        assert_eq!(run(&cluster, 0, &format!("member promote {line}")).0, code, "{line}");
+    }
+    cluster.kill(&[1]);
+    assert_eq!(run(&cluster, 0, "member promote 2 --demote 1").0, 4);
+    let archive = format!("file://{}", cluster.home().join("archive").display());
+    cluster.start_alone(1, &["--standby", "--archive", &archive]);
+    let (code, said) = run(&cluster, 0, "member promote 2 --demote 1");
+    assert!(code == 7 && said.contains("--archive"), "{code} {said}");
+    assert_eq!(roles(&cluster), "leader\nstandby\n");
+
+    cluster.kill(&[1]);
+    cluster.start_alone(1, &["--standby"]);
+    done(&cluster, 0, "replication wait");
+    for is_changed in [true, false] {
+        let said = done(&cluster, 0, "member promote 2 --demote 1 -o json");
+        let document: serde_json::Value = serde_json::from_str(&said).unwrap();
+        assert_eq!(document["changed"], is_changed, "{said}");
+    }
+    assert_eq!(done(&cluster, 0, "status --safe-to-stop 1 -q"), "");
+    cluster.kill(&[0, 1]);
+    cluster.start_alone(1, &["--standby"]);
+    done(&cluster, 1, "put k second");
+    cluster.start_alone(0, &[]);
+    assert_eq!(roles(&cluster), "standby\nleader\n");
+    assert_eq!(done(&cluster, 0, "get k").trim(), "second");
+}

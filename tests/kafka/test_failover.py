@@ -82,7 +82,7 @@ class Worker:
         owned = sorted(partition for (_, partition), change in last.items() if change == "takes")
         return lines if owned == ["0", "1", "2"] else None
 
-    def check(self, settled_at):
+    def check(self, settled_at, events=f"{KILLS} kills"):
         print(file=self.process.stdin, flush=True)
         count = int(until(f"{self.name} flushes", lambda: self.lines["sent"])[0])
         until(f"{self.name} reads everything", lambda: self.lines["failed"] or len(self.read()) == count)
@@ -98,7 +98,7 @@ class Worker:
         has_expired = any("session has expired" in line and self.name in line for line in log)
         owners = final_owners(changes, has_expired)
         assert len(owners) == 3 or self.name == "franz-go", "only that worker prints no owners"
-        print(f"{self.name}: {count} records through {KILLS} kills, {len(later) - len(set(later))} read twice")
+        print(f"{self.name}: {count} records through {events}, {len(later) - len(set(later))} read twice")
 
 
 @pytest.mark.parametrize(("protocol", "members", "names"), [("classic", 2, WORKERS), ("consumer", 3, ["librdkafka", "java"])])

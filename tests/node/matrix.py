@@ -99,6 +99,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Members/AddMember": ("administer", "cluster", ""),
     "Members/Recover": ("administer", "cluster", ""),
     "Members/PromoteMember": ("administer", "cluster", ""),
+    "Members/SwitchRoles": ("administer", "cluster", ""),
     "Members/RemoveMember": ("administer", "cluster", ""),
     "Members/ReplaceMember": ("administer", "cluster", ""),
     "Members/TransferLeader": ("administer", "cluster", ""),

@@ -88,10 +88,12 @@ const RESETS: &str = "resets-";
 const REWINDS: &str = "rewinds-";
 /// Emptied, copied and full nodes, which an operator replaces.
 const RUNBOOKS: &str = "runbooks-";
+/// Switches between voters and standbys, which are interrupted.
+const SWITCHES: &str = "switches-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 13] = [
+    const KINDS: [&str; 14] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -105,8 +107,9 @@ fn kind_of(seed: u64) -> &'static str {
         RESETS,
         REWINDS,
         RUNBOOKS,
+        SWITCHES,
     ];
-    KINDS[usize::try_from(seed % 13).unwrap()]
+    KINDS[usize::try_from(seed % 14).unwrap()]
 }
 
 fn print(text: &str) {
@@ -144,6 +147,7 @@ fn one_seed() {
         RESETS => Story::Resets,
         REWINDS => Story::Rewinds,
         RUNBOOKS => Story::Runbooks,
+        SWITCHES => Story::Switches,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -178,6 +182,11 @@ fn offsets_keep_their_meaning_across_rewinds() {
 #[test]
 fn one_cluster_acknowledges_writes_while_emptied_copied_and_full_nodes_are_replaced() {
     assert_seeds_pass(RUNBOOKS, 4).assert_counted(&runbooks::SITUATIONS);
+}
+
+#[test]
+fn interrupted_switches_to_a_standby_lose_nothing_and_can_be_finished() {
+    assert_seeds_pass(SWITCHES, 4).assert_counted(&roles::switches::SITUATIONS);
 }
 
 #[test]

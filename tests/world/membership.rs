@@ -35,6 +35,8 @@ struct Observed {
     forced: BTreeSet<ReplicaId>,
     /// The nodes that the operator has added as standbys, and has not tried to promote.
     standbys: BTreeSet<u64>,
+    /// The voters that the operator has tried to demote. They vote as standbys for a while, and logs keep those entries.
+    demoted: BTreeSet<u64>,
     /// The newest membership of each shard, and the replica that has appended it first.
     newest: BTreeMap<u64, (u64, Vec<u8>)>,
     /// Each different membership of each shard.
@@ -65,7 +67,9 @@ impl Observed {
                 }
                 let is_standby = voter.is_standby || self.standbys.contains(&voter.node_id);
                 assert!(
-                    !is_standby || self.forced.contains(&(shard, voter.id)),
+                    !is_standby
+                        || self.forced.contains(&(shard, voter.id))
+                        || self.demoted.contains(&voter.node_id),
                     "a standby votes: {record:?}"
                 );
             }
@@ -125,6 +129,11 @@ pub(crate) fn expect_standby(host: u8, is_standby: bool) {
     let standbys = &mut OBSERVED.lock().unwrap().standbys;
     standbys.remove(&host.into());
     standbys.extend(is_standby.then_some(u64::from(host)));
+}
+
+/// Lets a voter keep its votes for a while after it has become a standby. It must still not gain one.
+pub(crate) fn expect_demotion(host: u8) {
+    OBSERVED.lock().unwrap().demoted.insert(host.into());
 }
 
 /// Records that a node was killed. Its next start may find and sync the entries that it has only appended.

@@ -3,6 +3,7 @@
 //! The operator does not repeat an interrupted command, except for a recovery. It must have taken full effect, or none.
 
 mod expected;
+pub(crate) mod switches;
 
 use std::{
     cell::RefCell, collections::BTreeMap, env, os::unix::process::CommandExt as _, time::Duration,
@@ -52,6 +53,8 @@ enum Command {
     Wipe,
     Spread,
     Place,
+    Switch,
+    SwitchBesideFault,
 }
 
 /// Keeps every fourth seed at feature level 8, unless the run has an injected bug. Returns whether this seed stays there.
@@ -99,14 +102,7 @@ struct Operator<'a> {
 pub(crate) async fn live(run: &Run, seed: u64, is_level_8: bool) {
     use Command::{AddStandby, Join, Move, Place, Promote, Recover, Remove, Replace, Spread, Wipe};
     run.count_up("level_8", is_level_8.into());
-    run.hosts.configure(|host, config| {
-        config.peers.clear();
-        config.join = (host > 1).then(|| hosts::address(1));
-        config.shards = 2;
-    });
-    run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
-    let roles = RefCell::new(run.hosts.all().into_iter().map(|host| (host, false)).collect());
-    let operator = Operator { run, roles, acknowledged: RefCell::default() };
+    let operator = Operator::start(run);
     let steps = async {
         operator.settle().await;
         for _ in 0..[0, 2, 1, 1, 1, 1][usize::try_from(seed % 6).unwrap()] {
@@ -122,19 +118,35 @@ pub(crate) async fn live(run: &Run, seed: u64, is_level_8: bool) {
             ]);
             operator.step(command, !chance::one_in(3)).await;
         }
-        let client = run.hosts.client(None).await;
-        for key in operator.acknowledged.take() {
-            assert!(
-                client.get(Get::new("default", key.clone())).await.unwrap().value.is_some(),
-                "the write {key} is lost"
-            );
-            run.count("writes");
-        }
+        operator.check_writes().await;
     };
     timeout(TIME_MAX, Box::pin(steps)).await.expect("waited in vain until the commands end");
 }
 
-impl Operator<'_> {
+impl<'a> Operator<'a> {
+    /// Starts the nodes.
+    fn start(run: &'a Run) -> Self {
+        run.hosts.configure(|host, config| {
+            config.peers.clear();
+            config.join = (host > 1).then(|| hosts::address(1));
+            config.shards = 2;
+        });
+        run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
+        let roles = RefCell::new(run.hosts.all().into_iter().map(|host| (host, false)).collect());
+        Self { run, roles, acknowledged: RefCell::default() }
+    }
+
+    async fn check_writes(&self) {
+        let client = self.run.hosts.client(None).await;
+        for key in self.acknowledged.take() {
+            assert!(
+                client.get(Get::new("default", key.clone())).await.unwrap().value.is_some(),
+                "the write {key} is lost"
+            );
+            self.run.count("writes");
+        }
+    }
+
     fn with_role(&self, is_standby: bool) -> Vec<u8> {
         self.roles
             .borrow()
@@ -264,6 +276,8 @@ impl Operator<'_> {
                 self.run.count_up("spread_leaders", is_done.into());
             }
             Command::Place => self.place(client).await,
+            Command::Switch => Box::pin(self.switch(client, is_interrupted)).await,
+            Command::SwitchBesideFault => Box::pin(self.switch_beside_fault(client)).await,
         }
     }
 

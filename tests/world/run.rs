@@ -52,6 +52,8 @@ pub(crate) enum Story {
     Rewinds,
     /// Emptied, copied and full nodes.
     Runbooks,
+    /// Switches between voters and standbys.
+    Switches,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -128,6 +130,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Members { .. } => roles::sizes(seed),
             Story::Rewinds => rewinds::sizes(seed),
             Story::Runbooks => &[3],
+            Story::Switches => roles::switches::sizes(seed),
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes | Story::Resets => &[1, 1, 3],
             Story::Scenario(scenario) => &[scenario.nodes],
@@ -142,6 +145,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Rewinds => rewinds::live(&run, seed).boxed_local(),
             Story::Runbooks => runbooks::live(&run).boxed_local(),
+            Story::Switches => roles::switches::live(&run).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),

@@ -99,7 +99,11 @@ mod tests {
             node,
             fault: if down >> (node - 1) & 1 == 1 { "does not respond" } else { "" }.to_owned(),
         };
-        wire::ShardVoters { shard: 1, voters: (1..=voters).map(voter).collect() }
+        wire::ShardVoters {
+            shard: 1,
+            voters: (1..=voters).map(voter).collect(),
+            is_changing: false,
+        }
     }
 
     fn tolerance(shards: &[wire::ShardVoters], reasons: &[wire::Reason]) -> Option<u64> {

@@ -40,6 +40,7 @@ pub(crate) use self::{
     advice::advice_for_recovery,
     backlog::keep_backlog,
     report::{failed_attempts, hold_time, lag, oldest_point, reasons, traffic},
+    settings::{check_options, options},
     steps::answer,
     sync::{prepare_last_point, take_last_point},
     writer::keep,

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use prkdb_proto::v1;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
@@ -100,6 +101,40 @@ impl std::fmt::Display for Settings {
             }
         }
     }
+}
+
+/// Returns the options of this node, as its introduction has them.
+pub(crate) fn options(node: &Node) -> v1::ArchiveOptions {
+    let config = &node.config().archive;
+    v1::ArchiveOptions {
+        url: config.archive().map(|it| it.url().to_owned()).unwrap_or_default(),
+        window_ms: config.window.map(milliseconds),
+    }
+}
+
+fn milliseconds(window: Duration) -> u64 {
+    u64::try_from(window.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Checks that another node would continue the archive of the cluster as its leader.
+///
+/// # Errors
+/// The difference.
+pub(crate) fn check_options(
+    node: &Node,
+    id: u64,
+    theirs: &v1::ArchiveOptions,
+) -> Result<(), String> {
+    let stored = Settings::stored(node);
+    let windows = theirs.window_ms.zip(stored.window().map(milliseconds));
+    let option = if theirs.url != stored.url().unwrap_or_default() {
+        "--archive"
+    } else if windows.is_some_and(|(theirs, stored)| theirs != stored) {
+        "--archive-window"
+    } else {
+        return Ok(());
+    };
+    Err(format!("node {id} does not have the {option} of the cluster, which has {stored}"))
 }
 
 /// Stores the options of this node, which leads shard 0, if every node has the same ones.

@@ -144,10 +144,10 @@ impl<'a> Cluster<'a> {
         Ok(Voters { before, after: self.with_free_votes(rest, &learners).into_iter().collect() })
     }
 
-    /// Applies the changes that `decide` returns for the replicas of a node in shard 0.
-    async fn change_record(
+    /// Applies the changes that `decide` returns for the replicas of some nodes in shard 0.
+    pub(super) async fn change_record(
         self,
-        node_id: u64,
+        nodes: &BTreeSet<u64>,
         decide: impl FnOnce(Vec<&Replica>) -> Vec<Change>,
     ) -> Result<(), Failure> {
         let metadata = self.node.shard(0)?;
@@ -155,13 +155,11 @@ impl<'a> Cluster<'a> {
             Failure::new(ErrorCode::NoLeader, format!("cannot change the members: {reason}"))
         })?;
         for change in
-            decide(guard.replicas.iter().filter(|it| it.member.node_id == node_id).collect())
+            decide(guard.replicas.iter().filter(|it| nodes.contains(&it.member.node_id)).collect())
         {
             guard.apply(change).await.map_err(|reason| {
-                Failure::unknown(format!(
-                    "the membership of node {node_id} may have changed: {reason}"
-                ))
-                .with_hint("prkdb member list")
+                Failure::unknown(format!("the members may have changed: {reason}"))
+                    .with_hint("prkdb member list")
             })?;
         }
         Ok(())
@@ -249,8 +247,10 @@ impl<'a> Cluster<'a> {
         let _leaving = self.candidates.turn_away(node_id);
         // The metadata shard last: until then the node is a member, and the command can be repeated.
         self.await_departure(node_id).await?;
-        self.change_record(node_id, |own| own.iter().map(|it| Change::Remove(it.id)).collect())
-            .await?;
+        self.change_record(&[node_id].into(), |own| {
+            own.iter().map(|it| Change::Remove(it.id)).collect()
+        })
+        .await?;
         Ok(voters)
     }
 
@@ -490,7 +490,7 @@ impl<'a> Cluster<'a> {
             info!(node = node_id, "a node is promoted");
             let promoted =
                 |it: &Replica| (it.id, Member { is_standby: false, ..it.member.clone() });
-            self.change_record(node_id, |own| {
+            self.change_record(&[node_id].into(), |own| {
                 vec![Change::Rename(own.into_iter().map(promoted).collect())]
             })
             .await?;

@@ -80,6 +80,7 @@ impl Cluster<'_> {
             led: self.led_shards(),
             is_apart: self.is_apart(),
             process: self.process_number(),
+            archive: Some(crate::archive::options(self.node)),
         }
     }
 

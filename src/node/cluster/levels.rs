@@ -110,7 +110,7 @@ impl Cluster<'_> {
     }
 
     /// Raises the level to the lowest one that a member has reported, if this node leads and no node is joining.
-    async fn raise_if_reported(self) -> Result<(), Failure> {
+    pub(super) async fn raise_if_reported(self) -> Result<(), Failure> {
         let node = self.node;
         let others = node.other_replicas();
         // A single node can go back to an older release until it uses a new feature.

@@ -1,7 +1,7 @@
 //! How nodes become one cluster, and stay one.
 //!
 //! The membership of shard 0 is the only record of members, roles and addresses. Joining nodes (`join`) and operators
-//! (`changes`) change it, and each shard's leader makes its replicas match it (`reconciler`, by `next_change`). `place` decides
+//! (`changes`, `switch`) change it, and each shard's leader makes its replicas match it (`reconciler`, by `next_change`). `place` decides
 //! which nodes store a shard, and `lead` which node leads it.
 //!
 //! Each node finds out who and where the others are (`introduction`, `addresses`), and what they store (`reports`). A node with
@@ -30,6 +30,7 @@ mod reports;
 pub(crate) mod shard_list;
 mod spare;
 mod survey;
+mod switch;
 
 pub(super) use addresses::probe_members;
 pub use changes::{Added, Removal, Voters};

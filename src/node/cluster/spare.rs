@@ -180,16 +180,22 @@ impl Cluster<'_> {
     /// [`prkdb_types::ErrorCode::NotLeader`] unless this node leads the metadata shard.
     pub async fn list_voters(self) -> Result<v1::ListVotersReply, Failure> {
         self.node.check_leads(0)?;
-        let survey = self.survey().await;
-        let shards = self.node.shards().numbers().filter_map(|shard| self.votes(&survey, shard));
-        let shards = shards.map(|Votes { shard, voters, .. }| {
+        Ok(v1::ListVotersReply { shards: self.shard_voters(&self.survey().await) })
+    }
+
+    pub(super) fn shard_voters(self, survey: &Survey<'_>) -> Vec<v1::ShardVoters> {
+        let shards = self.node.shards().numbers().filter_map(|shard| {
+            let Votes { voters, .. } = self.votes(survey, shard)?;
             let voters = voters.into_iter().map(|(node, fault)| v1::ShardVoter {
                 node,
                 fault: fault.map_or("", Fault::words).to_owned(),
             });
-            v1::ShardVoters { shard, voters: voters.collect() }
+            // After the voters: those of a change that is not applied yet must not look final.
+            let is_changing =
+                self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
+            Some(v1::ShardVoters { shard, voters: voters.collect(), is_changing })
         });
-        Ok(v1::ListVotersReply { shards: shards.collect() })
+        shards.collect()
     }
 
     /// Refuses if some shard would have no majority without a node.

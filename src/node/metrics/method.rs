@@ -171,6 +171,8 @@ methods! {
     AddMember = "Members/AddMember";
     /// A standby that gets a vote.
     PromoteMember = "Members/PromoteMember";
+    /// A standby that takes the place of voters.
+    SwitchRoles = "Members/SwitchRoles";
     /// The removal of a node.
     RemoveMember = "Members/RemoveMember";
     /// The replacement of a node.

@@ -99,6 +99,13 @@ impl Former {
         }
     }
 
+    /// Stops expecting the replaced voters that have a successor, before a cluster whose [`cluster_size`] is `members` shrinks.
+    pub(in crate::cluster) fn forget_succeeded(&mut self, members: usize) {
+        for entry in self.nodes.values_mut().filter(|entry| entry.expected_below <= members) {
+            entry.expected_below = 0;
+        }
+    }
+
     /// Records a removal from a cluster whose [`cluster_size`] is `members` before it.
     pub(in crate::cluster) fn note_removal(
         &mut self,
@@ -106,10 +113,7 @@ impl Former {
         is_replaced: bool,
         members: usize,
     ) {
-        // These have a successor, and are not expected again when the cluster shrinks.
-        for entry in self.nodes.values_mut().filter(|entry| entry.expected_below <= members) {
-            entry.expected_below = 0;
-        }
+        self.forget_succeeded(members);
         self.add(member.node_id, member.address, is_replaced && member.is_standby);
         if is_replaced && !member.is_standby {
             let size = self.nodes.values().map(|it| it.expected_below).fold(members, usize::max);

@@ -29,6 +29,24 @@ impl Latest<'_> {
         self.0.shared.call(attempts, asks, call).await
     }
 
+    /// Promotes a standby, and marks other nodes as standbys. They vote until [`Latest::have_no_vote`] is true.
+    pub async fn switch_roles(
+        self,
+        asks: wire::SwitchRolesRequest,
+    ) -> Result<wire::Voters, ClientError> {
+        let attempts = self.0.attempts("switch roles", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.members().switch_roles(request).await };
+        Ok(self.0.shared.call(attempts, asks, call).await?.voters.unwrap_or_default())
+    }
+
+    /// Returns whether no shard counts on the votes of some nodes.
+    pub async fn have_no_vote(self, nodes: &[u64]) -> Result<bool, ClientError> {
+        let shards = self.list_voters().await?;
+        let mut voters = shards.iter().flat_map(|shard| &shard.voters);
+        Ok(shards.iter().all(|it| !it.is_changing) && voters.all(|it| !nodes.contains(&it.node)))
+    }
+
     /// As [`Client::remove_member`].
     pub async fn remove_member(
         self,

@@ -1,0 +1,193 @@
+//! A planned switch to a standby: it gets a vote, and then the old voters become standbys.
+//!
+//! The command only changes the roles in shard 0. The reconciler then takes the votes, and transfers the leaderships.
+
+use std::collections::BTreeSet;
+
+use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
+use prkdb_types::ErrorCode;
+use tracing::info;
+
+use super::{
+    Cluster, Survey, Voters,
+    changes::refused,
+    join::former::{Former, cluster_size},
+    lead::eligibility::check_report,
+};
+use crate::{
+    archive,
+    catalog::levels::LEVEL_OF_FORMER_MEMBERS,
+    outcome::Failure,
+    raft::{Change, Member, Replica},
+};
+
+fn kafka_listeners(report: &v1::Introduction) -> usize {
+    usize::from(!report.kafka_address.is_empty()) + report.further_kafka_addresses.len()
+}
+
+fn older_release(reason: &str) -> Failure {
+    let message = format!("a switch needs this version on every node: {reason}");
+    Failure::new(ErrorCode::Unsupported, message).with_hint("finish the upgrade first")
+}
+
+impl Cluster<'_> {
+    /// Promotes a node, and marks others as standbys. It returns before these have lost their votes.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::promote_member`]; [`ErrorCode::Unsupported`] if a node runs an older release;
+    /// [`ErrorCode::MemberRefused`] if the remaining voters could not do the work of the demoted ones.
+    pub async fn switch_roles(
+        self,
+        new: u64,
+        old: &BTreeSet<u64>,
+        is_dry_run: bool,
+    ) -> Result<Voters, Failure> {
+        if old.is_empty() || old.contains(&new) {
+            let message = format!("a switch to node {new} needs other nodes to demote");
+            return Err(Failure::new(ErrorCode::InvalidArgument, message));
+        }
+        self.node.check_leads(0)?;
+        // A deposed leader has outdated roles.
+        self.node.shard(0)?.read_barrier().await?;
+        old.iter().chain([&new]).try_for_each(|id| self.replicas_of(*id).map(drop))?;
+        let before = self.voters();
+        let mut rest: BTreeSet<u64> = before.iter().copied().chain([new]).collect();
+        rest.retain(|id| !old.contains(id) && (*id == new || !self.is_standby(*id)));
+        let after = self.with_free_votes(rest.clone(), &(&self.possible_voters() - old));
+        let voters = Voters { before, after: after.into_iter().collect() };
+        if old.iter().all(|id| self.is_standby(*id)) {
+            if voters.before.contains(&new) && !self.is_standby(new) {
+                return Ok(voters);
+            }
+            let message = format!("node {new} would replace no voter: only standbys are demoted");
+            return Err(refused(message).with_hint("prkdb member list"));
+        }
+        if !self.has_level(LEVEL_OF_FORMER_MEMBERS) {
+            // The standby may have joined a moment ago.
+            self.raise_if_reported().await?;
+        }
+        self.check_switch(new, old, &rest).await?;
+        self.promote_member(new, is_dry_run).await?;
+        if !is_dry_run {
+            self.mark_standbys(new, old, &rest).await.map_err(|failure| {
+                let message =
+                    format!("node {new} votes, but the switch is unfinished: {}", failure.message);
+                Failure { message: message.into(), ..failure }
+            })?;
+        }
+        Ok(voters)
+    }
+
+    async fn mark_standbys(
+        self,
+        new: u64,
+        old: &BTreeSet<u64>,
+        rest: &BTreeSet<u64>,
+    ) -> Result<(), Failure> {
+        // The catalogue's lock is always taken before `member_changes`.
+        let catalog_turn = Former::lock(self.node).await?;
+        let _turn = self.take_turn().await?;
+        self.check_switch(new, old, rest).await?;
+        let voters = self.node.voters_of_shard(0);
+        if rest.iter().any(|id| !voters.contains(id) || self.is_standby(*id)) {
+            let message = "another command has changed the members".to_owned();
+            return Err(refused(message).with_hint("prkdb member list"));
+        }
+        // Before the mark: in a smaller cluster, replaced voters that have a successor would be expected again.
+        let (catalog_turn, members) =
+            (catalog_turn.ok_or_else(crate::fence::recovering)?, cluster_size(self.node));
+        Former::change(self.node, catalog_turn, |it| it.forget_succeeded(members)).await?;
+        info!(nodes = ?old, "nodes are demoted to standbys");
+        let marked = |it: &Replica| (it.id, Member { is_standby: true, ..it.member.clone() });
+        self.change_record(old, |own| vec![Change::Rename(own.into_iter().map(marked).collect())])
+            .await
+    }
+
+    /// Refuses a switch after which `rest`, the remaining voters, could not do what the old ones do.
+    async fn check_switch(
+        self,
+        new: u64,
+        old: &BTreeSet<u64>,
+        rest: &BTreeSet<u64>,
+    ) -> Result<(), Failure> {
+        if self.node.is_recovering() {
+            return Err(crate::fence::recovering());
+        }
+        if self.node.shards().is_placed() {
+            let message = "cannot switch to a standby, because the shards are placed".to_owned();
+            return Err(refused(message).with_hint(format!(
+                "run prkdb member promote {new} and prkdb rebalance, and then remove the old nodes"
+            )));
+        }
+        let survey = self.survey().await;
+        let Some(report) = survey.of(new) else {
+            let message = format!("node {new} does not respond");
+            return Err(Failure::new(ErrorCode::NodeUnreachable, message)
+                .with_hint("start the node, and run the command again"));
+        };
+        // The client may be sent to any node while it waits.
+        if let Some(other) = survey.nodes().find(|it| it.archive.is_none()) {
+            return Err(older_release(&format!("node {} runs an older one", other.node_id)));
+        }
+        if !self.has_level(LEVEL_OF_FORMER_MEMBERS) {
+            return Err(older_release("the cluster still has a lower feature level"));
+        }
+        self.check_successor(report, old)?;
+        self.check_remaining(&survey, new, rest)
+    }
+
+    /// Checks that the new voter can lead, and has the options that clients and the archive depend on.
+    fn check_successor(
+        self,
+        report: &v1::Introduction,
+        old: &BTreeSet<u64>,
+    ) -> Result<(), Failure> {
+        let new = report.node_id;
+        let mut shards = self.node.shards().numbers();
+        shards.try_for_each(|shard| check_report(report, shard)).map_err(|it| it.refusal(new))?;
+        let has_more = |id: &u64| {
+            self.introduction_of(*id)
+                .is_some_and(|it| kafka_listeners(&it) > kafka_listeners(report))
+        };
+        if let Some(id) = old.iter().copied().chain(self.voters()).find(has_more) {
+            let message = format!("node {new} lacks a Kafka listener that node {id} has");
+            return Err(refused(message).with_hint(format!("restart node {new} with --kafka")));
+        }
+        archive::check_options(self.node, new, &report.archive.clone().unwrap_or_default()).map_err(
+            |message| {
+                refused(message).with_hint(format!(
+                    "restart node {new} with the archive options of the cluster"
+                ))
+            },
+        )
+    }
+
+    /// Checks that most of the remaining voters are available in every shard. The promotion checks the new one.
+    fn check_remaining(
+        self,
+        survey: &Survey<'_>,
+        new: u64,
+        rest: &BTreeSet<u64>,
+    ) -> Result<(), Failure> {
+        for v1::ShardVoters { shard, voters, .. } in self.shard_voters(survey) {
+            let fault = |id: &u64| match voters.iter().find(|it| it.node == *id) {
+                Some(voter) if !voter.fault.is_empty() => {
+                    Some(format!("; node {id} {}", voter.fault))
+                }
+                None if *id != new => Some(format!("; node {id} does not vote yet")),
+                _ => None,
+            };
+            let faults: Vec<String> = rest.iter().filter_map(fault).collect();
+            let (all, available) = (rest.len(), rest.len() - faults.len());
+            if available <= all / 2 && !bug!(SwitchWithoutQuorum) {
+                let message = format!(
+                    "after the switch, {available} of {all} voters of shard {shard} would be available, which is not a quorum{}",
+                    faults.concat()
+                );
+                return Err(refused(message).with_hint("prkdb status"));
+            }
+        }
+        Ok(())
+    }
+}
