@@ -1,14 +1,17 @@
 //! `prkdb batch-put`: stores values from a file or standard input.
 
-use std::time::Duration;
+use std::{ffi::OsString, time::Duration};
 
 use prkdb_client::{Client, Ttl};
-use prkdb_documents::{failure::Result, values};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use prkdb_types::Compression;
 
 use crate::load::{
-    self, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally,
-    args::BATCH_RECORDS_MAX,
+    self, Condition, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally,
+    args::{BATCH_RECORDS_MAX, OnError},
     column,
     read::{ColumnName, ObjectFields, Shape},
 };
@@ -20,8 +23,13 @@ Examples:
   prkdb batch-put data.csv --key-column id --checkpoint c.json
   prkdb batch-put data.csv --key-column id --checkpoint c.json --resume
   prkdb scan -o ndjson | prkdb batch-put --format jsonl -c copy
+  prkdb batch-put --atomic data.txt --if-version lock absent
 
-Each batch is applied atomically, but the command as a whole is not atomic.";
+Without --atomic, each batch is applied atomically, but the command as a whole is not.
+
+With --atomic, the whole input is read first, and is then written in one transaction. The collection must be in one shard, \
+and all values get its default time to live. The input can have up to 65,536 keys, and must fit into one message (8 MiB by \
+default). If a condition does not hold, the exit code is 7. --dry-run then connects to the node, and checks the conditions too.";
 
 /// Time to wait for more records of a pipe before an incomplete batch is sent.
 const LINGER: Duration = Duration::from_millis(100);
@@ -54,9 +62,16 @@ pub struct Args {
     #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
     #[arg(long, value_name = "DUR", value_parser = Warned(values::ttl))]
     ttl: Option<Ttl>,
-    /// Write only keys that do not exist, and reject deletions; sends one request per record
+    /// Write only keys that do not exist, and reject deletions; sends one request per record. With --atomic, write
+    /// nothing if one of the keys exists
     #[arg(long, conflicts_with_all = ["checkpoint", "resume"])]
     if_absent: bool,
+    /// Write all records in one transaction, or none of them
+    #[arg(long, conflicts_with_all = ["ttl", "checkpoint", "resume", "rate", "batch_size", "batch_bytes", "concurrency"])]
+    atomic: bool,
+    /// With --atomic: write only if KEY has version N, or does not exist. KEY need not be in the input; can be repeated
+    #[arg(long, num_args = 2, value_names = ["KEY", "N|absent"], allow_hyphen_values = true)]
+    if_version: Vec<OsString>,
     /// Maximum number of records in a batch, up to 4096
     #[arg(long, value_name = "N", default_value_t = 1000,
         value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_RECORDS_MAX)))]
@@ -95,8 +110,13 @@ enum FormatArg {
 /// As [`load::run()`].
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
+    let conditions = args.conditions()?;
     let job = args.job(args.collection.name(session))?;
-    load::run(session, &job)
+    if args.atomic {
+        load::run_atomic(session, &job, &conditions)
+    } else {
+        load::run(session, &job)
+    }
 }
 
 /// Puts records from memory into a collection, as the command does from a file.
@@ -114,6 +134,20 @@ pub async fn from_memory(
 }
 
 impl Args {
+    /// Returns the conditions of `--if-version`, and checks the rules of `--atomic` that clap cannot check.
+    fn conditions(&self) -> Result<Vec<Condition>> {
+        // clap would ignore `requires` if an option is given that conflicts with `--atomic`.
+        if !self.atomic && !self.if_version.is_empty() {
+            return Err(Failure::usage("--if-version: needs --atomic").into());
+        }
+        if self.atomic && self.run.on_error == OnError::Continue {
+            let message = "--on-error continue: cannot be used with --atomic, which writes all records or none";
+            return Err(Failure::usage(message).into());
+        }
+        let (pairs, _) = self.if_version.as_chunks();
+        pairs.iter().map(|[key, version]| Condition::parse(key, version)).collect()
+    }
+
     fn job(&self, collection: String) -> Result<Job<'_>> {
         self.input.check(&self.run, "batch-put")?;
         Ok(Job {

@@ -7,6 +7,7 @@ mod added;
 mod apply;
 mod archive;
 mod archive_faults;
+mod atomic;
 mod backup;
 mod batch;
 mod broken;

@@ -193,7 +193,7 @@ impl Pipeline<'_> {
 }
 
 /// Describes how a record exceeds the limits for keys and values.
-fn excess(record: &Record, max_key: u64, max_value: u64) -> Option<String> {
+pub(super) fn excess(record: &Record, max_key: u64, max_value: u64) -> Option<String> {
     let over = |what: &str, bytes: &[u8], limit: u64| {
         let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         (length > limit).then(|| match [length, limit].map(readable_size) {

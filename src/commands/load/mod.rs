@@ -9,7 +9,8 @@
 //! of records without a key depends only on the batches ([`sticky`]), and records without a timestamp get that of the
 //! start of the run.
 //!
-//! Each batch is stored as a whole or not at all, but the run as a whole is not atomic.
+//! Each batch is stored as a whole or not at all, but the run as a whole is not atomic. [`atomic`] replaces the pipeline
+//! with one transaction.
 
 pub mod args;
 pub(crate) mod history;
@@ -17,6 +18,7 @@ mod job;
 pub(crate) mod parsing;
 pub mod read;
 
+mod atomic;
 mod command_line;
 mod delete;
 mod end;
@@ -53,8 +55,10 @@ pub(crate) use args::JsonLines;
 pub use args::{Format, InputArgs, RunArgs};
 pub use report::Tally;
 
+pub(crate) use atomic::Condition;
 pub(crate) use delete::{Deleted, delete_found};
 pub(crate) use input_zone::InputZone;
 pub(crate) use job::{Job, Kind, Sending};
 pub(crate) use parsing::{Parsing, column};
-pub(crate) use run::{from_memory, run};
+pub(crate) use prepare::open_writer;
+pub(crate) use run::{from_memory, run, run_atomic};

@@ -27,7 +27,7 @@ use crate::support::{
 /// Memory for incomplete batches of all lanes: with many partitions, batches are smaller.
 const OPEN_BYTES_MAX: u64 = 64 << 20;
 /// Size of the headers of a batch and its message, which count against the server's limit.
-const MESSAGE_OVERHEAD: u64 = 1024;
+pub(super) const MESSAGE_OVERHEAD: u64 = 1024;
 /// With `--rate`, the least number of batches per second.
 const PACED_BATCHES: u32 = 10;
 
@@ -172,7 +172,7 @@ pub(super) fn purpose(kind: Kind) -> Purpose {
 }
 
 /// Returns the collection, and creates it if the options say so.
-async fn metadata(
+pub(super) async fn metadata(
     session: &Session,
     client: &Client,
     job: &Job<'_>,

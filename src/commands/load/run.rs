@@ -5,6 +5,7 @@ use prkdb_documents::failure::{Failure, Result, Stop};
 use tokio::time::Instant;
 
 use super::{
+    atomic::{self, Condition},
     checkpoint::{self, Rejected, State},
     end::{conclude, failed, finished, interrupted},
     fingerprint::Input,
@@ -33,6 +34,24 @@ use crate::support::{
 /// # Errors
 /// 8 if some records were stored and some rejected, 1 if none was stored, 7 if a checkpoint does not match.
 pub(crate) fn run(session: &mut Session, job: &Job<'_>) -> Result {
+    check_options(session, job)?;
+    session.wait_for_restarts();
+    runtime()?.block_on(async {
+        let signals = Signals::new()?;
+        Box::pin(start(session, job, signals)).await
+    })
+}
+
+/// Executes a run as one transaction.
+///
+/// # Errors
+/// 7 if a condition does not hold, 1 if a record is rejected or the input is too large.
+pub(crate) fn run_atomic(session: &mut Session, job: &Job<'_>, conditions: &[Condition]) -> Result {
+    check_options(session, job)?;
+    runtime()?.block_on(Box::pin(atomic::run(session, job, conditions)))
+}
+
+fn check_options(session: &Session, job: &Job<'_>) -> Result {
     if session.output.options.limit.is_some() {
         let message = format!("{} --limit: it does not limit the input", job.kind.command());
         let hint = "to load only the first records, pass them through head";
@@ -43,15 +62,10 @@ pub(crate) fn run(session: &mut Session, job: &Job<'_>) -> Result {
     {
         return Err(Failure::usage("--ragged-rows: needs --value-column").into());
     }
-    session.wait_for_restarts();
-    runtime()?.block_on(async {
-        let signals = Signals::new()?;
-        Box::pin(start(session, job, signals)).await
-    })
+    rejects::check(job)
 }
 
 async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Result {
-    rejects::check(job)?;
     let started = Instant::now();
     let preparing = prepare(session, job);
     let Prepared { link, options, state: noted } = tokio::select! {
@@ -127,7 +141,7 @@ fn interrupted_early(job: &Job<'_>, code: u8) -> Stop {
     .into()
 }
 
-fn open_rejects(
+pub(super) fn open_rejects(
     job: &Job<'_>,
     known: Rejected,
     header_row: Option<&[u8]>,

@@ -138,6 +138,31 @@ impl Run {
         self.add_loaded(self.by_partition(&records));
     }
 
+    /// Writes keys in one transaction. Its condition is about a key that the model never writes.
+    pub(super) async fn put_atomically(&mut self, keys: Keys) {
+        let (stamp, mut records) = (self.node.stamps.next(), BTreeMap::new());
+        for number in (keys.first..).take(keys.count) {
+            let key = self.draw_key(number);
+            records.insert(key_bytes(&key), self.record(keys, stamp, key));
+        }
+        let records: Vec<Record> = records.into_values().collect();
+        let (option, code) = self.script.rng.pick(&[
+            ("", 0),
+            ("--if-version unused absent", 0),
+            ("--if-version unused absent --dry-run", 0),
+            ("--if-version unused 0", 7),
+        ]);
+        let line = format!("batch-put -c {} --atomic --format jsonl {option}", self.expected.name);
+        let input = joined(records.iter().map(line_of));
+        let answer = self.undated(stamp, async |run| run.change(&line, &input).await).await;
+        let is_spread = answer.context.contains("several shards");
+        if answer.expect(&[if is_spread { 1 } else { code }]).code == 0
+            && !option.ends_with("--dry-run")
+        {
+            self.add_loaded(self.by_partition(&records));
+        }
+    }
+
     /// Loads what `scan` prints of some keys. They must keep their values and their expiry.
     pub(super) async fn reload(&mut self, of_key: usize) {
         let mut prefix = key(self.used_key(of_key));

@@ -107,6 +107,7 @@ impl Run {
                 let batches = self.draw_batches(keys, each, has_keys).await;
                 self.produce(batches, (!is_http).then_some(compression)).await;
             }
+            Step::Transaction(keys) => self.put_atomically(keys).await,
             Step::Get(first) => self.get_keys(first, is_http).await,
             Step::Reset(to) => self.reset_by_command(Kind::Group, to).await,
             _ => return false,

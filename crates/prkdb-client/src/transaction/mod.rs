@@ -157,6 +157,37 @@ impl Transaction {
         Ok(item.found.map(|found| found.value))
     }
 
+    /// Returns the versions that up to 4,096 keys have in the snapshot, whatever the transaction has written. It is not part of
+    /// the stable API.
+    #[doc(hidden)]
+    pub async fn versions(
+        &mut self,
+        collection: &str,
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<u64>>, ClientError> {
+        let Some(first) = keys.first() else { return Ok(Vec::new()) };
+        let (name, kept) = (self.name(collection), self.kept(collection, first).await?);
+        for key in keys {
+            // The commit checks written keys for conflicts anyway.
+            if self.buffer.get(&name, key).is_none() {
+                let noted = self.buffer.note_read(Arc::clone(&name), key.clone());
+                noted.map_err(|error| self.refused(error))?;
+            }
+        }
+        let message = v1::ReadTxnRequest {
+            snapshot: kept.id,
+            collection: collection.to_owned(),
+            keys: keys.to_vec(),
+        };
+        let call = |link: Arc<Link>, request| async move { link.txn().read(request).await };
+        let reply = self.client.shared.call_at(self.attempts("get"), kept.address, message, call);
+        let items = reply.await?.items;
+        if items.len() != keys.len() {
+            return Err(wrong_answer());
+        }
+        Ok(items.into_iter().map(|item| item.found.map(|found| found.version)).collect())
+    }
+
     /// Reads keys of a collection between two bounds, in order, at most `limit` of them. All partitions of the
     /// collection must be in the transaction's shard.
     ///
