@@ -3,6 +3,7 @@
 mod consumers;
 pub(crate) mod settings;
 mod truncate;
+mod unread;
 
 use std::ffi::OsString;
 
@@ -210,7 +211,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         Command::Describe(args) => describe(session, &args).await,
         Command::Alter(args) => alter(session, &args).await,
         Command::Rename(args) => rename(session, &args).await,
-        Command::Truncate(args) => truncate::run(session, &args).await,
+        Command::Truncate(args) => Box::pin(truncate::run(session, &args)).await,
         Command::Drop(args) => drop(session, &args).await,
     }
 }
@@ -277,9 +278,11 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     // The change itself reports a collection that cannot be read.
     let described = client.latest().describe_collection(&args.name).await.ok();
     let before = described.and_then(|state| state.collection).map(|it| Settings::of(&it));
-    if args.restore_point.is_set()
-        || before.as_ref().is_some_and(|it| shortens_retention(it, &changes))
-    {
+    let is_shortened = before.as_ref().is_some_and(|it| shortens_retention(it, &changes));
+    if is_shortened {
+        Box::pin(unread::warn_before_retention(session.stderr, &client, &args.name)).await;
+    }
+    if args.restore_point.is_set() || is_shortened {
         args.restore_point.announce(session, &client, &args.name).await;
     }
     let client = client.with_deadline(session.deadline());

@@ -124,6 +124,11 @@ impl Failure {
         Self::local("revert_refused", 7, message)
     }
 
+    /// A collection is not suitable for an option.
+    pub fn unsuitable(message: impl Into<String>) -> Self {
+        Self::local("unsuitable", 7, message)
+    }
+
     /// A signal stopped the command; `exit` is its exit code.
     pub fn interrupted(exit: u8, message: impl Into<String>) -> Self {
         Self::local("interrupted", exit, message)

@@ -70,6 +70,7 @@ mod support;
 mod terminal;
 mod times;
 mod ttl;
+mod unread;
 mod unserved;
 mod wal;
 mod watching;

@@ -1,13 +1,18 @@
 //! `prkdb collection truncate`: deletes the oldest records of a collection.
 
 use prkdb_client::{
-    Client, ErrorKind, Scan,
-    latest::wire::{Position, list_offsets_request::Item, position::Place},
-    wire::{TruncateCollectionRequest, truncate_collection_request::Before},
+    Client, ClientError, ErrorCode, ErrorKind, Scan,
+    latest::wire::{
+        Position, TruncateCollectionRequest, list_offsets_request::Item, position::Place,
+        truncate_collection_reply::Partition, truncate_collection_request::Before,
+    },
 };
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_types::shell::quoted;
 
+use super::unread::{self, Cut};
 use crate::{
+    archive::point_before,
     consume::{At, PositionArg},
     support::{
         complete,
@@ -32,7 +37,7 @@ const LISTING: Listing = Listing {
 /// Arguments of `collection truncate`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n\nThis also deletes the keys whose latest record is removed."
+    after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n  prkdb collection truncate flights --before latest --keep-unread --dry-run\n\nThis also deletes the keys whose latest record is removed. A warning lists the consumer groups that have not read the records.\n\n--keep-unread considers each group that has an offset in the collection, or a member that reads it. A group keeps the whole of a partition in which it has no valid offset. A group that starts or is reset during the command is not protected. The exit code is 7 if there is no such group, or if the collection has key ranges."
 )]
 pub(super) struct Args {
     /// Name of the collection
@@ -44,50 +49,55 @@ pub(super) struct Args {
     /// Truncate only this partition
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
+    /// Keep the records that a consumer group has not committed. Also needs the role monitor or admin
+    #[arg(long)]
+    keep_unread: bool,
+    /// Show what would be deleted, without deleting it
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Runs `collection truncate`.
 ///
 /// # Errors
-/// 2 for a time without `@`, 3 if the collection or the partition does not exist, 9 if it is not confirmed.
+/// 2 for a time without `@`, 3 if the collection or the partition does not exist, 9 if it is not confirmed; 6 or 7 if
+/// `--keep-unread` cannot protect the groups.
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.begin(LISTING)?;
     let position = args.before.at(session, "--before")?;
-    let before = match position {
-        At::Time(time_ms) => Before::TimestampMs(time_ms),
-        At::Offset(offset) => Before::Offset(offset),
-        At::Earliest => Before::Offset(0),
-        // The server reads an offset after the end as the end.
-        At::Latest => Before::Offset(u64::MAX),
-    };
-    let of = match args.partition {
-        Some(partition) => format!("partition {partition} of "),
-        None => String::new(),
-    };
-    let what = format!("delete the oldest records of {of}collection '{}'", args.name);
-    session.confirmation.destructive(&what)?;
     let client = session.client().await?;
     if let At::Offset(offset) = position {
         check_offset(session, &client, args, offset).await?;
     }
-    let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
+    let plan = if args.keep_unread {
+        Some(plan_keeping_unread(session, &client, args, position).await?)
+    } else {
+        None
+    };
+    if args.dry_run {
+        return dry_run(session, &client, args, position, plan).await;
+    }
+    if plan.is_none() {
+        unread::warn_before_truncation(
+            session.stderr,
+            &client,
+            &args.name,
+            args.partition,
+            position,
+        )
+        .await;
+    }
+    let of = args.partition.map(|number| format!("partition {number} of ")).unwrap_or_default();
+    let what = format!("delete the oldest records of {of}collection '{}'", args.name);
+    session.confirmation.destructive(&what)?;
+    let (client, point) = point_before(session, &client, &args.name).await;
     let keys_before = range_keys(&client, &args.name).await;
     let client = client.with_deadline(session.deadline());
-    let request = TruncateCollectionRequest {
-        name: args.name.clone(),
-        partition: args.partition,
-        before: Some(before),
+    let partitions = match &plan {
+        Some(plan) => truncate_each(session, &client, &args.name, plan).await?,
+        None => truncate_all(session, &client, args, position).await?,
     };
-    let truncated = session.writing(client.truncate_collection(request)).await;
-    let reply = truncated.map_err(|error| session::failure(&error))?;
-    let row = |partition: &prkdb_client::wire::truncate_collection_reply::Partition| {
-        vec![
-            Cell::Number(partition.number.into()),
-            Cell::Number(partition.log_start),
-            Cell::Number(partition.trimmed),
-        ]
-    };
-    let rows: Vec<_> = reply.partitions.iter().map(row).collect();
+    let rows: Vec<_> = partitions.iter().map(row).collect();
     match point.map(|point| point.announce(session, &args.name)) {
         Some(time) if session.output.options.format == Format::Json => {
             let items: Vec<_> =
@@ -105,9 +115,8 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     // The truncation is done, also if this call fails.
     for end in client.latest().list_offsets(&args.name, Vec::new()).await.unwrap_or_default() {
         if let Some(id) = &end.open_transaction
-            && !matches!(before, Before::Offset(offset) if offset <= end.log_end)
-            && reply
-                .partitions
+            && !matches!(position, At::Offset(offset) if offset <= end.log_end)
+            && partitions
                 .iter()
                 .any(|cut| (cut.number, cut.log_start) == (end.partition, end.log_end))
         {
@@ -115,6 +124,143 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
         }
     }
     Ok(())
+}
+
+fn row(partition: &Partition) -> Vec<Cell> {
+    [partition.number.into(), partition.log_start, partition.trimmed].map(Cell::Number).into()
+}
+
+/// What `--keep-unread` deletes. The offsets are valid only in the collection with this ID.
+struct Plan {
+    collection_id: u32,
+    cuts: Vec<Cut>,
+}
+
+/// Plans a truncation of the records that all groups have read.
+async fn plan_keeping_unread(
+    session: &Session,
+    client: &Client,
+    args: &Args,
+    position: At,
+) -> Result<Plan> {
+    let failed = |error: ClientError| session::failure(&error);
+    let refusal = |why: &str| {
+        let message = format!("--keep-unread: cannot truncate collection '{}': {why}", args.name);
+        Failure::unsuitable(message)
+    };
+    let partitions = client.partitions(&args.name).await.map_err(failed)?;
+    let user = client.who_am_i().await.map_err(failed)?;
+    if !user.roles.iter().any(|role| role == "admin" || role == "monitor") {
+        let message = format!(
+            "--keep-unread: user '{}' needs the role monitor to see all consumer groups",
+            user.name
+        );
+        let hint =
+            format!("an admin can run: prkdb user grant {} monitor", quoted(user.name.as_ref()));
+        return Err(Failure::of(ErrorCode::PermissionDenied, message).hint(hint).into());
+    }
+    if partitions.has_ranges() {
+        let why =
+            "it has key ranges, and truncating a partition can also remove records of its parent";
+        let hint = "check the groups with prkdb consumer lag, and omit --keep-unread";
+        return Err(refusal(why).hint(hint).into());
+    }
+    let mut cuts =
+        unread::cuts(client, &args.name, args.partition, position).await.map_err(failed)?;
+    let readers = unread::readers(client, &args.name).await.map_err(failed)?;
+    if readers.is_empty() {
+        let why = "no consumer group has an offset in it, or a member that reads it";
+        let hint =
+            "start the group first; to delete records that no group has read, omit --keep-unread";
+        return Err(refusal(why).hint(hint).into());
+    }
+    if let Some(notice) = unread::keep(&readers, &mut cuts) {
+        session.stderr.notice(&notice);
+    }
+    Ok(Plan { collection_id: partitions.collection().id, cuts })
+}
+
+async fn dry_run(
+    session: &mut Session,
+    client: &Client,
+    args: &Args,
+    position: At,
+    plan: Option<Plan>,
+) -> Result {
+    let cuts = if let Some(plan) = plan {
+        plan.cuts
+    } else {
+        let cuts = unread::cuts(client, &args.name, args.partition, position).await;
+        let cuts = cuts.map_err(|error| session::failure(&error))?;
+        unread::warn_before_truncation(
+            session.stderr,
+            client,
+            &args.name,
+            args.partition,
+            position,
+        )
+        .await;
+        cuts
+    };
+    let planned = |cut: &Cut| {
+        row(&Partition { number: cut.partition, log_start: cut.end, trimmed: cut.end - cut.start })
+    };
+    session.stderr.notice("dry run: no records are deleted");
+    session.output.list(LISTING, cuts.iter().map(planned).collect(), &session.stderr)
+}
+
+/// Truncates all selected partitions with one call.
+async fn truncate_all(
+    session: &Session,
+    client: &Client,
+    args: &Args,
+    position: At,
+) -> Result<Vec<Partition>> {
+    use prkdb_client::wire::{TruncateCollectionRequest, truncate_collection_request::Before};
+    let before = match position {
+        At::Time(time_ms) => Before::TimestampMs(time_ms),
+        At::Offset(offset) => Before::Offset(offset),
+        At::Earliest => Before::Offset(0),
+        // The server reads an offset after the end as the end.
+        At::Latest => Before::Offset(u64::MAX),
+    };
+    let request = TruncateCollectionRequest {
+        name: args.name.clone(),
+        partition: args.partition,
+        before: Some(before),
+    };
+    let truncated = session.writing(client.truncate_collection(request)).await;
+    Ok(truncated.map_err(|error| session::failure(&error))?.partitions)
+}
+
+/// Truncates each partition at its own offset.
+async fn truncate_each(
+    session: &Session,
+    client: &Client,
+    name: &str,
+    plan: &Plan,
+) -> Result<Vec<Partition>> {
+    let mut done: Vec<Partition> = Vec::new();
+    for cut in &plan.cuts {
+        let request = TruncateCollectionRequest {
+            name: name.to_owned(),
+            partition: Some(cut.partition),
+            before: Some(Before::Offset(cut.end)),
+            collection_id: plan.collection_id,
+        };
+        match session.writing(client.latest().truncate(request)).await {
+            Ok(reply) => done.extend(reply.partitions),
+            Err(error) if done.is_empty() => return Err(session::failure(&error).into()),
+            Err(error) => {
+                let progress = format!(
+                    "the partitions before partition {} are truncated, and the command can be repeated",
+                    cut.partition
+                );
+                return Err(session::failure(&error).after(progress).into());
+            }
+        }
+    }
+    Ok(done)
 }
 
 /// Warns of an offset that deletes all records, and refuses one that is probably a time.
@@ -125,6 +271,9 @@ async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u
             format!("--before {offset}: no record has this offset, which looks like a Unix time");
         let hint = format!("write @{offset} for a time, or latest to delete all records");
         return Err(Failure::usage(message).hint(hint).into());
+    }
+    if args.keep_unread {
+        return Ok(());
     }
     let position = Some(Position { place: Some(Place::Latest(true)) });
     let wanted = args.partition.map(|partition| Item { partition, position });

@@ -9,6 +9,8 @@ const EXAMPLES: &[(&str, &str, i32)] = &[
     ("delete", "k", 0),
     ("delete", "--prefix k", 0),
     ("batch-put", "more", 0),
+    ("batch-put", "more --atomic", 0),
+    ("collection truncate", "c --before latest", 0),
     ("revert", "--between 2020-01-01 -0s", 0),
     ("produce", "c more", 0),
     ("reset-offset", "g --topic c --to-latest", 0),

@@ -124,10 +124,7 @@ impl Client {
         let collection_id = found.first().map_or(0, |collection| collection.id);
         let request =
             prkdb_proto::v1::TruncateCollectionRequest { collection_id, ..pinned(&request) };
-        let attempts = self.attempts("truncate collection", Effect::Repeatable);
-        let call =
-            |link: Arc<Link>, request| async move { link.collections().truncate(request).await };
-        self.shared.call(attempts, request, call).await
+        self.latest().truncate(request).await
     }
 
     /// Renames a collection. Requests with the old name then fail with `collection_not_found`.

@@ -287,6 +287,17 @@ impl Latest<'_> {
         Ok(reply)
     }
 
+    /// As [`Client::truncate_collection`], for the collection with the ID in the request.
+    pub async fn truncate(
+        self,
+        request: wire::TruncateCollectionRequest,
+    ) -> Result<wire::TruncateCollectionReply, ClientError> {
+        let attempts = self.0.attempts("truncate collection", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().truncate(request).await };
+        self.0.shared.call(attempts, request, call).await
+    }
+
     /// As [`Client::list_offsets`].
     pub async fn list_offsets(
         self,

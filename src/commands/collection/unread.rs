@@ -1,0 +1,256 @@
+//! Finds the records of a collection that consumer groups have not read, before a command deletes them.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use prkdb_client::{
+    Client, ClientError, ErrorCode, ErrorKind,
+    latest::wire::{GroupDescription, GroupPartition, list_offsets_request::Item},
+};
+use tokio::time::timeout;
+
+use crate::{consume::At, support::stderr::Stderr};
+
+/// A warning must not delay a command for long, for example while the groups have no coordinator.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
+/// The number of groups that messages list.
+const LISTED_MAX: usize = 10;
+
+/// The offsets that a truncation removes from a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cut {
+    pub(super) partition: u32,
+    pub(super) start: u64,
+    /// The first offset that stays.
+    pub(super) end: u64,
+}
+
+/// A group that has an offset in a collection, or a member that reads it.
+#[derive(Debug)]
+pub(super) struct Reader {
+    name: String,
+    partitions: BTreeMap<u32, GroupPartition>,
+}
+
+impl Reader {
+    fn of(group: GroupDescription, collection: &str) -> Option<Self> {
+        let is_read = |name: &String| name.eq_ignore_ascii_case(collection);
+        let own = group.partitions.into_iter().filter(|it| is_read(&it.collection));
+        let partitions: BTreeMap<_, _> = own.map(|it| (it.partition, it)).collect();
+        // The node also describes the partitions that Kafka members own.
+        let counts = !partitions.is_empty()
+            || group.members.iter().any(|it| it.collections.iter().any(is_read));
+        counts.then(|| Self { name: group.group.unwrap_or_default().name, partitions })
+    }
+
+    /// Returns the group's offset in a partition, if it is valid.
+    fn offset(&self, partition: u32) -> Option<u64> {
+        self.partitions
+            .get(&partition)
+            .filter(|it| !it.out_of_range && !it.missing_offset)?
+            .committed
+    }
+
+    /// Returns the first offset of a cut that the group has not committed, or the end of the cut.
+    fn first_uncommitted(&self, cut: &Cut) -> u64 {
+        self.offset(cut.partition).unwrap_or(0).clamp(cut.start, cut.end)
+    }
+
+    /// Returns the part of a cut that the group has not read, unless that part is known to contain no record.
+    fn unread(&self, cut: &Cut) -> Option<Cut> {
+        let has_no_record = self.partitions.get(&cut.partition).is_some_and(|it| {
+            let has_no_lag = it.lag == Some(0) && self.offset(cut.partition).is_some();
+            (it.is_empty || has_no_lag) && cut.end <= it.log_end
+        });
+        let start = self.first_uncommitted(cut);
+        (start < cut.end && !has_no_record).then_some(Cut { start, ..*cut })
+    }
+}
+
+/// Returns the groups of a collection that the user may see.
+pub(super) async fn readers(client: &Client, collection: &str) -> Result<Vec<Reader>, ClientError> {
+    let groups = client.latest().describe_groups(Vec::new()).await?;
+    Ok(groups.into_iter().filter_map(|group| Reader::of(group, collection)).collect())
+}
+
+/// Returns what a truncation before a position would remove from one partition, or from all.
+pub(super) async fn cuts(
+    client: &Client,
+    collection: &str,
+    partition: Option<u32>,
+    before: At,
+) -> Result<Vec<Cut>, ClientError> {
+    let numbers = match partition {
+        Some(number) => vec![number],
+        None => (0..client.partitions(collection).await?.count()).collect(),
+    };
+    let item = |partition| Item { partition, position: Some(before.position()) };
+    let found =
+        client.latest().list_offsets(collection, numbers.into_iter().map(item).collect()).await?;
+    let cuts = found.iter().map(|it| Cut {
+        partition: it.partition,
+        start: it.log_start,
+        end: it.offset.min(it.log_end).max(it.log_start),
+    });
+    Ok(cuts.collect())
+}
+
+/// Shortens the cuts to the records that all groups have committed. Returns a notice if that keeps any.
+pub(super) fn keep(readers: &[Reader], cuts: &mut [Cut]) -> Option<String> {
+    let holds_back = |reader: &&Reader| cuts.iter().any(|cut| reader.unread(cut).is_some());
+    let names: Vec<_> =
+        readers.iter().filter(holds_back).map(|it| format!("'{}'", it.name)).collect();
+    for cut in cuts {
+        cut.end =
+            readers.iter().map(|reader| reader.first_uncommitted(cut)).min().unwrap_or(cut.start);
+    }
+    (!names.is_empty())
+        .then(|| format!("keeping the records that these groups have not read: {}", listed(names)))
+}
+
+fn listed(mut names: Vec<String>) -> String {
+    if names.len() > LISTED_MAX {
+        let more = names.split_off(LISTED_MAX).len();
+        names.push(format!("and {more} more"));
+    }
+    names.join(", ")
+}
+
+/// Returns each group with the parts of the cuts that it has not read. A failed lookup only causes a warning.
+async fn look_up(
+    stderr: Stderr,
+    client: &Client,
+    collection: &str,
+    cuts: impl AsyncFnOnce(&Client) -> Result<Vec<Cut>, ClientError>,
+) -> Vec<(String, Vec<Cut>)> {
+    let client = client.with_deadline(None);
+    let lookup = async {
+        let readers = readers(&client, collection).await?;
+        let cuts = if readers.is_empty() { Vec::new() } else { cuts(&client).await? };
+        let unread = |reader: Reader| {
+            let parts: Vec<Cut> = cuts.iter().filter_map(|cut| reader.unread(cut)).collect();
+            (!parts.is_empty()).then_some((reader.name, parts))
+        };
+        Ok::<Vec<_>, ClientError>(readers.into_iter().filter_map(unread).collect())
+    };
+    let why = match timeout(LOOKUP_TIME_MAX, Box::pin(lookup)).await {
+        Ok(Ok(found)) => return found,
+        // The change itself fails with these errors.
+        Ok(Err(error))
+            if error.kind() == ErrorKind::NotFound
+                || matches!(
+                    error.code(),
+                    ErrorCode::PermissionDenied | ErrorCode::Unauthenticated
+                ) =>
+        {
+            return Vec::new();
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no response within {}", humantime::format_duration(LOOKUP_TIME_MAX)),
+    };
+    stderr.warning(&format!(
+        "cannot check whether consumer groups have read the records of '{collection}': {why}"
+    ));
+    Vec::new()
+}
+
+/// Warns of each group that has not read the records which a truncation removes.
+pub(super) async fn warn_before_truncation(
+    stderr: Stderr,
+    client: &Client,
+    collection: &str,
+    partition: Option<u32>,
+    before: At,
+) {
+    let mut has_ranges = false;
+    let planned = async |client: &Client| {
+        has_ranges = client.partitions(collection).await?.has_ranges();
+        cuts(client, collection, partition, before).await
+    };
+    let groups = look_up(stderr, client, collection, planned).await;
+    let advice = if has_ranges { "" } else { "; to keep them, add --keep-unread" };
+    for (group, parts) in groups.iter().take(LISTED_MAX) {
+        let [first, others @ ..] = parts.as_slice() else { continue };
+        let offsets = match (first.start, first.end - 1) {
+            (from, to) if from == to => format!("offset {from}"),
+            (from, to) => format!("offsets {from} to {to}"),
+        };
+        let others = match others.len() {
+            0 => String::new(),
+            1 => ", and records of 1 more partition".to_owned(),
+            count => format!(", and records of {count} more partitions"),
+        };
+        stderr.warning(&format!(
+            "group '{group}' has not read {offsets} of {collection}/{}{others}{advice}",
+            first.partition
+        ));
+    }
+    if groups.len() > LISTED_MAX {
+        let count = groups.len();
+        stderr.warning(&format!(
+            "{count} groups in total have not read these records; see prkdb consumer lag"
+        ));
+    }
+}
+
+/// Warns of the groups that have a lag in a collection whose retention is about to be shortened.
+pub(super) async fn warn_before_retention(stderr: Stderr, client: &Client, collection: &str) {
+    let everything = async |client: &Client| cuts(client, collection, None, At::Latest).await;
+    let groups = look_up(stderr, client, collection, everything).await;
+    if !groups.is_empty() {
+        let names = listed(groups.iter().map(|(name, _)| format!("'{name}'")).collect());
+        stderr.warning(&format!(
+            "the new retention of '{collection}' may remove records that these groups have not read: {names}"
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_client::latest::wire::GroupMember;
+
+    use super::*;
+
+    const CUT: Cut = Cut { partition: 0, start: 2, end: 8 };
+
+    fn at(committed: Option<u64>) -> GroupPartition {
+        GroupPartition { collection: "Events".into(), committed, log_end: 10, ..Default::default() }
+    }
+
+    fn reader(partition: GroupPartition) -> Reader {
+        Reader::of(GroupDescription { partitions: vec![partition], ..Default::default() }, "events")
+            .unwrap()
+    }
+
+    fn end_with(readers: &[Reader]) -> u64 {
+        let mut cuts = [CUT];
+        keep(readers, &mut cuts);
+        cuts[0].end
+    }
+
+    #[test]
+    fn cut_ends_at_the_lowest_offset_within_its_bounds() {
+        for (offsets, end) in [([5, 7], 5), ([9, 10], 8), ([1, 7], 2)] {
+            assert_eq!(end_with(&offsets.map(|offset| reader(at(Some(offset))))), end);
+        }
+    }
+
+    #[test]
+    fn group_without_a_valid_offset_keeps_the_whole_partition() {
+        let beyond_end = GroupPartition { out_of_range: true, lag: Some(0), ..at(Some(99)) };
+        let unset = GroupPartition { missing_offset: true, ..at(Some(5)) };
+        for partition in [at(None), beyond_end, unset] {
+            let group = reader(partition);
+            assert_eq!(group.unread(&CUT), Some(CUT));
+            assert_eq!(end_with(&[group]), CUT.start);
+        }
+    }
+
+    #[test]
+    fn group_without_offsets_counts_only_if_a_member_reads_the_collection() {
+        let members =
+            vec![GroupMember { collections: vec!["events".into()], ..Default::default() }];
+        let group = GroupDescription { members, ..Default::default() };
+        assert!(Reader::of(group.clone(), "other").is_none());
+        assert_eq!(end_with(&[Reader::of(group, "events").unwrap()]), CUT.start);
+    }
+}
