@@ -32,6 +32,7 @@ fn prepare(node: &Node) {
         "collection create flights --if-not-exists",
         "collection create copy --if-not-exists",
         "collection create events --no-index --if-not-exists",
+        "collection create failed --no-index --if-not-exists",
         "produce events lines.log",
         "put user:101 a",
         "put user:102 b",
@@ -43,6 +44,7 @@ fn prepare(node: &Node) {
         "put blob d",
         "delete lock",
         "consume flights --group my-group --exit-at-end",
+        "reset-offset auditor --topic flights --to-earliest --allow-new",
     ] {
         let said = node.run(line);
         assert_eq!(said.code, 0, "{line}\n{}", said.stderr);

@@ -20,6 +20,7 @@ mod completing;
 mod consume;
 mod damage;
 mod data;
+mod dead_letters;
 mod debug;
 mod diff;
 mod directory;

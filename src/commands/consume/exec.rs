@@ -1,4 +1,5 @@
-//! `consume --exec`: runs a shell command for each record, and commits the record after the command has succeeded.
+//! `consume --exec`: runs a shell command for each record, and commits the record after the command has succeeded, or
+//! after its dead letter is stored.
 
 use std::{
     cell::RefCell,
@@ -11,11 +12,12 @@ use std::{
     },
     pin::pin,
     rc::Rc,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use prkdb_client::{ConsumedRecord, ErrorCode};
+use prkdb_client::{CollectionPartition, ConsumedRecord, ErrorCode};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::shell::name_with;
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -23,8 +25,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     args::Args,
+    dead_letters::DeadLetters,
     group,
     print::Printer,
+    retries::{DEAD_LETTERS_IN_A_ROW_MAX, Fault, Next, Retries},
     source::{Outages, PAUSE, Source, open},
 };
 use crate::support::{
@@ -46,24 +50,32 @@ const NOT_RUN: [u8; 2] = [126, 127];
 /// Runs `consume --exec`.
 ///
 /// # Errors
-/// 1 if a command fails, 2 if it cannot be run, 130 or 143 after a signal; otherwise as `consume`.
+/// 1 if a command fails, 2 if it cannot be run, 8 after dead letters, 130 or 143 after a signal; otherwise as `consume`.
 pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result {
     if args.processing_timeout().is_zero() {
         return Err(
             Failure::usage("--processing-timeout: must be greater than 0 with --exec").into()
         );
     }
+    if args.retry_delay.is_some() && args.max_deliveries.is_none() {
+        session.stderr.warning("--retry-delay has no effect without --max-deliveries");
+    }
     let input = Input::of(session, args)?;
     let limit = args.count.into_iter().chain(session.output.take_limit()).min();
+    let session = &*session;
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
         let mut signals = Signals::new()?;
-        let (source, client, until) = tokio::select! {
-            opened = open(session, args) => opened?,
+        let opening = async {
+            let dead_letters = Box::pin(DeadLetters::open(session, args)).await?;
+            Ok::<_, Stop>((dead_letters, open(session, args).await?))
+        };
+        let (dead_letters, (source, client, until)) = tokio::select! {
+            opened = opening => opened?,
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
         let (outages, stderr) = (Outages::new(args, &client, session.stderr), session.stderr);
-        let job = Job::start(stderr).await?;
+        let job = Some(Job::start(stderr).await?);
         let mut handler = Handler {
             args,
             settings: &session.settings,
@@ -71,6 +83,8 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             input,
             source,
             job,
+            retries: Retries::of(args),
+            dead_letters,
             signals,
             outages,
             stderr,
@@ -78,13 +92,12 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
         };
         let ended = Box::pin(handler.handle_all(limit.unwrap_or(u64::MAX))).await;
         handler.outages.report_trimmed(&handler.source);
-        let Handler { source, job, outages, .. } = handler;
-        // Kill what is left of a failed command before another member can get its record.
-        if ended.is_ok() {
+        if let Some(job) = handler.job.take_if(|_| ended.is_ok()) {
             job.release().await;
-        } else if let Err(survivors) = job.kill().await {
-            stderr.warning(&survivors);
         }
+        // Kill what is left of a failed command before another member can get its record.
+        handler.kill_job().await;
+        let Handler { source, outages, dead_letters, .. } = handler;
         let is_member = matches!(source, Source::Group(_));
         let left = source.leave(&outages, &ended).await;
         let is_at_end = ended?;
@@ -92,7 +105,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
         if is_at_end && is_member {
             group::warn_of_unread(session, &client, args, &until).await;
         }
-        Ok(())
+        dead_letters.map_or(Ok(()), |it| it.conclude())
     });
     runtime.shutdown_background();
     ended
@@ -104,23 +117,43 @@ struct Handler<'a> {
     command: &'a OsStr,
     input: Input,
     source: Source,
-    job: Job,
+    /// `None` after a failed command, until the next command starts.
+    job: Option<Job>,
+    retries: Retries,
+    dead_letters: Option<DeadLetters<'a>>,
     signals: Signals,
     outages: Outages,
     stderr: Stderr,
     has_seen_tombstone: bool,
 }
 
+/// How a command has ended.
+enum Delivery {
+    /// With the exit code of a signal that arrived meanwhile.
+    Succeeded(Option<u8>),
+    Failed(Fault),
+}
+
+/// What has become of a record.
+enum Handled {
+    /// It can be committed. With the exit code of a signal that arrived meanwhile.
+    Done(Option<u8>),
+    /// The member has lost its partition.
+    Dropped,
+}
+
 impl Handler<'_> {
     /// Handles at most `limit` records. Returns whether it has reached the end of the partitions.
     async fn handle_all(&mut self, limit: u64) -> Result<bool> {
-        for _ in 0..limit {
+        let mut left = limit;
+        while left > 0 {
             let Some(record) = self.next_record().await? else {
                 // The offsets after the last record may have been removed, or belong to an aborted transaction.
                 self.commit().await?;
                 return Ok(true);
             };
-            let signal = self.handle(&record).await?;
+            let Handled::Done(signal) = self.handle(&record).await? else { continue };
+            left -= 1;
             self.commit().await?;
             if let Some(code) = signal.or_else(|| self.signals.next().now_or_never()) {
                 return Err(Stop::Quiet(code));
@@ -152,12 +185,71 @@ impl Handler<'_> {
         }
     }
 
-    /// Runs the command for a record. Returns the exit code of a signal that arrived meanwhile.
-    async fn handle(&mut self, record: &ConsumedRecord) -> Result<Option<u8>> {
-        let (collection, partition) = (record.collection(), record.partition);
-        let place = format!("offset {} of {collection}/{partition}", record.offset);
+    /// Delivers a record until its command succeeds, or until it has had its last delivery.
+    async fn handle(&mut self, record: &ConsumedRecord) -> Result<Handled> {
+        let place =
+            format!("offset {} of {}/{}", record.offset, record.collection(), record.partition);
         self.report_first_tombstone(record, &place);
-        self.spawn(record)?;
+        let mut number = 1;
+        loop {
+            let fault = match self.deliver(record, &place, number).await? {
+                Delivery::Succeeded(signal) => {
+                    self.retries.note_success();
+                    return Ok(Handled::Done(signal));
+                }
+                Delivery::Failed(fault) => fault,
+            };
+            self.kill_job().await;
+            match self.retries.after(fault, number) {
+                Next::Retry(pause) => {
+                    number += 1;
+                    let delay = humantime::format_duration(pause);
+                    self.stderr.notice(&format!(
+                        "{place} failed ({fault}); delivery {number} follows in {delay}"
+                    ));
+                    if !self.pause(record, pause).await? {
+                        self.stderr.warning(&format!(
+                            "this member has lost the partition, so it does not retry or commit {place}"
+                        ));
+                        return Ok(Handled::Dropped);
+                    }
+                }
+                Next::DeadLetter => {
+                    self.write_dead_letter(record, &place, fault, number).await?;
+                    return Ok(Handled::Done(None));
+                }
+                Next::Stop => return Err(self.failure(record, &place, fault, number).into()),
+                Next::Outage => {
+                    let why = format!(
+                        "it is not stored as a dead letter, because {DEAD_LETTERS_IN_A_ROW_MAX} records have failed since the last success"
+                    );
+                    let hint = "fix the command or the service that it uses, and start consume again; to reject invalid \
+                                records without this limit, exit with code 65";
+                    return Err(self
+                        .failure(record, &place, fault, number)
+                        .after(why)
+                        .hint(hint)
+                        .into());
+                }
+            }
+        }
+    }
+
+    /// Runs the command once.
+    async fn deliver(
+        &mut self,
+        record: &ConsumedRecord,
+        place: &str,
+        number: u32,
+    ) -> Result<Delivery> {
+        let input = file_in_memory(&self.input.of_record(self.args, record, self.stderr)?)
+            .map_err(|error| Failure::io("start the command of --exec", &error))?;
+        let command = self.command(record, number);
+        let job = match self.job.take() {
+            Some(job) => self.job.insert(job),
+            None => self.job.insert(Job::start(self.stderr).await?),
+        };
+        job.run(command, input.as_fd());
         let limit = self.args.processing_timeout();
         let mut overdue = pin!(sleep(limit));
         let mut signal = None;
@@ -169,7 +261,7 @@ impl Handler<'_> {
                 if is_signalled { signals.second(signalled).await } else { signals.next().await }
             };
             tokio::select! {
-                event = self.job.next_event() => match event {
+                event = job.next_event() => match event {
                     Ok(Event::Exited(code)) => break code,
                     Ok(Event::Gone) => {}
                     Ok(Event::NotStarted(why)) => {
@@ -178,9 +270,11 @@ impl Handler<'_> {
                     Err(failure) => return Err(failure.context(format!("--exec at {place}")).into()),
                 },
                 () = &mut overdue => {
-                    let limit = humantime::format_duration(limit);
-                    let message = format!("--exec: the command timed out after {limit} at {place}");
-                    return Err(Failure::command_failed(message).hint("raise --processing-timeout").into());
+                    let fault = Fault::TimedOut(limit);
+                    if signal.is_some() {
+                        return Err(self.failure(record, place, fault, number).into());
+                    }
+                    return Ok(Delivery::Failed(fault));
                 }
                 code = next_signal => {
                     signalled = Instant::now();
@@ -192,7 +286,7 @@ impl Handler<'_> {
             }
         };
         if code == 0 {
-            return Ok(signal);
+            return Ok(Delivery::Succeeded(signal));
         }
         if let Some(signal) = signal.or_else(|| self.signals.next().now_or_never()) {
             // A service manager sends its signal to the command too, so the record is not at fault.
@@ -206,7 +300,98 @@ impl Handler<'_> {
                 format!("--exec: the command could not be run (exit code {code}) at {place}");
             return Err(Failure::usage(message).hint("check its name and its permissions").into());
         }
-        let message = format!("--exec: the command exited with code {code} at {place}");
+        Ok(Delivery::Failed(Fault::Exited(code)))
+    }
+
+    async fn kill_job(&mut self) {
+        if let Some(job) = self.job.take()
+            && let Err(survivors) = job.kill().await
+        {
+            self.stderr.warning(&survivors);
+        }
+    }
+
+    /// Waits before the next delivery. Returns false as soon as the member has lost the record's partition.
+    ///
+    /// The member can release a partition only here, and never while a command of that partition runs.
+    async fn pause(&mut self, record: &ConsumedRecord, pause: Duration) -> Result<bool> {
+        let partition = CollectionPartition {
+            collection: record.collection().into(),
+            partition: record.partition,
+        };
+        if let Source::Group(member) = &mut self.source {
+            // From here on, the member counts this record as unprocessed.
+            member.mark_done_before(&partition, record.offset);
+        }
+        let started = Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                code = self.signals.next() => return Err(Stop::Quiet(code)),
+                () = sleep(pause.saturating_sub(started.elapsed()).min(PAUSE)) => {}
+            }
+            if let Source::Group(member) = &mut self.source {
+                // A temporary error that lasts is reported with the next record or commit.
+                if let Some(error) =
+                    member.keep_alive(true).await.err().filter(|it| !it.is_retryable())
+                {
+                    return Err(session::failure(&error).into());
+                }
+                if !member.has_unprocessed(&partition) {
+                    return Ok(false);
+                }
+            }
+            if started.elapsed() >= pause {
+                return Ok(true);
+            }
+        }
+    }
+
+    async fn write_dead_letter(
+        &mut self,
+        record: &ConsumedRecord,
+        place: &str,
+        fault: Fault,
+        deliveries: u32,
+    ) -> Result {
+        let Some(dead_letters) = &mut self.dead_letters else {
+            return Err(self.failure(record, place, fault, deliveries).into());
+        };
+        if let Some(code) = self.signals.next().now_or_never() {
+            return Err(Stop::Quiet(code));
+        }
+        let name = dead_letters.name;
+        tokio::select! {
+            biased;
+            written = Box::pin(dead_letters.write(record, fault, deliveries)) => written.map_err(|stop| match stop {
+                Stop::Failed(failure) => {
+                    failure.context(format!("store {place} in {name}")).after("the record is not committed").into()
+                }
+                quiet @ Stop::Quiet(_) => quiet,
+            })?,
+            code = self.signals.next() => {
+                self.stderr.warning(&format!("{place} is not committed, but may already be in {name}"));
+                return Err(Stop::Quiet(code));
+            }
+        }
+        let times = if deliveries == 1 { "once".to_owned() } else { format!("{deliveries} times") };
+        self.stderr.warning(&format!("{place} failed {times} ({fault}), and is now in {name}"));
+        Ok(())
+    }
+
+    /// Returns the error that stops `consume` at a record.
+    fn failure(&self, record: &ConsumedRecord, place: &str, fault: Fault, number: u32) -> Failure {
+        let (collection, partition) = (record.collection(), record.partition);
+        let delivery = if number > 1 { format!(", in delivery {number}") } else { String::new() };
+        let message = match fault {
+            Fault::Exited(code) => {
+                format!("--exec: the command exited with code {code} at {place}{delivery}")
+            }
+            Fault::TimedOut(_) => {
+                let message = format!("--exec: the command {fault} at {place}{delivery}");
+                return Failure::command_failed(message).hint("raise --processing-timeout");
+            }
+        };
         let hint = match &self.args.group {
             Some(group) if matches!(self.source, Source::Group(_)) => {
                 let options =
@@ -219,7 +404,7 @@ impl Handler<'_> {
             }
             _ => "with --group, the next run would start with this record".to_owned(),
         };
-        Err(Failure::command_failed(message).hint(hint).into())
+        Failure::command_failed(message).hint(hint)
     }
 
     fn report_first_tombstone(&mut self, record: &ConsumedRecord, place: &str) {
@@ -230,27 +415,23 @@ impl Handler<'_> {
         }
     }
 
-    fn spawn(&self, record: &ConsumedRecord) -> Result {
-        let input = file_in_memory(&self.input.of_record(self.args, record, self.stderr)?)
-            .map_err(|error| Failure::io("start the command of --exec", &error))?;
+    fn command(&self, record: &ConsumedRecord, delivery: u32) -> Command {
         let key = record.key.as_ref().filter(|it| it.len() <= KEY_BYTES_MAX && !it.contains(&0));
         let variables = [
             ("PRKDB_RECORD_COLLECTION", Some(record.collection().into())),
             ("PRKDB_RECORD_PARTITION", Some(record.partition.to_string().into())),
             ("PRKDB_RECORD_OFFSET", Some(record.offset.to_string().into())),
             ("PRKDB_RECORD_TIMESTAMP", Some(record.timestamp_ms.to_string().into())),
-            ("PRKDB_RECORD_DELIVERY", Some("1".into())),
+            ("PRKDB_RECORD_DELIVERY", Some(delivery.to_string().into())),
             ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
             (TOMBSTONE, record.value.is_none().then(|| "1".into())),
             self.settings.for_children(),
         ];
-        let command = Command {
+        Command {
             program: "/bin/sh".into(),
             arguments: vec!["-c".into(), self.command.to_owned()],
             variables: variables.map(|(name, value)| (name.to_owned(), value)).into(),
-        };
-        self.job.run(command, input.as_fd());
-        Ok(())
+        }
     }
 
     /// Commits the records so far. During an outage it retries, because the next command must not run before that.

@@ -1,0 +1,157 @@
+//! Retries and dead letters of `consume --exec`.
+
+use prkdb_testkit::wait_until;
+use serde_json::{Value, json};
+
+use crate::{
+    serve::Node,
+    support::{Said, lines},
+};
+
+/// Appends the value and the number of its delivery to the file `seen`.
+const NOTE: &str = "v=$(cat); echo $v:$PRKDB_RECORD_DELIVERY >> seen";
+
+fn with_jobs(values: &str) -> Node {
+    let node = Node::start();
+    node.done("collection create jobs --no-index --partitions 1");
+    node.done("collection create dead --no-index --partitions 1");
+    node.write("values", values.replace(' ', "\n"));
+    node.done("produce jobs values");
+    node
+}
+
+fn work(node: &Node, options: &str, script: &str) -> Said {
+    let line = format!("consume jobs --group g --exit-at-end {options} --exec");
+    node.run_script(&line, &format!("{NOTE}; {script}"))
+}
+
+/// Returns the deliveries since the last call.
+fn take_seen(node: &Node) -> String {
+    let seen = node.words_in("seen").join(" ");
+    node.write("seen", "");
+    seen
+}
+
+fn uncommitted(node: &Node) -> String {
+    node.done("consume jobs --group g --no-commit --exit-at-end -f %v,")
+}
+
+fn dead(node: &Node) -> String {
+    node.done("consume dead --exit-at-end -f %v,")
+}
+
+#[test]
+fn record_is_retried_before_the_next_and_stops_the_run_after_its_last_delivery() {
+    let node = with_jobs("flaky bad invalid");
+    let options = "--max-deliveries 3 --retry-delay 1ms";
+    let failed = work(&node, options, "[ $v:$PRKDB_RECORD_DELIVERY = flaky:2 ]");
+    assert!(
+        failed.code == 1 && failed.stderr.contains("offset 1 of jobs/0, in delivery 3"),
+        "{}",
+        failed.stderr
+    );
+    assert_eq!(take_seen(&node), "flaky:1 flaky:2 bad:1 bad:2 bad:3");
+    assert_eq!(work(&node, options, "no-such-program").code, 2);
+    assert_eq!(work(&node, options, "[ $v = bad ] || exit 65").code, 1);
+    assert_eq!(take_seen(&node), "bad:1 bad:1 invalid:1");
+    assert_eq!(uncommitted(&node), "invalid,");
+}
+
+#[test]
+fn dead_letter_keeps_its_record_and_describes_the_failure() {
+    let node = with_jobs("good invalid");
+    let headers = json!([["trace", "t1"], ["flag", null], ["prkdb.ttl-ms", "1"]]);
+    node.write("more.jsonl", json!({"key": "k", "value": "bad", "headers": headers}).to_string());
+    node.done("produce jobs more.jsonl");
+    let options = "--max-deliveries 2 --retry-delay 1ms --dead-letters dead";
+    let ended = work(&node, options, "case $v in bad) exit 3;; invalid) exit 65; esac");
+    let warning = "warning: offset 2 of jobs/0 failed 2 times (exit code 3), and is now in dead\n";
+    assert!(ended.code == 8 && ended.stderr.contains(warning), "{}", ended.stderr);
+    assert_eq!(take_seen(&node), "good:1 invalid:1 bad:1 bad:2");
+    assert_eq!((uncommitted(&node).as_str(), dead(&node).as_str()), ("", "invalid,bad,"));
+    let letter: Value =
+        serde_json::from_str(&node.done("consume dead --from 1 -n 1 -o ndjson")).unwrap();
+    let added = [
+        ("topic", "jobs"),
+        ("partition", "0"),
+        ("offset", "2"),
+        ("group", "g"),
+        ("delivery.count", "2"),
+        ("message", "exit code 3"),
+    ];
+    let mut expected = headers.as_array().unwrap().clone();
+    expected.extend(added.map(|(name, value)| json!([format!("__dlq.errors.{name}"), value])));
+    assert_eq!((&letter["key"], &letter["headers"]), (&json!("k"), &json!(expected)));
+    assert_eq!(work(&node, options, "false").code, 0, "this run has written no dead letter");
+}
+
+#[test]
+fn options_and_the_collection_are_checked_before_the_first_record() {
+    let node = with_jobs("a");
+    node.done("collection create compacted --no-index --cleanup compact");
+    for (name, code) in [("typo", 3), ("default", 7), ("compacted", 7), ("JOBS", 7)] {
+        assert_eq!(work(&node, &format!("--dead-letters {name}"), "true").code, code, "{name}");
+    }
+    for count in [0, 1001] {
+        assert_eq!(work(&node, &format!("--max-deliveries {count}"), "true").code, 2);
+    }
+    for option in ["--max-deliveries 2", "--retry-delay 1s", "--dead-letters dead"] {
+        assert_eq!(node.run(&format!("consume jobs --exit-at-end {option}")).code, 2, "{option}");
+    }
+    assert_eq!(take_seen(&node), "");
+}
+
+#[test]
+fn record_is_not_committed_if_its_dead_letter_cannot_be_stored() {
+    let node = with_jobs("a");
+    let (program, server) = (env!("CARGO_BIN_EXE_prkdb"), &node.address);
+    let script = format!("{program} collection drop dead --confirm dead -s {server}; false");
+    let failed = work(&node, "--dead-letters dead", &script);
+    assert!(failed.code == 3 && failed.stderr.contains("not committed"), "{}", failed.stderr);
+    assert_eq!(uncommitted(&node), "a,");
+}
+
+#[test]
+#[ignore = "slow"]
+fn run_stops_after_ten_dead_letters_without_a_success() {
+    let node = with_jobs(&lines(15, |number| number.to_string()));
+    let failed = work(&node, "--dead-letters dead", "[ $v = 1 ]");
+    assert!(
+        failed.code == 1 && failed.stderr.contains("not stored as a dead letter"),
+        "{}",
+        failed.stderr
+    );
+    assert_eq!(dead(&node), "0,2,3,4,5,6,7,8,9,10,11,");
+    assert_eq!(uncommitted(&node), "12,13,14,");
+}
+
+#[test]
+#[ignore = "slow"]
+fn hanging_command_is_killed_before_its_retry_and_becomes_a_dead_letter() {
+    let node = with_jobs("a");
+    let options =
+        "--max-deliveries 2 --retry-delay 1ms --dead-letters dead --processing-timeout 4s";
+    let script = "exec 9> exclusive; flock --nonblock 9 || exit 0; sleep 1000 & wait";
+    let ended = work(&node, options, script);
+    assert!(
+        ended.code == 8 && ended.stderr.contains("2 times (timed out after 4s)"),
+        "{}",
+        ended.stderr
+    );
+    assert_eq!((uncommitted(&node).as_str(), dead(&node).as_str()), ("", "a,"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn pause_ends_at_a_signal_or_the_loss_of_the_partition_without_a_commit() {
+    let node = with_jobs("a b");
+    let line = "consume jobs --group g --instance-id w --max-deliveries 2 --retry-delay 1h --dead-letters dead --exec";
+    let mut worker = node.spawn_script(line, &format!("{NOTE}; false"));
+    wait_until("the first delivery fails", || !node.words_in("seen").is_empty());
+    node.done("consumer remove-member g w --yes");
+    wait_until("the member joins again", || node.words_in("seen").len() == 2);
+    worker.signal("TERM");
+    assert_eq!(worker.wait(), Some(143));
+    assert_eq!(take_seen(&node), "a:1 a:1");
+    assert_eq!((uncommitted(&node).as_str(), dead(&node).as_str()), ("a,b,", ""));
+}
