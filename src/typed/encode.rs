@@ -11,13 +11,14 @@ use std::{
     cell::{Cell, RefCell},
 };
 
+use prkdb_types::record::entries::is_listed;
 use rmp_serde::config::BytesMode;
 use serde::ser::{
     Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
-use super::{Collection, fields::is_listed};
+use super::Collection;
 
 /// A construct that may not survive a round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

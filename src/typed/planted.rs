@@ -30,6 +30,8 @@ pub enum Defect {
     UnknownFieldsErased,
     /// A raw write does not wait for the queued writes of earlier calls.
     RawWriteOvertakes,
+    /// An update erases the nested and flattened fields that its type does not know.
+    NestedFieldsErased,
 }
 
 #[cfg(debug_assertions)]

@@ -1,14 +1,23 @@
 //! Writing the fields of a record, and reading them back where a type may not be able to.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::{
+    any::type_name,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+};
 
-use prkdb_types::{ErrorCode, record::Key};
+use prkdb_types::{
+    ErrorCode,
+    record::{
+        Key,
+        entries::{Form, Logged, Writer, is_listed, is_reordering},
+    },
+};
 
 use super::{
     Collection, decode,
     encode::{Doubt, Notes},
     error::refused,
-    fields,
+    fields::{self, Field},
     planted::planted,
     schema::{Schema, declared_values},
 };
@@ -124,7 +133,10 @@ fn read_back<T: Collection>(
     let again = Notes::new::<T>(notes.writes_bytes);
     again.write(&read, out).map_err(|error| error.to_string())?;
     let (written, rewritten) = out.get(begin..).unwrap_or_default().split_at(len);
-    if written != rewritten
+    let differs =
+        written != rewritten && (lists_names::<T>() || !is_reordering(written, rewritten));
+    let differing = differs.then(|| fields::split(written).zip(fields::split(rewritten))).flatten();
+    if let Some((written, rewritten)) = &differing
         && let Some(name) = unread_field::<T>(written, rewritten, notes)
     {
         return Err(format!(
@@ -147,7 +159,47 @@ fn read_back<T: Collection>(
             return Err(format!("`{}` {problem}", fields.join("`, `")));
         }
     }
+    if let Some((written, rewritten)) = &differing {
+        warn_of_unread::<T>(written, rewritten, notes);
+    }
     Ok(read)
+}
+
+/// Logs a warning about a type, unless this process has logged it before.
+pub(super) fn warn_once<T: Collection>(problem: &str) {
+    static LOGGED: Logged = Logged::new();
+    let warning =
+        format!("collection '{}', type {}: {problem}", T::DESCRIPTOR.name, type_name::<T>());
+    if LOGGED.is_new(&warning) {
+        tracing::warn!("{warning}");
+    }
+}
+
+/// Logs the nested and flattened fields whose values are not read back. Released programs store such records, so they are not refused.
+fn warn_of_unread<T: Collection>(written: &[Field<'_>], rewritten: &[Field<'_>], notes: &Notes) {
+    let differing = |fields: &[Field<'_>], others: &[Field<'_>]| {
+        let is_equal = |(at, field): (usize, &Field<'_>)| {
+            others.get(at).is_some_and(|it| {
+                it.bytes == field.bytes
+                    || it.name == field.name && is_reordering(it.bytes, field.bytes)
+            })
+        };
+        let fields =
+            fields.iter().enumerate().filter(|it| !is_equal(*it) && !notes.is_computed(it.1.name));
+        let fields: Vec<_> = fields.map(|(_, field)| *field).collect();
+        if fields.is_empty() {
+            Some(Form::default())
+        } else {
+            Form::of_message_pack(&fields::join(&fields)?)
+        }
+    };
+    let Some(form) = differing(written, rewritten).filter(|form| !form.is_empty()) else { return };
+    let Some(again) = differing(rewritten, written) else { return };
+    for path in form.lost_in(&again, Writer::SameType, &[]) {
+        warn_once::<T>(&format!(
+            "serde writes the field `{path}`, but does not read its value back; if the field is renamed only for `serialize`, rename it in both directions"
+        ));
+    }
 }
 
 fn unreadable_hint(notes: &Notes) -> String {
@@ -166,23 +218,25 @@ fn unreadable_hint(notes: &Notes) -> String {
     hints.join("; ")
 }
 
+/// Returns whether [`unread_field`] can find a field of the type.
+fn lists_names<T: Collection>() -> bool {
+    !T::DIRECTED_FIELDS.is_empty()
+        || T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>()).is_some()
+}
+
 /// Returns a field whose value is lost, because it is written under a name that the type does not read. Other fields are not
 /// compared, because sets and maps have no stable order.
 fn unread_field<'b, T: Collection>(
-    written: &'b [u8],
-    rewritten: &[u8],
+    written: &[Field<'b>],
+    rewritten: &[Field<'_>],
     notes: &Notes,
 ) -> Option<&'b str> {
     let accepted = T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>());
-    if accepted.is_none() && T::DIRECTED_FIELDS.is_empty() {
-        return None;
-    }
-    let is_unread = |field: &fields::Field<'_>| match accepted {
+    let is_unread = |field: &Field<'_>| match accepted {
         Some(accepted) => !accepted.contains(&field.name),
-        None => fields::is_listed(T::DIRECTED_FIELDS, field.name) && !fields::is_read::<T>(*field),
+        None => is_listed(T::DIRECTED_FIELDS, field.name) && !fields::is_read::<T>(*field),
     };
-    let rewritten = fields::split(rewritten)?;
-    let lost = fields::split(written)?.into_iter().find(|field| {
+    let lost = written.iter().find(|field| {
         // A flattened map collects the unread entry, and writes its name a second time.
         let mut again = rewritten.iter().filter(|other| other.name == field.name).peekable();
         let differs = again.peek().is_none() || again.any(|other| other.bytes != field.bytes);

@@ -14,6 +14,7 @@ mod lifecycle;
 mod limits;
 mod mixed_calls;
 mod model;
+mod nested_fields;
 mod opening;
 mod pages;
 mod pending_writes;
@@ -23,6 +24,7 @@ mod results;
 mod rollbacks;
 mod type_changes;
 mod unreadable;
+mod warnings;
 
 use prkdb::{PrkDb, db::Durability};
 use tempfile::TempDir;

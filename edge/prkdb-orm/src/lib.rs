@@ -88,6 +88,7 @@ mod query;
 mod retry;
 mod sink;
 mod sql;
+mod warning;
 
 pub use prkdb_macros::Table;
 pub use prkdb_types::{ErrorCode, Isolation as IsolationLevel};

@@ -5,6 +5,7 @@
 //! `PRKDB_SEEDS` sets the number of seeds of each store, and `PRKDB_SEED` the first.
 
 mod bursts;
+mod nested;
 mod raw;
 mod rows;
 mod run;
@@ -88,6 +89,44 @@ fn adapter_equals_a_map() {
 #[test]
 fn engine_equals_a_map() {
     seeds(8).try_for_each(|seed| run(&mut Engine(tempfile::tempdir().unwrap()), seed)).unwrap();
+}
+
+mod with_nested_audit {
+    use super::{Collection, Store, nested};
+    nested::releases!(Collection, Store, [], [], is_flattened: false);
+}
+
+mod with_flattened_audit {
+    use super::{Collection, Store, nested};
+    nested::releases!(Collection, Store, [], [#[serde(flatten)]], is_flattened: true);
+}
+
+async fn nested_history(mut place: impl Place, seed: u64) -> Result<(), String> {
+    let clock = Arc::new(ManualClock::new(1_800_000_000_000));
+    let open = || place.open(&clock);
+    if seed.is_multiple_of(2) {
+        with_nested_audit::run(open, seed).await
+    } else {
+        with_flattened_audit::run(open, seed).await
+    }
+}
+
+#[tokio::test]
+async fn engine_keeps_nested_and_flattened_fields_across_rollbacks() {
+    for seed in seeds(4) {
+        nested_history(Engine(tempfile::tempdir().unwrap()), seed).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn adapter_keeps_nested_and_flattened_fields_unless_a_defect_is_planted() {
+    for seed in seeds(30) {
+        nested_history(Arc::<Gated>::default(), seed).await.unwrap();
+    }
+    let _planted = plant(Defect::NestedFieldsErased);
+    for seed in 0..2 {
+        nested_history(Arc::<Gated>::default(), seed).await.unwrap_err();
+    }
 }
 
 #[test]

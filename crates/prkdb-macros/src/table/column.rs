@@ -27,6 +27,8 @@ pub(super) struct SqlColumn<'a> {
     pub(super) name: String,
     pub(super) format: Format,
     pub(super) is_auto: bool,
+    /// Set by `#[column(stored)]` and `#[column(skip)]`.
+    is_stored: Option<bool>,
     pub(super) references: Option<Type>,
     /// The expression that makes the field's default.
     pub(super) default: Option<TokenStream>,
@@ -46,6 +48,7 @@ impl<'a> SqlColumn<'a> {
             name: field.name(),
             format: Format::Native,
             is_auto: false,
+            is_stored: None,
             references: None,
             default: serde_default(attrs, &quote!(#ty))?.or(of_row),
             length: None,
@@ -68,12 +71,26 @@ impl<'a> SqlColumn<'a> {
             Some("text") if self.format == Format::Native => self.format = Format::Text,
             Some("json") if self.format == Format::Native => self.format = Format::Json,
             Some("auto") => self.is_auto = true,
+            Some(word @ ("stored" | "skip")) if self.is_stored.is_none() => {
+                self.is_stored = Some(word == "stored");
+            }
             _ => {
-                let message = "a column can be either `text` or `json`, be `auto`, and have a `name = \"..\"` and a `length = N`";
+                let message = "a column can be either `text` or `json`, either `stored` or `skip`, be `auto`, and have a `name = \"..\"` and a `length = N`";
                 return Err(meta.error(message));
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the field has a column. By default, it does not if serde skips it in either direction.
+    pub(super) fn has_column(&self) -> bool {
+        self.is_stored.unwrap_or(self.field.skipped.is_none())
+    }
+
+    /// Returns whether the field is left without a column only because serde skips it in one direction.
+    pub(super) fn is_undecided(&self) -> bool {
+        self.is_stored.is_none()
+            && self.field.skipped.as_ref().is_some_and(|it| !it.path().is_ident("skip"))
     }
 
     /// Returns the type of the field without its `Option`.

@@ -17,7 +17,7 @@ use crate::{
 struct Table<'a> {
     input: &'a DeriveInput,
     columns: Vec<SqlColumn<'a>>,
-    /// Fields that serde skips. They have no column.
+    /// The fields without a column.
     skipped: Vec<SqlColumn<'a>>,
     key: Vec<&'a Column<'a>>,
     indexes: Vec<Index<'a>>,
@@ -32,7 +32,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let all =
         fields.iter().zip(&data.fields).map(|(field, it)| SqlColumn::of(input, field, &it.attrs));
     let all = all.collect::<Result<Vec<_>>>()?;
-    let (columns, skipped) = all.into_iter().partition(|it| it.field.skipped.is_none());
+    let (columns, skipped) = all.into_iter().partition(SqlColumn::has_column);
     let key = collection::key(input, &fields, &options.key)?;
     let table = Table {
         input,
@@ -94,6 +94,12 @@ impl Table<'_> {
 
     fn check(&self) -> Result<()> {
         self.indexed().try_for_each(|field| field.check_is_stored("be a key or be indexed"))?;
+        if let Some(column) =
+            self.skipped.iter().find(|it| self.indexed().any(|field| field.ident == it.field.ident))
+        {
+            let message = "a field with #[column(skip)] cannot be a key or be indexed";
+            return Err(syn::Error::new_spanned(column.field.ident, message));
+        }
         for column in &self.columns {
             let is_in =
                 |fields: &[&Column<'_>]| fields.iter().any(|it| it.ident == column.field.ident);
@@ -138,6 +144,10 @@ impl Table<'_> {
             let (columns, is_unique) = (self.positions(columns), options.is_unique);
             quote!(__orm::IndexInfo { name: #name, columns: &[#(#columns),*], is_unique: #is_unique })
         });
+        let undecided =
+            self.skipped.iter().filter(|it| it.is_undecided()).map(|it| it.field.name());
+        let computed =
+            self.columns.iter().chain(&self.skipped).filter_map(|it| it.field.computed_name());
         Ok(quote! {
             fn table_info() -> &'static __orm::TableInfo {
                 static INFO: __orm::TableInfo = __orm::TableInfo {
@@ -146,6 +156,8 @@ impl Table<'_> {
                     columns: &[#(#columns),*],
                     key: &[#(#key),*],
                     indexes: &[#(#indexes),*],
+                    undecided: &[#(#undecided),*],
+                    computed: &[#(#computed),*],
                 };
                 &INFO
             }
@@ -222,6 +234,8 @@ mod tests {
             ("id: u8, #[index] #[column(json)] a: A", "a JSON column"),
             ("id: u8, #[column(auto)] a: u8", "only a key"),
             ("id: u8, #[column(name = \"ID\")] a: u8", "the same name"),
+            ("id: u8, #[column(stored, skip)] a: u8", "either `stored` or `skip`"),
+            ("id: u8, #[index] #[column(skip)] a: u8", "cannot be a key or be indexed"),
             ("id: u8, #[column(blob)] a: u8", "`text` or `json`"),
         ] {
             let input = syn::parse_str(&format!("struct Row {{ {fields} }}")).unwrap();

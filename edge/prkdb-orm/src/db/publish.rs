@@ -43,7 +43,7 @@ impl Published {
 
     fn put<T: Table<Key: Serialize> + Serialize + DeserializeOwned>(record: &T) -> Result<Self> {
         let Self { collection, delete: key, .. } = Self::delete::<T>(&record.row_key())?;
-        let json = to_json(record).map_err(|reason| {
+        let json = to_json(record, T::table_info().computed).map_err(|reason| {
             SqlError::invalid(format!(
                 "collection '{collection}': the record cannot be published: {reason}"
             ))

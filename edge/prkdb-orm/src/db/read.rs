@@ -79,7 +79,7 @@ impl Session {
         self.read_keys(table, keys, locks).await?.into_iter().map(keyed).collect()
     }
 
-    async fn read_keys(
+    pub(super) async fn read_keys(
         &self,
         table: &'static TableInfo,
         keys: Vec<Row>,

@@ -1,24 +1,26 @@
 //! Calls that write rows. Each stores all of its rows or none.
 
 use std::{
+    any::type_name,
     collections::HashSet,
     hash::Hash,
     slice,
     sync::{Mutex, PoisonError},
 };
 
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, record::entries::Writer};
 
 use super::Session;
 use crate::{
     Like, Table,
     driver::Mode,
     error::{Result, SqlError},
-    model::Row,
+    model::{Row, Value},
     sql::{
         Dialect,
         rows::{self, IfTaken},
     },
+    warning::{lost_entries, warn_once},
 };
 
 /// How many taken keys `insert_new` passes over.
@@ -108,7 +110,7 @@ impl Session {
     }
 
     /// Locks the row with a key, changes it and returns it; `None` if there is none. `change` runs again after a
-    /// deadlock. Fails with `key_changed` if it changes the key.
+    /// deadlock. Fails with `key_changed` if it changes the key. The columns that it does not change keep their stored form.
     pub async fn update<T: Table, F: FnMut(&mut T)>(
         &self,
         key: &(impl Like<T::Key, T::KeyShape> + ?Sized),
@@ -116,7 +118,11 @@ impl Session {
     ) -> Result<Option<T>> {
         let (table, key, change) = (T::table_info(), key.to_own(), Mutex::new(change));
         self.atomically(async |session: Self| {
-            let Some(mut row) = session.lock::<T>(&key).await? else { return Ok(None) };
+            let mut found = session.read_keys(table, vec![T::encode_key(&key)?], true).await?;
+            let Some(stored) = found.pop() else { return Ok(None) };
+            let mut row = T::decode_row(stored.clone())?;
+            // If the row cannot be encoded as it was read, `change` may correct it, and all columns are replaced.
+            let before = row.encode_row().unwrap_or_default();
             let old_key = T::encode_key(&row.row_key())?;
             change.lock().unwrap_or_else(PoisonError::into_inner)(&mut row);
             let values = row.encode_row()?;
@@ -126,7 +132,9 @@ impl Session {
                 );
                 return Err(SqlError::new(ErrorCode::KeyChanged, message));
             }
-            session.execute(Vec::from_iter(rows::update(self.dialect(), table, values)?)).await?;
+            warn_of_erased::<T>(stored, &before, &values);
+            let update = rows::update(self.dialect(), table, &before, values)?;
+            session.execute(Vec::from_iter(update)).await?;
             Ok(Some(row))
         })
         .await
@@ -160,6 +168,25 @@ impl Session {
             match self.insert(&row).await {
                 Err(error) if error.code() == ErrorCode::AlreadyExists => {}
                 inserted => return inserted.map(|()| row),
+            }
+        }
+    }
+}
+
+/// Logs the members of replaced JSON columns that the type does not read.
+fn warn_of_erased<T: Table>(stored: Row, before: &[Value], after: &[Value]) {
+    let table = T::table_info();
+    for ((column, stored), (before, after)) in
+        table.columns.iter().zip(stored).zip(before.iter().zip(after))
+    {
+        if let (Value::Json(read), true) = (before, before != after)
+            && let Ok(stored) = stored.into_text()
+        {
+            for path in lost_entries(&stored, read, Writer::Other, &[]) {
+                warn_once(&format!(
+                    "{table}, {column}: an update has erased the stored field `{path}`, which the type {} does not have; another release or program may need the field",
+                    type_name::<T>()
+                ));
             }
         }
     }

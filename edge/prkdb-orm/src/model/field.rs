@@ -1,14 +1,18 @@
 //! A field of a table as a value, which knows how the field is stored.
 
-use std::marker::PhantomData;
+use std::{any::type_name, marker::PhantomData};
 
+use prkdb_types::record::entries::Writer;
 use serde::{
     Serialize,
     de::{DeserializeOwned, IntoDeserializer as _},
 };
 
 use super::{Column, ColumnInfo, Kind, Table, Value};
-use crate::error::{Result, SqlError};
+use crate::{
+    error::{Result, SqlError},
+    warning::{lost_entries, warn_once},
+};
 
 /// A field of the table `T` with values of type `V`, such as `Order::TOTAL`. For an `Option`, `V` is the type inside.
 #[derive(Debug)]
@@ -57,14 +61,17 @@ pub const fn text_field<T, V: Serialize + DeserializeOwned>(position: usize) -> 
 
 /// Describes a field with `#[column(json)]`.
 pub const fn json_field<T, V: Serialize + DeserializeOwned>(position: usize) -> Field<T, V> {
-    let encode = |value: &V| to_json(value).map(Value::Json);
+    let encode = |value: &V| to_json(value, &[]).map(Value::Json);
     let decode =
         |value: Value| serde_json::from_str(&value.into_text()?).map_err(|it| it.to_string());
     Field { position, kind: Kind::Json, encode, decode, table: PhantomData }
 }
 
-/// Writes a value as JSON, unless it would not be read back.
-pub(crate) fn to_json<V: Serialize + DeserializeOwned>(value: &V) -> Result<String, String> {
+/// Writes a value as JSON, unless it would not be read back. Warns of fields that are lost, except for those in `computed`.
+pub(crate) fn to_json<V: Serialize + DeserializeOwned>(
+    value: &V,
+    computed: &[&str],
+) -> Result<String, String> {
     let json = serde_json::to_string(value).map_err(|error| error.to_string())?;
     let read: V = serde_json::from_str(&json)
         .map_err(|error| format!("its JSON cannot be read back: {error}"))?;
@@ -74,6 +81,13 @@ pub(crate) fn to_json<V: Serialize + DeserializeOwned>(value: &V) -> Result<Stri
         return Err(
             "its JSON is read back as another value: JSON has no NaN or infinity".to_owned()
         );
+    }
+    let again = serde_json::to_string(&read).unwrap_or_else(|_| json.clone());
+    for path in lost_entries(&json, &again, Writer::SameType, computed) {
+        warn_once(&format!(
+            "type {}: serde writes the field `{path}`, but does not read its value back; if the field is renamed only for `serialize`, rename it in both directions",
+            type_name::<V>()
+        ));
     }
     Ok(json)
 }

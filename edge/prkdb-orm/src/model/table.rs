@@ -43,6 +43,10 @@ pub struct TableInfo {
     /// Positions in `columns`.
     pub key: &'static [usize],
     pub indexes: &'static [IndexInfo],
+    /// The fields that do not have a column only because serde skips them in one direction.
+    pub undecided: &'static [&'static str],
+    /// The fields that serde writes but never reads.
+    pub computed: &'static [&'static str],
 }
 
 #[doc(hidden)]

@@ -3,10 +3,13 @@
 //! The records are committed together with a receipt that names their rows. Each step first deletes the rows of the last
 //! receipt. Of two outboxes that read the same receipt, only one can commit.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    any::type_name,
+    collections::{HashMap, HashSet},
+};
 
 use prkdb::{Collection, Key as _, PrkDb, db::Reply, typed::RecordTransaction};
-use prkdb_types::{ErrorCode, adapter::BoxFuture};
+use prkdb_types::{ErrorCode, adapter::BoxFuture, record::entries::Writer};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
@@ -19,6 +22,7 @@ use crate::{
     OutboxTable, SqlDb,
     db::Published,
     error::{Result, SqlError},
+    warning::{lost_entries, warn_once},
 };
 
 impl Outbox<PrkDb> {
@@ -58,6 +62,15 @@ fn decode<T: Collection<Id: DeserializeOwned>>(change: &Published) -> serde_json
     let name = T::DESCRIPTOR.name;
     if let Some(json) = &change.put {
         let record: T = serde_json::from_str(json.get())?;
+        if let Ok(again) = serde_json::to_string(&record) {
+            let computed = T::COMPUTED_FIELDS.unwrap_or_default();
+            for path in lost_entries(json.get(), &again, Writer::Other, computed) {
+                warn_once(&format!(
+                    "collection '{name}': the outbox drops the published field `{path}`, which the type {} does not read; drain the outbox before you change a published type",
+                    type_name::<T>()
+                ));
+            }
+        }
         return Ok(Write {
             record: (name, record.id().record_key()),
             add: Box::new(move |it| it.put(&record)),

@@ -55,6 +55,7 @@ impl Diff<'_> {
             steps.foreign_keys.extend(self.add_foreign_key(column)?);
         }
         steps.drops.extend(self.drops());
+        steps.warnings.extend(self.warnings().await?);
         Ok(())
     }
 
@@ -275,12 +276,19 @@ impl Diff<'_> {
         Err(SqlError::new(ErrorCode::UniqueViolation, message))
     }
 
+    /// Returns the columns that do not have a field.
+    pub(super) fn extra_columns(&self) -> impl Iterator<Item = &LiveColumn> {
+        self.live
+            .columns
+            .iter()
+            .filter(|column| self.table.all_names().all(|name| name != column.name))
+    }
+
     /// Returns the statements that drop the columns without a field, and the indexes of earlier plans that the struct
     /// no longer has.
     fn drops(&self) -> Vec<Statement> {
         let (table, dialect, mut drops) = (self.table, self.dialect(), Vec::new());
-        let is_extra = |column: &&LiveColumn| table.all_names().all(|name| name != column.name);
-        let extra: Vec<_> = self.live.columns.iter().filter(is_extra).collect();
+        let extra: Vec<_> = self.extra_columns().collect();
         for index in &self.live.indexes {
             let is_ours =
                 index.name.ends_with(&self.index_suffix(&index.columns.join(","), index.is_unique));

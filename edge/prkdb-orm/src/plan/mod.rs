@@ -3,6 +3,7 @@
 mod diff;
 mod live;
 mod types;
+mod warnings;
 
 use std::fmt;
 
@@ -17,6 +18,7 @@ use crate::{
     model::TableInfo,
     retry::Conflicts,
     sql::{Dialect, Statement},
+    warning::warn_once,
 };
 
 /// One table, or a tuple of up to 12. Tuples may be nested.
@@ -45,7 +47,7 @@ macro_rules! tuples {
 
 tuples!(A B C D E F G H I J K L);
 
-/// The statements that make tables fit their structs. It prints as SQL.
+/// The statements that make tables fit their structs. It prints as SQL, with its warnings as comments.
 #[derive(Clone, Debug)]
 #[must_use = "a plan changes nothing until it is applied"]
 pub struct Plan {
@@ -62,6 +64,7 @@ struct Steps {
     tables: Vec<Statement>,
     foreign_keys: Vec<Statement>,
     drops: Vec<Statement>,
+    warnings: Vec<String>,
 }
 
 impl Plan {
@@ -99,6 +102,7 @@ impl Plan {
                 }
             }
         }
+        plan.steps.warnings.iter().for_each(|warning| warn_once(warning));
         Ok(plan)
     }
 
@@ -135,6 +139,10 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for warning in &self.steps.warnings {
+            // A line break in a name would end the comment.
+            writeln!(f, "-- warning: {}", warning.replace(char::is_control, " "))?;
+        }
         self.statements().iter().try_for_each(|statement| writeln!(f, "{};", statement.text()))
     }
 }

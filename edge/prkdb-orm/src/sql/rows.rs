@@ -189,9 +189,13 @@ pub(crate) fn insert_new(
 }
 
 /// Sets the columns of an existing row; `None` if the table has only a key.
+///
+/// A column that has the same value in `before` keeps its stored form, which may have members that another release has written.
+/// It is assigned to itself, so that its triggers still fire.
 pub(crate) fn update(
     dialect: Dialect,
     table: &'static TableInfo,
+    before: &[Value],
     row: Row,
 ) -> Result<Option<Statement>> {
     dialect.check_row(table, &row)?;
@@ -199,7 +203,13 @@ pub(crate) fn update(
     let others = row.into_iter().enumerate().filter(|(position, _)| !table.key.contains(position));
     let mut sql = Statement::on(dialect, "UPDATE ", table);
     sql.push(" SET ").join(", ", others, |sql, (at, value)| {
-        sql.name(table.column(at).name).push(" = ").bind(value)
+        let name = table.column(at).name;
+        sql.name(name).push(" = ");
+        if before.get(at).is_some_and(|old| old.is_identical(&value)) {
+            sql.name(name)
+        } else {
+            sql.bind(value)
+        }
     });
     where_key_in(&mut sql, table, vec![key]);
     Ok((table.columns.len() > table.key.len()).then_some(sql))

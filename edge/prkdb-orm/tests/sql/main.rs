@@ -11,3 +11,5 @@ mod in_step;
 mod rows;
 mod servers;
 mod shop;
+#[path = "../../../../tests/typed/warnings.rs"]
+mod warnings;

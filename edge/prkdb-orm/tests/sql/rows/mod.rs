@@ -8,7 +8,11 @@ mod existing_table;
 mod keys;
 mod like_records;
 mod lost_updates;
+#[path = "../../../../../tests/typed/history/nested.rs"]
+mod nested;
+mod other_releases;
 mod pages;
+mod plan_warnings;
 mod plans;
 mod put_and_upsert;
 mod queries;
