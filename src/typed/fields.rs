@@ -18,12 +18,7 @@ pub(super) struct Field<'b> {
     value_len: usize,
 }
 
-impl<'b> Field<'b> {
-    /// Returns the encoded value.
-    pub(super) fn value(&self) -> &'b [u8] {
-        self.bytes.split_at(self.bytes.len() - self.value_len).1
-    }
-
+impl Field<'_> {
     /// Returns the encoded name, with nil as the value.
     fn cleared(&self) -> Vec<u8> {
         let (name, _) = self.bytes.split_at(self.bytes.len() - self.value_len);

@@ -9,7 +9,7 @@ use prkdb_types::{
     ErrorCode,
     record::{
         Key,
-        entries::{Form, Logged, Writer, is_listed, is_reordering},
+        entries::{Difference, Form, Logged, is_listed, is_reordering},
     },
 };
 
@@ -176,8 +176,12 @@ pub(super) fn warn_once<T: Collection>(problem: &str) {
 }
 
 /// Logs the nested and flattened fields whose values are not read back. Released programs store such records, so they are not refused.
-fn warn_of_unread<T: Collection>(written: &[Field<'_>], rewritten: &[Field<'_>], notes: &Notes) {
-    let differing = |fields: &[Field<'_>], others: &[Field<'_>]| {
+fn warn_of_unread<'b, T: Collection>(
+    written: &[Field<'b>],
+    rewritten: &[Field<'b>],
+    notes: &Notes,
+) {
+    let differing = |fields: &[Field<'b>], others: &[Field<'b>]| -> Vec<Field<'b>> {
         let is_equal = |(at, field): (usize, &Field<'_>)| {
             others.get(at).is_some_and(|it| {
                 it.bytes == field.bytes
@@ -186,16 +190,17 @@ fn warn_of_unread<T: Collection>(written: &[Field<'_>], rewritten: &[Field<'_>],
         };
         let fields =
             fields.iter().enumerate().filter(|it| !is_equal(*it) && !notes.is_computed(it.1.name));
-        let fields: Vec<_> = fields.map(|(_, field)| *field).collect();
-        if fields.is_empty() {
-            Some(Form::default())
-        } else {
-            Form::of_message_pack(&fields::join(&fields)?)
-        }
+        fields.map(|(_, field)| *field).collect()
     };
-    let Some(form) = differing(written, rewritten).filter(|form| !form.is_empty()) else { return };
-    let Some(again) = differing(rewritten, written) else { return };
-    for path in form.lost_in(&again, Writer::SameType, &[]) {
+    let unequal = differing(written, rewritten);
+    if unequal.is_empty() {
+        return;
+    }
+    let form = |fields: &[Field<'_>]| Form::of_message_pack(&fields::join(fields)?);
+    let Some((form, again)) = form(&unequal).zip(form(&differing(rewritten, written))) else {
+        return;
+    };
+    for Difference { path, .. } in form.differences(&again).iter().filter(|it| it.is_unread()) {
         warn_once::<T>(&format!(
             "serde writes the field `{path}`, but does not read its value back; if the field is renamed only for `serialize`, rename it in both directions"
         ));

@@ -15,6 +15,7 @@ mod limits;
 mod mixed_calls;
 mod model;
 mod nested_fields;
+mod nested_values;
 mod opening;
 mod pages;
 mod pending_writes;

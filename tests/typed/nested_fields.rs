@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
+    mem::take,
     sync::Arc,
 };
 
@@ -9,7 +10,10 @@ use prkdb::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::warnings;
+use crate::{
+    nested_values::{LOSSES, Nested, Session, UPDATES, Wallet, last_names},
+    warnings,
+};
 
 /// Any record, as another release or program would write it.
 #[derive(Collection, Serialize, Deserialize)]
@@ -55,6 +59,64 @@ fn update_keeps_an_unchanged_struct_and_warns_once_of_a_changed_struct() {
         assert_eq!(moved, json!({ "visits": 0, "home": { "city": "Bergen" }, "age": 9 }));
     }
     assert_eq!(warnings::fields_of::<User>(), ["home.zip"]);
+}
+
+#[test]
+fn update_keeps_a_stored_value_only_for_the_entries_that_the_type_ignores() {
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "records")]
+    struct Record {
+        id: u8,
+        value: Nested,
+    }
+    let record = |text: &str| json!({ "value": text.parse::<Value>().unwrap() });
+    for (stored, expected) in UPDATES {
+        assert_eq!(
+            updated(record(stored), |_: &mut Record| {}),
+            record(expected.unwrap_or(stored))
+        );
+        assert!(warnings::fields_of::<Record>().is_empty(), "{stored}");
+    }
+    for (stored, expected, name) in LOSSES {
+        assert!(!last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
+        assert_eq!(updated(record(stored), |_: &mut Record| {}), record(expected));
+        assert!(last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
+    }
+    assert_eq!(warnings::fields_of::<Record>().len(), LOSSES.len());
+}
+
+/// A closure's change of a field with `skip_serializing` does not change the encoding, so the credit was paid at each update.
+#[test]
+fn update_stores_a_generated_default_and_removes_a_flattened_field_that_is_not_written() {
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "records")]
+    struct User {
+        id: u8,
+        paid: u32,
+        session: Session,
+        #[serde(flatten)]
+        wallet: Wallet,
+    }
+    let stored = json!({ "paid": 0, "session": {}, "credit": 50, "zip": 1 });
+    let pay = |it: &mut User| it.paid += take(&mut it.wallet.credit);
+    let once = updated(stored, pay);
+    let token = once["session"]["token"].as_str().unwrap();
+    assert_eq!(once, json!({ "paid": 50, "session": { "token": token }, "zip": 1 }));
+    assert_eq!(updated(once.clone(), pay), once);
+    assert!(warnings::fields_of::<User>().is_empty());
+}
+
+#[test]
+fn update_warns_of_a_number_that_it_rounds() {
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "records")]
+    struct Place {
+        id: u8,
+        latitude: f32,
+    }
+    let rounded = updated(json!({ "latitude": 0.1 }), |_: &mut Place| {});
+    assert_eq!(rounded, json!({ "latitude": 0.1_f32 }));
+    assert_eq!(warnings::fields_of::<Place>(), ["latitude"]);
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! Random histories of two releases whose nested and flattened structs differ. The tests of `edge/` run them on JSON columns.
 //!
-//! The older release updates the records of the newer release. A newer field is lost only if the older release changes the
-//! top-level field that contains it.
+//! The older release updates the records of the newer release. A newer field is lost only if the older release stores another
+//! value in the top-level field that contains it: it changes the field, adds a default, or removes a field with `skip_serializing`.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    mem::take,
+};
 
 use prkdb_testkit::Rng;
 use serde::{Deserialize, Serialize};
@@ -15,12 +18,20 @@ const RECORDS: usize = 4;
 pub(crate) struct OldPlace {
     city: usize,
     tags: HashSet<usize>,
+    #[serde(default, skip_serializing)]
+    credit: u64,
+    #[serde(default)]
+    level: usize,
 }
 
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub(crate) struct Place {
     city: usize,
     tags: HashSet<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credit: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    level: Option<usize>,
     zip: Option<usize>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     floors: BTreeMap<String, usize>,
@@ -29,11 +40,15 @@ pub(crate) struct Place {
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub(crate) struct OldAudit {
     author: usize,
+    #[serde(default, skip_serializing)]
+    bonus: u64,
 }
 
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub(crate) struct Audit {
     author: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bonus: Option<u64>,
     reviewer: Option<usize>,
 }
 
@@ -72,6 +87,7 @@ pub(crate) type OldFields<'r> = (
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Edit {
     Visit,
+    TakeCredits,
     City(usize),
     Tag(usize),
     ReverseStops,
@@ -85,6 +101,7 @@ impl Edit {
         random.pick(&[
             Self::Visit,
             Self::Visit,
+            Self::TakeCredits,
             Self::City(number),
             Self::Tag(4 * number),
             Self::ReverseStops,
@@ -96,12 +113,15 @@ impl Edit {
     pub(crate) fn apply(self, (visits, home, stops, note, audit): OldFields<'_>) {
         match self {
             Self::Visit => *visits += 1,
+            Self::TakeCredits => *visits += take(&mut home.credit) + take(&mut audit.bonus),
             Self::City(city) => home.city = city,
             // Inserting a present value can grow the set, which changes its order.
             Self::Tag(tag) if home.tags.contains(&tag) => {}
             Self::Tag(tag) => drop(home.tags.insert(tag)),
             Self::ReverseStops => stops.reverse(),
-            Self::NoteAuthor(author) => *note = Some(OldNote { audit: OldAudit { author } }),
+            Self::NoteAuthor(author) => {
+                *note = Some(OldNote { audit: OldAudit { author, bonus: 0 } })
+            }
             Self::Author(author) => audit.author = author,
         }
     }
@@ -115,11 +135,29 @@ fn optional(random: &mut Rng) -> Option<usize> {
     random.pick(&[None, Some(0), Some(7), Some(70_000)])
 }
 
+fn credit(random: &mut Rng) -> Option<u64> {
+    (random.below(6) == 0).then_some(50)
+}
+
+impl Audit {
+    fn random(random: &mut Rng) -> Self {
+        Self { author: random.below(3), bonus: credit(random), reviewer: optional(random) }
+    }
+}
+
 impl Place {
     fn random(random: &mut Rng, city: usize) -> Self {
         let floors =
             optional(random).map(|number| ("top".to_owned(), number)).into_iter().collect();
-        Self { city, tags: (0..random.below(9)).collect(), zip: optional(random), floors }
+        let (tags, level) = ((0..random.below(9)).collect(), (random.below(6) > 0).then_some(3));
+        Self { city, tags, credit: credit(random), level, zip: optional(random), floors }
+    }
+
+    /// Applies what the older release stores in every update, and returns whether that differs from the stored value.
+    fn rewrite(&mut self) -> bool {
+        let differs = self.credit.is_some() || self.level.is_none();
+        (self.credit, self.level) = (None, self.level.or(Some(0)));
+        differs
     }
 
     fn lose_newer_fields(&mut self) {
@@ -129,8 +167,7 @@ impl Place {
 
 impl Expected {
     pub(crate) fn random(random: &mut Rng) -> Self {
-        let [audit, of_note] =
-            [(); 2].map(|()| Audit { author: random.below(3), reviewer: optional(random) });
+        let [audit, of_note] = [(); 2].map(|()| Audit::random(random));
         Self {
             visits: 0,
             home: Place::random(random, 0),
@@ -144,6 +181,9 @@ impl Expected {
     pub(crate) fn apply(&mut self, edit: Edit, is_flattened: bool) {
         match edit {
             Edit::Visit => self.visits += 1,
+            Edit::TakeCredits => {
+                self.visits += self.home.credit.unwrap_or(0) + self.audit.bonus.unwrap_or(0);
+            }
             Edit::City(city) if city != self.home.city => {
                 self.home.city = city;
                 self.home.lose_newer_fields();
@@ -156,13 +196,27 @@ impl Expected {
             Edit::NoteAuthor(author)
                 if self.note.as_ref().is_none_or(|it| it.audit.author != author) =>
             {
-                self.note = Some(Note { audit: Audit { author, reviewer: None } });
+                self.note = Some(Note { audit: Audit { author, ..Audit::default() } });
             }
             Edit::Author(author) if author != self.audit.author => {
-                self.audit =
-                    Audit { author, reviewer: self.audit.reviewer.filter(|_| is_flattened) };
+                let reviewer = self.audit.reviewer.filter(|_| is_flattened);
+                self.audit = Audit { author, bonus: None, reviewer };
             }
             _ => {}
+        }
+        if self.home.rewrite() {
+            self.home.lose_newer_fields();
+        }
+        if self.stops.iter_mut().map(Place::rewrite).filter(|differs| *differs).count() > 0 {
+            self.stops.iter_mut().for_each(Place::lose_newer_fields);
+        }
+        if let Some(Note { audit }) = &mut self.note
+            && audit.bonus.take().is_some()
+        {
+            audit.reviewer = None;
+        }
+        if self.audit.bonus.take().is_some() && !is_flattened {
+            self.audit.reviewer = None;
         }
     }
 }

@@ -1,111 +1,330 @@
 //! Compares the serialised form of a value with its re-encoding, to find the entries that the value's type does not read.
 //!
-//! A form is reduced to its scalars, each under the path of its names, such as `address.zip`. The comparison therefore ignores
-//! the order of maps and sets. Null is the same as a missing entry.
+//! The comparison ignores the order of maps and lists, because sets are written as lists. An entry that is missing from the
+//! re-encoding may still be read, through an alias or into a field with `skip_serializing`. Serde does not list the names that
+//! nested types read, but it refuses a duplicate of such a name. So an entry is unknown only if the type accepts it twice.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ptr,
     sync::{Mutex, PoisonError},
 };
 
 /// A form that is nested more deeply is not compared.
 const DEPTH_MAX: usize = 128;
+/// Items of a re-encoded set that are searched for the counterpart of a stored item.
+const SEARCHED_ITEMS_MAX: usize = 1024;
+/// Paths that are tested one by one, if the type reads some of the missing entries. It is assumed to read the other paths.
+const PROBED_PATHS_MAX: usize = 256;
 /// Warnings that a process remembers. It does not log further warnings.
 const WARNINGS_MAX: usize = 1024;
 
-/// The scalars of a serialised value, by their paths.
-#[derive(Debug, Default)]
-pub struct Form(BTreeMap<String, Vec<Vec<u8>>>);
-
-/// The program that has written a form.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writer {
-    /// The type that reads the form, so a value that is read back differently is lost.
-    SameType,
-    /// Another release or program, which may spell the same value differently. Only a value that disappears is lost.
-    Other,
+/// A serialised value.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Form {
+    /// Null or nil.
+    Null,
+    /// Any other value without parts, as it is encoded.
+    Scalar(Vec<u8>),
+    /// A list, a set or a tuple.
+    List(Vec<Form>),
+    /// A map or a struct, sorted by [`Form::map`].
+    Map(Vec<Entry>),
 }
 
+/// An entry of a map.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    /// The encoded key.
+    pub key: Vec<u8>,
+    /// The key for messages.
+    pub name: String,
+    /// The value.
+    pub value: Form,
+}
+
+/// The encoding of the scalars and keys of a form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Syntax {
+    /// Typed records.
+    MessagePack,
+    /// JSON columns and published records.
+    Json,
+}
+
+/// How a part of a form differs in its re-encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// The entry is missing, and the type ignores it.
+    Unknown,
+    /// The entry is missing, but the type may read it.
+    Unwritten,
+    /// The value is replaced with another value, such as a variant with `#[serde(other)]`.
+    Altered,
+    /// The entry is new, such as a default, or its value has another structure.
+    Added,
+}
+
+/// A difference between a form and its re-encoding.
+#[derive(Debug)]
+pub struct Difference<'f> {
+    /// The names that lead to the value, such as `address.zip`.
+    pub path: String,
+    /// The first of these names.
+    pub field: &'f str,
+    /// What differs.
+    pub change: Change,
+    /// Whether one form has null where the other does not have an entry.
+    pub is_null: bool,
+    /// For a missing entry: the map of the re-encoding that does not have it, and its key.
+    missing: Option<(&'f Form, &'f [u8])>,
+}
+
+impl Difference<'_> {
+    /// Returns whether a value that the type has written itself is not read back.
+    pub fn is_unread(&self) -> bool {
+        self.change != Change::Added && !self.is_null
+    }
+
+    /// Returns whether the re-encoding erases a value that the type does not know.
+    pub fn is_erased(&self) -> bool {
+        self.change == Change::Unknown && !self.is_null
+    }
+}
+
+/// Returns whether an update must keep a stored value that its closure did not change. It does so only if the value is its
+/// re-encoding plus unknown entries, so that the fields of the type are always stored as the type writes them. Null counts as a
+/// missing entry.
+pub fn must_keep<'d>(differences: impl IntoIterator<Item = &'d Difference<'d>>) -> bool {
+    let (unknown, others): (Vec<&Difference<'_>>, Vec<_>) =
+        differences.into_iter().partition(|it| it.change == Change::Unknown);
+    !unknown.is_empty() && others.iter().all(|it| it.is_null)
+}
+
+/// The keys to add to maps, by the address of each map.
+type Probes<'f> = BTreeMap<*const Form, Vec<&'f [u8]>>;
+
 impl Form {
+    /// Returns a map.
+    pub fn map(mut entries: Vec<Entry>) -> Self {
+        entries.sort_by(|one, other| one.key.cmp(&other.key));
+        Self::Map(entries)
+    }
+
     /// Reads a value in `MessagePack`; `None` if it is invalid.
     pub fn of_message_pack(mut bytes: &[u8]) -> Option<Self> {
-        let mut form = Self::default();
-        form.read(&mut bytes, "", 0).map(|()| form)
+        Self::read(&mut bytes, 0)
     }
 
-    /// Returns the path of an entry in the map at `parent`.
-    pub fn path(parent: &str, name: &str) -> String {
-        if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") }
-    }
-
-    /// Adds a scalar.
-    pub fn add(&mut self, path: &str, scalar: Vec<u8>) {
-        match self.0.get_mut(path) {
-            Some(scalars) => scalars.push(scalar),
-            None => drop(self.0.insert(path.to_owned(), vec![scalar])),
-        }
-    }
-
-    fn read(&mut self, rest: &mut &[u8], path: &str, depth: usize) -> Option<()> {
+    fn read(rest: &mut &[u8], depth: usize) -> Option<Self> {
         if depth > DEPTH_MAX {
             return None;
         }
-        match next_token(rest)? {
-            Token::Nil => {}
-            Token::Text(bytes) | Token::Other(bytes) => self.add(path, bytes.to_vec()),
-            Token::List(count) => (0..count).try_for_each(|_| self.read(rest, path, depth + 1))?,
+        let whole = *rest;
+        Some(match next_token(rest)? {
+            Token::Nil => Self::Null,
+            Token::Text(_) | Token::Other => Self::Scalar(consumed(whole, rest)?),
+            Token::List(count) => {
+                Self::List((0..count).map(|_| Self::read(rest, depth + 1)).collect::<Option<_>>()?)
+            }
             Token::Map(count) => {
-                for _ in 0..count {
-                    let name =
-                        if let Token::Text(name) = next_token(&mut &**rest)? { name } else { b"*" };
-                    Self::default().read(rest, "", depth + 1)?;
-                    self.read(rest, &Self::path(path, &String::from_utf8_lossy(name)), depth + 1)?;
-                }
+                Self::map((0..count).map(|_| Entry::read(rest, depth + 1)).collect::<Option<_>>()?)
+            }
+        })
+    }
+
+    /// Returns the differences to `again`, the re-encoding of this form. Each missing entry is [`Change::Unwritten`].
+    pub fn differences<'f>(&'f self, again: &'f Self) -> Vec<Difference<'f>> {
+        let mut walk = Walk::default();
+        walk.compare(self, again);
+        walk.found
+    }
+
+    /// As [`Self::differences`], but finds the entries that are [`Change::Unknown`]. `reencode` reads a value as the type and
+    /// writes it again; it returns `None` if the type refuses the value.
+    pub fn probed_differences<'f>(
+        &'f self,
+        again: &'f Self,
+        syntax: Syntax,
+        reencode: &dyn Fn(&[u8]) -> Option<Self>,
+    ) -> Vec<Difference<'f>> {
+        let mark_if_ignored = |group: &mut [&mut Difference<'f>]| {
+            let (mut probes, mut encoded) = (Probes::new(), Vec::new());
+            for (map, key) in group.iter().filter_map(|it| it.missing) {
+                probes.entry(ptr::from_ref(map)).or_default().extend([key, key]);
+            }
+            again.write(syntax, &probes, &mut encoded);
+            // After an error, serde reads a flattened `Option` as `None`, and tries the next variant of an untagged enum.
+            let is_ignored = reencode(&encoded)
+                .is_some_and(|read| again.differences(&read).iter().all(|it| it.missing.is_none()));
+            if is_ignored {
+                group.iter_mut().for_each(|it| it.change = Change::Unknown);
+            }
+            is_ignored
+        };
+        let mut differences = self.differences(again);
+        let mut missing: Vec<_> =
+            differences.iter_mut().filter(|it| it.missing.is_some()).collect();
+        if !missing.is_empty() && !mark_if_ignored(&mut missing) {
+            missing.sort_by(|one, other| one.path.cmp(&other.path));
+            for group in
+                missing.chunk_by_mut(|one, other| one.path == other.path).take(PROBED_PATHS_MAX)
+            {
+                mark_if_ignored(group);
             }
         }
-        Some(())
+        differences
     }
 
-    /// Returns whether the form does not have any value.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// Encodes the form with additional keys. Their value is one that a map which collects unknown entries is unlikely to accept.
+    fn write(&self, syntax: Syntax, probes: &Probes<'_>, out: &mut Vec<u8>) {
+        let (null, unusual, colon): (&[u8], &[u8], &[u8]) = match syntax {
+            Syntax::MessagePack => (b"\xc0", b"\x81\x00\xc0", b""),
+            Syntax::Json => (b"null", b"[[{}]]", b":"),
+        };
+        let parts: Vec<(Option<&[u8]>, Option<&Self>)> = match self {
+            Self::Null => return out.extend_from_slice(null),
+            Self::Scalar(bytes) => return out.extend_from_slice(bytes),
+            Self::List(items) => items.iter().map(|item| (None, Some(item))).collect(),
+            Self::Map(entries) => {
+                let added = probes.get(&ptr::from_ref(self)).into_iter().flatten();
+                let entries = entries.iter().map(|it| (Some(&*it.key), Some(&it.value)));
+                entries.chain(added.map(|key| (Some(*key), None))).collect()
+            }
+        };
+        let (marker, open, close) =
+            if matches!(self, Self::Map(_)) { (0xdf, b'{', b'}') } else { (0xdd, b'[', b']') };
+        let is_json = syntax == Syntax::Json;
+        if is_json {
+            out.push(open);
+        } else {
+            out.push(marker);
+            out.extend(u32::try_from(parts.len()).unwrap_or(u32::MAX).to_be_bytes());
+        }
+        for (at, (key, value)) in parts.into_iter().enumerate() {
+            out.extend((is_json && at > 0).then_some(b','));
+            if let Some(key) = key {
+                out.extend(key.iter().chain(colon));
+            }
+            match value {
+                Some(value) => value.write(syntax, probes, out),
+                None => out.extend_from_slice(unusual),
+            }
+        }
+        out.extend(is_json.then_some(close));
     }
 
-    /// Returns whether the form has a value at a path.
-    pub fn has(&self, path: &str) -> bool {
-        self.0.contains_key(path)
+    /// Returns whether this form has every value of another.
+    fn contains(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Map(entries), Self::Map(others)) => others.iter().all(|other| {
+                let own = find(entries, &other.key).unwrap_or(&Self::Null);
+                own.contains(&other.value)
+            }),
+            (Self::List(items), Self::List(others)) => {
+                items.len() == others.len() && pairs(items, others).all(|pair| pair.is_match)
+            }
+            _ => self == other,
+        }
     }
+}
 
-    /// Returns whether this form has every value of another, under the same path.
-    pub fn contains(&self, other: &Self) -> bool {
-        other.0.iter().all(|(path, scalars)| self.missing(path, scalars).is_empty())
+impl Entry {
+    fn read(rest: &mut &[u8], depth: usize) -> Option<Self> {
+        let whole = *rest;
+        let name = if let Token::Text(name) = next_token(&mut &*whole)? { name } else { b"*" };
+        Form::read(rest, depth)?;
+        let (key, name) = (consumed(whole, rest)?, String::from_utf8_lossy(name).into_owned());
+        Some(Self { key, name, value: Form::read(rest, depth)? })
     }
+}
 
-    /// Returns the scalars that this form does not have at a path, or has less often.
-    fn missing<'s>(&self, path: &str, scalars: &'s [Vec<u8>]) -> Vec<&'s Vec<u8>> {
+fn consumed(whole: &[u8], rest: &[u8]) -> Option<Vec<u8>> {
+    whole.get(..whole.len() - rest.len()).map(<[u8]>::to_vec)
+}
+
+fn find<'f>(entries: &'f [Entry], key: &[u8]) -> Option<&'f Form> {
+    let entry = entries.get(entries.partition_point(|it| it.key.as_slice() < key))?;
+    (entry.key == key).then_some(&entry.value)
+}
+
+/// An item of a list, and its counterpart in the re-encoding.
+struct Pair<'f> {
+    item: &'f Form,
+    again: Option<&'f Form>,
+    /// Whether the item contains its counterpart.
+    is_match: bool,
+}
+
+/// Pairs the items that the re-encoding does not have as they are: each with an item that it contains, or else with the next item.
+fn pairs<'f>(items: &'f [Form], again: &'f [Form]) -> impl Iterator<Item = Pair<'f>> {
+    let without = |all: &'f [Form], removed: &'f [Form]| {
         let mut counts = BTreeMap::<_, usize>::new();
-        self.0.get(path).into_iter().flatten().for_each(|it| *counts.entry(it).or_default() += 1);
-        let mut is_missing = |scalar: &Vec<u8>| match counts.get_mut(scalar) {
+        removed.iter().for_each(|item| *counts.entry(item).or_default() += 1);
+        all.iter().filter(move |item| match counts.get_mut(item) {
             Some(count @ 1..) => {
                 *count -= 1;
                 false
             }
             _ => true,
-        };
-        scalars.iter().filter(|scalar| is_missing(scalar)).collect()
+        })
+    };
+    let mut unpaired: VecDeque<_> = without(again, items).collect();
+    without(items, again).map(move |item| {
+        let found = unpaired.iter().take(SEARCHED_ITEMS_MAX).position(|it| item.contains(it));
+        Pair { item, again: unpaired.remove(found.unwrap_or(0)), is_match: found.is_some() }
+    })
+}
+
+/// The state of a comparison.
+#[derive(Default)]
+struct Walk<'f> {
+    names: Vec<&'f str>,
+    found: Vec<Difference<'f>>,
+}
+
+impl<'f> Walk<'f> {
+    fn compare(&mut self, form: &'f Form, again: &'f Form) {
+        match (form, again) {
+            (Form::Map(entries), Form::Map(others)) => {
+                for Entry { key, name, value } in entries {
+                    self.names.push(name);
+                    match find(others, key) {
+                        Some(other) => self.compare(value, other),
+                        None => {
+                            self.add(Change::Unwritten, *value == Form::Null, Some((again, key)))
+                        }
+                    }
+                    self.names.pop();
+                }
+                for other in others.iter().filter(|it| find(entries, &it.key).is_none()) {
+                    self.names.push(&other.name);
+                    self.add(Change::Added, other.value == Form::Null, None);
+                    self.names.pop();
+                }
+            }
+            (Form::List(items), Form::List(others)) => {
+                for pair in pairs(items, others) {
+                    match pair.again {
+                        Some(other) => self.compare(pair.item, other),
+                        None => self.add(Change::Altered, false, None),
+                    }
+                }
+                if others.len() > items.len() {
+                    self.add(Change::Added, false, None);
+                }
+            }
+            _ if form == again => {}
+            (Form::Scalar(_), Form::Scalar(_)) | (_, Form::Null) => {
+                self.add(Change::Altered, false, None);
+            }
+            _ => self.add(Change::Added, false, None),
+        }
     }
 
-    /// Returns the paths whose values are lost in `again`, the re-encoding of this form. A value that has only moved to
-    /// another name is not lost. Neither is a top-level field in `computed`, which the type writes but never reads.
-    pub fn lost_in(&self, again: &Self, writer: Writer, computed: &[&str]) -> Vec<&str> {
-        let added = again.0.iter().filter(|(path, _)| !self.has(path));
-        let moved: BTreeSet<_> = added.flat_map(|(_, scalars)| scalars).collect();
-        let is_lost = |(path, scalars): &(&String, &Vec<Vec<u8>>)| {
-            (writer == Writer::SameType || !again.has(path))
-                && !is_listed(computed, path.split('.').next().unwrap_or_default())
-                && again.missing(path, scalars).iter().any(|scalar| !moved.contains(scalar))
-        };
-        self.0.iter().filter(is_lost).map(|(path, _)| path.as_str()).collect()
+    fn add(&mut self, change: Change, is_null: bool, missing: Option<(&'f Form, &'f [u8])>) {
+        let (path, field) = (self.names.join("."), self.names.first().copied().unwrap_or_default());
+        self.found.push(Difference { path, field, change, is_null, missing });
     }
 }
 
@@ -155,15 +374,15 @@ impl Logged {
 enum Token<'b> {
     Nil,
     Text(&'b [u8]),
-    /// Any other scalar, with its marker.
-    Other(&'b [u8]),
+    /// Any other scalar.
+    Other,
     List(usize),
     Map(usize),
 }
 
 /// Reads a scalar of `MessagePack`, or the head of a list or a map.
 fn next_token<'b>(rest: &mut &'b [u8]) -> Option<Token<'b>> {
-    let (whole, marker) = (*rest, *rest.split_off_first()?);
+    let marker = *rest.split_off_first()?;
     // The length follows the marker in 1, 2 or 4 bytes.
     let mut length = |exponent: u8| {
         let bytes = rest.split_off(..1_usize << exponent)?;
@@ -187,7 +406,7 @@ fn next_token<'b>(rest: &mut &'b [u8]) -> Option<Token<'b>> {
     let content = rest.split_off(..size)?;
     Some(match marker {
         0xa0..=0xbf | 0xd9..=0xdb => Token::Text(content),
-        _ => Token::Other(whole.get(..whole.len() - rest.len())?),
+        _ => Token::Other,
     })
 }
 
@@ -195,38 +414,13 @@ fn next_token<'b>(rest: &mut &'b [u8]) -> Option<Token<'b>> {
 mod tests {
     use super::*;
 
-    fn form(entries: &str) -> Form {
-        let mut form = Form::default();
-        for (path, scalar) in entries.split(' ').filter_map(|entry| entry.split_once('=')) {
-            form.add(path, scalar.into());
-        }
-        form
-    }
-
     #[test]
-    fn entry_is_lost_unless_it_is_reordered_moved_or_computed() {
-        for (written, again, by_other, by_same_type) in [
-            ("a=1 a=2", "a=2 a=1", "", ""),
-            ("a.city=x a.zip=1", "a.city=x", "a.zip", "a.zip"),
-            ("phone=5", "mobile=5", "", ""),
-            ("phone=5 level=5", "level=5", "phone", "phone"),
-            ("fontSize=12", "fontSize=0", "", "fontSize"),
-            ("grossTotal.cents=7", "", "", ""),
-        ] {
-            let lost =
-                |writer| form(written).lost_in(&form(again), writer, &["gross_total"]).join(" ");
-            assert_eq!([lost(Writer::Other), lost(Writer::SameType)], [by_other, by_same_type]);
-        }
-        assert!(form("a=1 a=1 b=2").contains(&form("a=1 a=1")));
-        assert!(!form("a=1 b=2").contains(&form("a=1 a=1")));
-    }
-
-    #[test]
-    fn message_pack_is_read_by_paths_and_refused_if_truncated_or_too_deep() {
+    fn message_pack_is_written_as_it_was_read_and_refused_if_truncated_or_too_deep() {
         let bytes =
             b"\x83\xa1a\x92\xcd\x01\x00\xc0\xd9\x01b\xde\x00\x01\x07\xc4\x01x\xa1c\xca\0\0\0\0";
-        let read = Form::of_message_pack(bytes).unwrap();
-        assert_eq!(read.0.keys().collect::<Vec<_>>(), ["a", "b.*", "c"]);
+        let (read, mut written) = (Form::of_message_pack(bytes).unwrap(), Vec::new());
+        read.write(Syntax::MessagePack, &Probes::new(), &mut written);
+        assert_eq!(Form::of_message_pack(&written), Some(read));
         for end in 0..bytes.len() {
             assert!(Form::of_message_pack(&bytes[..end]).is_none(), "{end}");
         }

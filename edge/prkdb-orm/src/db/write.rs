@@ -8,7 +8,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use prkdb_types::{ErrorCode, record::entries::Writer};
+use prkdb_types::ErrorCode;
 
 use super::Session;
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
         Dialect,
         rows::{self, IfTaken},
     },
-    warning::{lost_entries, warn_once},
+    warning::{Losses, READ_AS_ANOTHER, warn_once},
 };
 
 /// How many taken keys `insert_new` passes over.
@@ -110,7 +110,8 @@ impl Session {
     }
 
     /// Locks the row with a key, changes it and returns it; `None` if there is none. `change` runs again after a
-    /// deadlock. Fails with `key_changed` if it changes the key. The columns that it does not change keep their stored form.
+    /// deadlock. Fails with `key_changed` if it changes the key. A JSON column that is otherwise unchanged keeps the members
+    /// that its type does not have.
     pub async fn update<T: Table, F: FnMut(&mut T)>(
         &self,
         key: &(impl Like<T::Key, T::KeyShape> + ?Sized),
@@ -132,8 +133,8 @@ impl Session {
                 );
                 return Err(SqlError::new(ErrorCode::KeyChanged, message));
             }
-            warn_of_erased::<T>(stored, &before, &values);
-            let update = rows::update(self.dialect(), table, &before, values)?;
+            let kept = kept_columns::<T>(&stored, &before, &values);
+            let update = rows::update(self.dialect(), table, &kept, values)?;
             session.execute(Vec::from_iter(update)).await?;
             Ok(Some(row))
         })
@@ -173,23 +174,51 @@ impl Session {
     }
 }
 
-/// Logs the members of replaced JSON columns that the type does not read.
-fn warn_of_erased<T: Table>(stored: Row, before: &[Value], after: &[Value]) {
-    let table = T::table_info();
-    for ((column, stored), (before, after)) in
-        table.columns.iter().zip(stored).zip(before.iter().zip(after))
-    {
-        if let (Value::Json(read), true) = (before, before != after)
-            && let Ok(stored) = stored.into_text()
-        {
-            for path in lost_entries(&stored, read, Writer::Other, &[]) {
-                warn_once(&format!(
-                    "{table}, {column}: an update has erased the stored field `{path}`, which the type {} does not have; another release or program may need the field",
-                    type_name::<T>()
-                ));
+/// Returns the positions of the JSON columns that an update keeps, because they have members of another release or program. Logs
+/// the stored values that are lost in the other columns. `before` is the row as the type encodes it before the closure runs.
+fn kept_columns<T: Table>(stored: &[Value], before: &[Value], after: &[Value]) -> Vec<usize> {
+    let (table, of_type, mut kept) = (T::table_info(), type_name::<T>(), Vec::new());
+    for (at, (old, (before, after))) in stored.iter().zip(before.iter().zip(after)).enumerate() {
+        let column = table.column(at);
+        let warn = |problem: String| {
+            warn_once(&format!(
+                "{table}, {column}: an update has {problem}; another release or program may need it"
+            ));
+        };
+        let reencode = |json: &str| {
+            let mut row = stored.to_vec();
+            *row.get_mut(at)? = Value::Json(json.to_owned());
+            T::decode_row(row).ok()?.encode_row().ok()?.into_iter().nth(at)?.into_text().ok()
+        };
+        let is_altered = match (old, before) {
+            (_, Value::Json(again)) => {
+                let json = old.clone().into_text().unwrap_or_default();
+                let losses = Losses::find(&json, again, &[], &reencode);
+                if losses.must_keep && before == after {
+                    kept.push(at);
+                    continue;
+                }
+                for path in &losses.erased {
+                    warn(format!(
+                        "erased the stored field `{path}`, which the type {of_type} does not have"
+                    ));
+                }
+                !losses.altered.is_empty()
             }
+            (Value::Text(_) | Value::Bytes(_), Value::Text(again)) => {
+                old.clone().into_text().is_ok_and(|text| text != *again)
+            }
+            (Value::Float(_), Value::Float(_)) => old != before,
+            _ => false,
+        };
+        if is_altered {
+            let name = column.name;
+            warn(format!(
+                "replaced a stored value in `{name}` that the type {of_type} {READ_AS_ANOTHER}"
+            ));
         }
     }
+    kept
 }
 
 /// Removes each pair whose key comes again later.

@@ -2,7 +2,6 @@
 
 use std::{any::type_name, marker::PhantomData};
 
-use prkdb_types::record::entries::Writer;
 use serde::{
     Serialize,
     de::{DeserializeOwned, IntoDeserializer as _},
@@ -11,7 +10,7 @@ use serde::{
 use super::{Column, ColumnInfo, Kind, Table, Value};
 use crate::{
     error::{Result, SqlError},
-    warning::{lost_entries, warn_once},
+    warning::{unread_paths, warn_once},
 };
 
 /// A field of the table `T` with values of type `V`, such as `Order::TOTAL`. For an `Option`, `V` is the type inside.
@@ -83,7 +82,7 @@ pub(crate) fn to_json<V: Serialize + DeserializeOwned>(
         );
     }
     let again = serde_json::to_string(&read).unwrap_or_else(|_| json.clone());
-    for path in lost_entries(&json, &again, Writer::SameType, computed) {
+    for path in unread_paths(&json, &again, computed) {
         warn_once(&format!(
             "type {}: serde writes the field `{path}`, but does not read its value back; if the field is renamed only for `serialize`, rename it in both directions",
             type_name::<V>()

@@ -73,14 +73,6 @@ impl Value {
         matches!(self, Self::Null(_))
     }
 
-    /// As `==`, but -0.0 differs from 0.0.
-    pub(crate) fn is_identical(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Float(one), Self::Float(other)) => one.to_bits() == other.to_bits(),
-            _ => self == other,
-        }
-    }
-
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Null(kind) => *kind,

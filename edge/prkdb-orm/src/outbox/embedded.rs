@@ -9,7 +9,7 @@ use std::{
 };
 
 use prkdb::{Collection, Key as _, PrkDb, db::Reply, typed::RecordTransaction};
-use prkdb_types::{ErrorCode, adapter::BoxFuture, record::entries::Writer};
+use prkdb_types::{ErrorCode, adapter::BoxFuture};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
@@ -22,7 +22,7 @@ use crate::{
     OutboxTable, SqlDb,
     db::Published,
     error::{Result, SqlError},
-    warning::{lost_entries, warn_once},
+    warning::{Losses, READ_AS_ANOTHER, warn_once},
 };
 
 impl Outbox<PrkDb> {
@@ -62,15 +62,7 @@ fn decode<T: Collection<Id: DeserializeOwned>>(change: &Published) -> serde_json
     let name = T::DESCRIPTOR.name;
     if let Some(json) = &change.put {
         let record: T = serde_json::from_str(json.get())?;
-        if let Ok(again) = serde_json::to_string(&record) {
-            let computed = T::COMPUTED_FIELDS.unwrap_or_default();
-            for path in lost_entries(json.get(), &again, Writer::Other, computed) {
-                warn_once(&format!(
-                    "collection '{name}': the outbox drops the published field `{path}`, which the type {} does not read; drain the outbox before you change a published type",
-                    type_name::<T>()
-                ));
-            }
-        }
+        warn_of_dropped(json.get(), &record);
         return Ok(Write {
             record: (name, record.id().record_key()),
             add: Box::new(move |it| it.put(&record)),
@@ -81,6 +73,25 @@ fn decode<T: Collection<Id: DeserializeOwned>>(change: &Published) -> serde_json
         record: (name, key.record_key()),
         add: Box::new(move |it| it.delete_key::<T>(&key)),
     })
+}
+
+/// Logs the published values that `record` does not have.
+fn warn_of_dropped<T: Collection>(json: &str, record: &T) {
+    let Ok(again) = serde_json::to_string(record) else { return };
+    let reencode = |json: &str| serde_json::to_string(&serde_json::from_str::<T>(json).ok()?).ok();
+    let losses = Losses::find(json, &again, T::COMPUTED_FIELDS.unwrap_or_default(), &reencode);
+    let (collection, of_type) = (T::DESCRIPTOR.name, type_name::<T>());
+    let erased = losses.erased.iter().map(|path| {
+        format!("drops the published field `{path}`, which the type {of_type} does not read")
+    });
+    let altered = losses.altered.iter().map(|field| {
+        format!("replaces a published value in `{field}` that the type {of_type} {READ_AS_ANOTHER}")
+    });
+    for problem in erased.chain(altered) {
+        warn_once(&format!(
+            "collection '{collection}': the outbox {problem}; drain the outbox before you change a published type"
+        ));
+    }
 }
 
 impl Courier for Embedded {

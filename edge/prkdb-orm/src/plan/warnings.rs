@@ -32,10 +32,14 @@ impl Diff<'_> {
 
     fn possible_rename(&self, added: &ColumnInfo) -> Option<String> {
         let without_field: Vec<_> = self.extra_columns().map(|it| it.name.as_str()).collect();
-        let (first, names) = (without_field.first()?, without_field.join("', '"));
-        let field = added.name;
+        let example = match without_field.as_slice() {
+            [] => return None,
+            [only] => only,
+            _ => "..",
+        };
+        let (field, names) = (added.name, without_field.join("', '"));
         Some(format!(
-            "it is added without the values of '{names}', which the struct does not have; if `{field}` is a renamed field, give it the old column, as in #[column(name = \"{first}\")]"
+            "it is added without the values of '{names}', which the struct does not have; if `{field}` is a renamed field, give it the old column, as in #[column(name = \"{example}\")]"
         ))
     }
 
@@ -59,7 +63,7 @@ impl Diff<'_> {
         sql.name(column.name)
             .push(" AS v FROM ")
             .name(self.table.name)
-            .push(" LIMIT ")
+            .push(" NOT INDEXED LIMIT ")
             .number(SAMPLED_ROWS);
         sql.push(") WHERE v IS NOT NULL AND NOT (").push(condition).push(") LIMIT 1");
         let is_found = !self.session.run(sql, Mode::Read).await?.rows.is_empty();

@@ -190,12 +190,11 @@ pub(crate) fn insert_new(
 
 /// Sets the columns of an existing row; `None` if the table has only a key.
 ///
-/// A column that has the same value in `before` keeps its stored form, which may have members that another release has written.
-/// It is assigned to itself, so that its triggers still fire.
+/// The columns at the positions in `kept` are assigned to themselves, so that they keep their values and their triggers still fire.
 pub(crate) fn update(
     dialect: Dialect,
     table: &'static TableInfo,
-    before: &[Value],
+    kept: &[usize],
     row: Row,
 ) -> Result<Option<Statement>> {
     dialect.check_row(table, &row)?;
@@ -205,11 +204,7 @@ pub(crate) fn update(
     sql.push(" SET ").join(", ", others, |sql, (at, value)| {
         let name = table.column(at).name;
         sql.name(name).push(" = ");
-        if before.get(at).is_some_and(|old| old.is_identical(&value)) {
-            sql.name(name)
-        } else {
-            sql.bind(value)
-        }
+        if kept.contains(&at) { sql.name(name) } else { sql.bind(value) }
     });
     where_key_in(&mut sql, table, vec![key]);
     Ok((table.columns.len() > table.key.len()).then_some(sql))

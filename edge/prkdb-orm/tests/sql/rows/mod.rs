@@ -10,6 +10,8 @@ mod like_records;
 mod lost_updates;
 #[path = "../../../../../tests/typed/history/nested.rs"]
 mod nested;
+#[path = "../../../../../tests/typed/nested_values.rs"]
+mod nested_values;
 mod other_releases;
 mod pages;
 mod plan_warnings;

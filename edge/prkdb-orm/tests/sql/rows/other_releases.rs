@@ -3,8 +3,12 @@
 use prkdb::Collection;
 use prkdb_orm::prelude::*;
 use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
 
-use super::nested;
+use super::{
+    nested,
+    nested_values::{LOSSES, Nested, Session, UPDATES, Wallet, last_names},
+};
 use crate::{
     shop::{collections, fresh},
     warnings,
@@ -60,6 +64,105 @@ async fn update_warns_only_if_it_replaces_a_json_column_with_unknown_fields() ->
 }
 
 #[tokio::test]
+async fn update_keeps_a_json_column_only_for_the_members_that_the_type_ignores()
+-> anyhow::Result<()> {
+    #[derive(Table)]
+    #[table(name = "records")]
+    struct Any {
+        id: u64,
+        #[column(json)]
+        value: Json,
+    }
+    #[derive(Table)]
+    #[table(name = "records")]
+    struct Record {
+        id: u64,
+        #[column(json)]
+        value: Nested,
+    }
+    warnings::collect();
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    sql.migrate::<Any>().await?;
+    let updated = async |stored: &str| {
+        sql.put(&Any { id: 1, value: stored.parse()? }).await?;
+        sql.update::<Record, _>(&1, |_| {}).await?;
+        anyhow::Ok(sql.get::<Any>(&1).await?.unwrap().value)
+    };
+    for (stored, expected) in UPDATES {
+        assert_eq!(updated(stored).await?, expected.unwrap_or(stored).parse::<Json>()?);
+        assert!(warnings::fields_of::<Record>().is_empty(), "{stored}");
+    }
+    for (stored, expected, name) in LOSSES {
+        assert!(!last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
+        assert_eq!(updated(stored).await?, expected.parse::<Json>()?);
+        assert!(last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
+    }
+    assert_eq!(warnings::fields_of::<Record>().len(), LOSSES.len());
+    Ok(())
+}
+
+/// Neither a default nor a field with `skip_serializing` changes the encoding, so these columns seemed to need no write.
+#[tokio::test]
+async fn update_stores_a_generated_default_and_pays_a_credit_once() -> anyhow::Result<()> {
+    #[derive(Table)]
+    #[table(name = "users")]
+    struct User {
+        id: u64,
+        paid: u32,
+        #[column(json)]
+        session: Session,
+        #[column(json)]
+        wallet: Wallet,
+    }
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    sql.migrate::<User>().await?;
+    place.run(r#"INSERT INTO users VALUES (1, 0, '{}', '{"credit": 50}')"#).await?;
+    let pay = |it: &mut User| it.paid += std::mem::take(&mut it.wallet.credit);
+    let first = sql.update::<User, _>(&1, pay).await?.unwrap();
+    let second = sql.update::<User, _>(&1, pay).await?.unwrap();
+    assert_eq!((second.paid, second.session.token), (50, first.session.token));
+    Ok(())
+}
+
+#[tokio::test]
+async fn update_warns_of_a_variant_or_a_number_that_it_replaces() -> anyhow::Result<()> {
+    #[derive(Serialize, Deserialize)]
+    enum Status {
+        Open,
+        #[serde(other)]
+        Unknown,
+    }
+    #[derive(Table)]
+    #[table(name = "places")]
+    struct Newer {
+        id: u64,
+        status: String,
+        latitude: f64,
+    }
+    #[derive(Table)]
+    #[table(name = "places")]
+    struct Older {
+        id: u64,
+        #[column(text)]
+        status: Status,
+        latitude: f32,
+    }
+    warnings::collect();
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    sql.migrate::<Newer>().await?;
+    sql.put(&Older { id: 1, status: Status::Open, latitude: 0.1 }).await?;
+    sql.update::<Older, _>(&1, |_| {}).await?;
+    assert!(warnings::fields_of::<Older>().is_empty());
+    sql.put(&Newer { id: 1, status: "Closed".into(), latitude: 0.1 }).await?;
+    sql.update::<Older, _>(&1, |_| {}).await?;
+    assert_eq!(warnings::fields_of::<Older>(), ["latitude", "status"]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn json_column_and_publish_warn_of_a_name_that_is_not_read() -> anyhow::Result<()> {
     #[derive(Serialize, Deserialize)]
     #[serde(rename_all(serialize = "camelCase"))]
@@ -98,14 +201,18 @@ async fn embedded_outbox_warns_of_the_published_fields_that_it_drops() -> anyhow
         #[serde(alias = "phone")]
         mobile: Option<String>,
         height: f64,
+        #[serde(default)]
+        active: bool,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        note: String,
     }
     warnings::collect();
     let (place, (_dir, db)) = (fresh().await?, collections()?);
     let sql = SqlDb::connect(&place.url).await?;
     sql.migrate::<OutboxTable>().await?;
-    let change = r#"{"collection":"people","put":{"id":1,"phone":"5","height":2,"full_name":"Ada","fax":null}}"#;
+    let change = r#"{"collection":"people","put":{"id":1,"phone":"5","height":2,"full_name":"Ada","fax":null,"note":"","gold":false}}"#;
     place.run(&format!("INSERT INTO prkdb_outbox (changes) VALUES ('[{change}]')")).await?;
     assert_eq!(Outbox::new(&sql, &db).collection::<Person>().drain().await?, 1);
-    assert_eq!(warnings::fields_of::<Person>(), ["full_name"]);
+    assert_eq!(warnings::fields_of::<Person>(), ["full_name", "gold"]);
     Ok(())
 }

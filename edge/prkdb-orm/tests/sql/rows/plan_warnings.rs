@@ -98,6 +98,9 @@ async fn plan_warns_of_sqlite_values_in_another_form() -> anyhow::Result<()> {
     assert_warns(&sql.plan::<Login>().await?, &[]);
     let other = "INSERT INTO logins VALUES (3, '2026-03-01 18:00:00', '2026-3-1', '00000000-0000-0000-0000-000000000007', 'true')";
     sql.raw(other).execute().await?;
+    // In the order of this index, the row with the other form is not among the first 1,000.
+    let more = "CREATE INDEX by_time ON logins (at); WITH RECURSIVE ids(id) AS (SELECT 4 UNION ALL SELECT id + 1 FROM ids WHERE id < 1100) INSERT INTO logins (id) SELECT id FROM ids";
+    sql.raw(more).execute().await?;
     assert_warns(&sql.plan::<Login>().await?, &["'at'", "'day'", "'device'", "'is_new'"]);
     Ok(())
 }
