@@ -16,7 +16,9 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
+      # The step `upgrade` builds the commit of the previous release.
       - uses: actions/checkout@v4
+        with: { fetch-depth: 0 }
       - uses: actions/setup-go@v5
         with: { go-version: stable, cache: false }
       - uses: actions/setup-node@v4

@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket chart guides)
+PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket chart guides upgrade)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -49,7 +49,6 @@ need_batches() {
     'grpcio==1.86.*' 'grpcio-tools==1.86.*'
 }
 
-# CI does not have an older binary, so this is not in PARTS.
 need_upgrade() { pip_packages 'confluent-kafka==2.16.*' 'grpcio==1.86.*' 'grpcio-tools==1.86.*'; }
 
 need_http() {
