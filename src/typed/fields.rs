@@ -26,7 +26,7 @@ impl Field<'_> {
     }
 }
 
-fn position(fields: &[Field<'_>], name: &str) -> Option<usize> {
+pub(super) fn position(fields: &[Field<'_>], name: &str) -> Option<usize> {
     fields.iter().position(|field| field.name == name)
 }
 
@@ -50,7 +50,7 @@ pub(super) fn split(map: &[u8]) -> Option<Vec<Field<'_>>> {
     Some(fields)
 }
 
-fn join(fields: &[Field<'_>]) -> Option<Vec<u8>> {
+pub(super) fn join(fields: &[Field<'_>]) -> Option<Vec<u8>> {
     let mut map = vec![marker::MAP_16];
     map.extend(u16::try_from(fields.len()).ok()?.to_be_bytes());
     fields.iter().for_each(|field| map.extend_from_slice(field.bytes));
@@ -62,14 +62,6 @@ pub(super) fn accepted_names<T: DeserializeOwned>() -> Option<&'static [&'static
     let names = Cell::new(None);
     let _always_fails = T::deserialize(NameProbe(&names));
     names.get()
-}
-
-/// Returns whether a written name is in a list from the derive. `rename_all` changes only the case and the separators.
-pub(super) fn is_listed(names: &[&str], written: &str) -> bool {
-    fn letters(name: &str) -> impl Iterator<Item = u8> {
-        name.bytes().filter(|byte| !b"_-".contains(byte)).map(|byte| byte.to_ascii_lowercase())
-    }
-    names.iter().any(|name| letters(name).eq(letters(written)))
 }
 
 /// Returns whether a type reads an entry into a field that is not flattened.

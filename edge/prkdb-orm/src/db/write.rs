@@ -1,6 +1,7 @@
 //! Calls that write rows. Each stores all of its rows or none.
 
 use std::{
+    any::type_name,
     collections::HashSet,
     hash::Hash,
     slice,
@@ -14,11 +15,12 @@ use crate::{
     Like, Table,
     driver::Mode,
     error::{Result, SqlError},
-    model::Row,
+    model::{Row, Value},
     sql::{
         Dialect,
         rows::{self, IfTaken},
     },
+    warning::{Losses, READ_AS_ANOTHER, warn_once},
 };
 
 /// How many taken keys `insert_new` passes over.
@@ -108,7 +110,8 @@ impl Session {
     }
 
     /// Locks the row with a key, changes it and returns it; `None` if there is none. `change` runs again after a
-    /// deadlock. Fails with `key_changed` if it changes the key.
+    /// deadlock. Fails with `key_changed` if it changes the key. A JSON column that is otherwise unchanged keeps the members
+    /// that its type does not have.
     pub async fn update<T: Table, F: FnMut(&mut T)>(
         &self,
         key: &(impl Like<T::Key, T::KeyShape> + ?Sized),
@@ -116,7 +119,11 @@ impl Session {
     ) -> Result<Option<T>> {
         let (table, key, change) = (T::table_info(), key.to_own(), Mutex::new(change));
         self.atomically(async |session: Self| {
-            let Some(mut row) = session.lock::<T>(&key).await? else { return Ok(None) };
+            let mut found = session.read_keys(table, vec![T::encode_key(&key)?], true).await?;
+            let Some(stored) = found.pop() else { return Ok(None) };
+            let mut row = T::decode_row(stored.clone())?;
+            // If the row cannot be encoded as it was read, `change` may correct it, and all columns are replaced.
+            let before = row.encode_row().unwrap_or_default();
             let old_key = T::encode_key(&row.row_key())?;
             change.lock().unwrap_or_else(PoisonError::into_inner)(&mut row);
             let values = row.encode_row()?;
@@ -126,7 +133,9 @@ impl Session {
                 );
                 return Err(SqlError::new(ErrorCode::KeyChanged, message));
             }
-            session.execute(Vec::from_iter(rows::update(self.dialect(), table, values)?)).await?;
+            let kept = kept_columns::<T>(&stored, &before, &values);
+            let update = rows::update(self.dialect(), table, &kept, values)?;
+            session.execute(Vec::from_iter(update)).await?;
             Ok(Some(row))
         })
         .await
@@ -163,6 +172,53 @@ impl Session {
             }
         }
     }
+}
+
+/// Returns the positions of the JSON columns that an update keeps, because they have members of another release or program. Logs
+/// the stored values that are lost in the other columns. `before` is the row as the type encodes it before the closure runs.
+fn kept_columns<T: Table>(stored: &[Value], before: &[Value], after: &[Value]) -> Vec<usize> {
+    let (table, of_type, mut kept) = (T::table_info(), type_name::<T>(), Vec::new());
+    for (at, (old, (before, after))) in stored.iter().zip(before.iter().zip(after)).enumerate() {
+        let column = table.column(at);
+        let warn = |problem: String| {
+            warn_once(&format!(
+                "{table}, {column}: an update has {problem}; another release or program may need it"
+            ));
+        };
+        let reencode = |json: &str| {
+            let mut row = stored.to_vec();
+            *row.get_mut(at)? = Value::Json(json.to_owned());
+            T::decode_row(row).ok()?.encode_row().ok()?.into_iter().nth(at)?.into_text().ok()
+        };
+        let is_altered = match (old, before) {
+            (_, Value::Json(again)) => {
+                let json = old.clone().into_text().unwrap_or_default();
+                let losses = Losses::find(&json, again, &[], &reencode);
+                if losses.must_keep && before == after {
+                    kept.push(at);
+                    continue;
+                }
+                for path in &losses.erased {
+                    warn(format!(
+                        "erased the stored field `{path}`, which the type {of_type} does not have"
+                    ));
+                }
+                !losses.altered.is_empty()
+            }
+            (Value::Text(_) | Value::Bytes(_), Value::Text(again)) => {
+                old.clone().into_text().is_ok_and(|text| text != *again)
+            }
+            (Value::Float(_), Value::Float(_)) => old != before,
+            _ => false,
+        };
+        if is_altered {
+            let name = column.name;
+            warn(format!(
+                "replaced a stored value in `{name}` that the type {of_type} {READ_AS_ANOTHER}"
+            ));
+        }
+    }
+    kept
 }
 
 /// Removes each pair whose key comes again later.

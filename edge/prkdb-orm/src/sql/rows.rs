@@ -189,9 +189,12 @@ pub(crate) fn insert_new(
 }
 
 /// Sets the columns of an existing row; `None` if the table has only a key.
+///
+/// The columns at the positions in `kept` are assigned to themselves, so that they keep their values and their triggers still fire.
 pub(crate) fn update(
     dialect: Dialect,
     table: &'static TableInfo,
+    kept: &[usize],
     row: Row,
 ) -> Result<Option<Statement>> {
     dialect.check_row(table, &row)?;
@@ -199,7 +202,9 @@ pub(crate) fn update(
     let others = row.into_iter().enumerate().filter(|(position, _)| !table.key.contains(position));
     let mut sql = Statement::on(dialect, "UPDATE ", table);
     sql.push(" SET ").join(", ", others, |sql, (at, value)| {
-        sql.name(table.column(at).name).push(" = ").bind(value)
+        let name = table.column(at).name;
+        sql.name(name).push(" = ");
+        if kept.contains(&at) { sql.name(name) } else { sql.bind(value) }
     });
     where_key_in(&mut sql, table, vec![key]);
     Ok((table.columns.len() > table.key.len()).then_some(sql))
