@@ -271,14 +271,16 @@ impl<'a> Operator<'a> {
                 hosts.change_address(hosts.any());
                 self.run.count("new_addresses");
             }
-            Command::Spread => {
-                let is_done = self.attempt(None, client.rebalance(false)).await;
-                self.run.count_up("spread_leaders", is_done.into());
-            }
+            Command::Spread => self.spread(client).await,
             Command::Place => self.place(client).await,
             Command::Switch => Box::pin(self.switch(client, is_interrupted)).await,
             Command::SwitchBesideFault => Box::pin(self.switch_beside_fault(client)).await,
         }
+    }
+
+    async fn spread(&self, client: &Client) {
+        let is_done = self.attempt(None, client.rebalance(false)).await;
+        self.run.count_up("spread_leaders", is_done.into());
     }
 
     async fn place(&self, client: &Client) {

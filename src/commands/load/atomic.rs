@@ -340,7 +340,7 @@ async fn stage(
             }
             // The response also contains the values.
             Err(error) if error.code() == ErrorCode::MessageTooLarge && first.len() > 1 => {
-                count = first.len() / 2
+                count = first.len() / 2;
             }
             Err(error) => return Err(error),
         }

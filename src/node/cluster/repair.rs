@@ -407,7 +407,11 @@ impl Cluster<'_> {
         let request = v1::ReplaceRequest { from, shard, replica: new, asks_if_removed };
         if let Some(own) = self.node.shards().both(shard).find(|handle| handle.leads_group()) {
             let hands_over = own.group.replica() != new && self.fitter_voter(&own).is_some();
-            return if hands_over { None } else { Some(self.answer_replace(request).await) };
+            return if hands_over {
+                None
+            } else {
+                Some(Box::pin(self.answer_replace(request)).await)
+            };
         }
         let (request, step_time_max) = (&request, self.node.timeouts().of(STEP_TIME_MAX));
         let ask = |address: String| async move {
