@@ -120,7 +120,7 @@ impl Edit {
             Self::Tag(tag) => drop(home.tags.insert(tag)),
             Self::ReverseStops => stops.reverse(),
             Self::NoteAuthor(author) => {
-                *note = Some(OldNote { audit: OldAudit { author, bonus: 0 } })
+                *note = Some(OldNote { audit: OldAudit { author, bonus: 0 } });
             }
             Self::Author(author) => audit.author = author,
         }

@@ -292,7 +292,7 @@ impl<'f> Walk<'f> {
                     match find(others, key) {
                         Some(other) => self.compare(value, other),
                         None => {
-                            self.add(Change::Unwritten, *value == Form::Null, Some((again, key)))
+                            self.add(Change::Unwritten, *value == Form::Null, Some((again, key)));
                         }
                     }
                     self.names.pop();
