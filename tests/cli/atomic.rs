@@ -42,6 +42,7 @@ fn all_records_are_stored_or_none() {
     assert_eq!(keys(&node), "a=1 b=2 ");
     assert_eq!(atomic(&node, "no separator\nc,3\n", "--skip 1").code, 0);
     assert_fails(&atomic(&node, "", ""), 1, "no records");
+    assert_fails(&atomic(&node, "n,1\nn,2\n", "--if-absent"), 1, "input:2: the key occurs twice");
     assert_eq!(keys(&node), "a=1 b=2 c=3 ");
 }
 

@@ -40,6 +40,7 @@ const SEQUENCE_BYTES: usize = 16;
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 const NOTHING_WRITTEN: &str = "nothing was written";
 const COMMIT_SENT: &str = "the commit was sent, so either all records are stored or none";
+const REPEAT_HINT: &str = "the commit may still be applied; to apply it at most once, repeat the command with the same input and --if-version";
 
 /// The version that a key must have.
 #[derive(Clone, Debug)]
@@ -141,7 +142,7 @@ impl Changes {
             None => !record.is_lasting || self.default_ttl == Ttl::Never,
         };
         if record.value.is_some() && !keeps_default {
-            return Some("the record needs another time to live than the collection's default, which --atomic cannot set".to_owned());
+            return Some("the record needs another time to live than the collection's default, which --atomic cannot set; remove its ttl_ms to use the default".to_owned());
         }
         if record.headers.iter().any(|(name, _)| !name.starts_with("prkdb.")) {
             return Some("the record has headers, which --atomic cannot store".to_owned());
@@ -189,7 +190,7 @@ pub(super) async fn run(session: &mut Session, job: &Job<'_>, conditions: &[Cond
 fn interrupted(code: u8, is_committing: bool) -> Failure {
     let failure = Failure::interrupted(code, "interrupted");
     if is_committing {
-        failure.after(COMMIT_SENT).outcome(Outcome::Unknown)
+        failure.after(COMMIT_SENT).outcome(Outcome::Unknown).hint(REPEAT_HINT)
     } else {
         not_sent(failure)
     }
@@ -247,7 +248,15 @@ async fn read(session: &Session, job: &Job<'_>, changes: &mut Changes) -> Result
         let items = chunk.map_err(|error| Failure::io(format_args!("read {name}"), &error))?;
         source.report_doubts(session.stderr);
         for item in items.into_iter().filter(|item| item.start.record >= job.run.skip) {
-            match item.content.and_then(|record| changes.refusal(&record).map_or(Ok(record), Err)) {
+            let refusal = |record: &Record| {
+                let is_repeated = job.kind == (Kind::Puts { if_absent: true })
+                    && record.key.as_deref().is_some_and(|key| changes.values.contains_key(key));
+                if is_repeated {
+                    return Some("the key occurs twice, so --if-absent cannot hold".to_owned());
+                }
+                changes.refusal(record)
+            };
+            match item.content.and_then(|record| refusal(&record).map_or(Ok(record), Err)) {
                 Ok(record) => {
                     tally.count(&record);
                     changes.add(record)?;
@@ -353,9 +362,7 @@ fn commit_failure(error: &ClientError) -> Failure {
     match error.outcome() {
         Some(prkdb_client::Outcome::NotApplied) => failure.after(NOTHING_WRITTEN),
         Some(prkdb_client::Outcome::Applied) => failure.after("all records are stored"),
-        Some(prkdb_client::Outcome::Unknown) => failure
-            .after(COMMIT_SENT)
-            .hint("read one of the keys to see whether the records are stored"),
+        Some(prkdb_client::Outcome::Unknown) => failure.after(COMMIT_SENT).hint(REPEAT_HINT),
         None => failure.after(COMMIT_SENT),
     }
 }
