@@ -155,3 +155,17 @@ fn pause_ends_at_a_signal_or_the_loss_of_the_partition_without_a_commit() {
     assert_eq!(take_seen(&node), "a:1 a:1");
     assert_eq!((uncommitted(&node).as_str(), dead(&node).as_str()), ("a,b,", ""));
 }
+
+#[test]
+fn missing_collection_is_reported_at_the_start_and_after_a_pause() {
+    let node = with_jobs("a");
+    let refused = work(&node, "--dead-letters typo", "true");
+    assert!(refused.code == 3 && refused.stderr.contains("typo --no-index"), "{}", refused.stderr);
+    let ended = std::thread::scope(|scope| {
+        let worker = scope.spawn(|| work(&node, "--max-deliveries 2 --retry-delay 1h", "false"));
+        wait_until("the first delivery", || !node.words_in("seen").is_empty());
+        node.done("collection drop jobs --confirm jobs");
+        worker.join().unwrap()
+    });
+    assert_eq!(ended.code, 3, "{}", ended.stderr);
+}

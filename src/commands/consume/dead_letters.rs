@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use prkdb_client::{
-    BatchAnswer, BatchAnswers, BatchWriter, ClientError, ConsumedRecord, Partitions, Purpose,
-    WriterOptions, wire,
+    BatchAnswer, BatchAnswers, BatchWriter, ClientError, ConsumedRecord, ErrorCode, Partitions,
+    Purpose, WriterOptions, wire,
 };
 use prkdb_documents::failure::{Failure, Outcome, Result};
-use prkdb_types::{BatchBuilder, Compression};
+use prkdb_types::{BatchBuilder, Compression, shell::quoted};
 
 use super::{args::Args, retries::Fault};
 use crate::{
@@ -75,7 +75,8 @@ impl<'a> DeadLetters<'a> {
     }
 
     async fn send(&mut self, record: &ConsumedRecord, headers: &[(&str, Option<&[u8]>)]) -> Result {
-        let failed = |error: ClientError| session::failure(&error);
+        let name = self.name;
+        let failed = |error: ClientError| failure(&error, name);
         let slot = if let Ok(slot) = self.stream.writer.slot(self.stream.partition(record)).await {
             slot
         } else {
@@ -113,12 +114,21 @@ impl<'a> DeadLetters<'a> {
     }
 }
 
+/// The usual hint for a missing collection would create one with a key index.
+fn failure(error: &ClientError, name: &str) -> Failure {
+    let failure = session::failure(error);
+    if error.code() != ErrorCode::CollectionNotFound {
+        return failure;
+    }
+    failure.hint(format!("prkdb collection create {} --no-index", quoted(name.as_ref())))
+}
+
 impl Stream {
     async fn open(session: &Session, name: &str, source: &str) -> Result<Self> {
         let client = session.client().await?;
         let partitions = client.partitions_to_write(name).await;
         let partitions =
-            partitions.map_err(|error| session::failure(&error).context("--dead-letters"))?;
+            partitions.map_err(|error| failure(&error, name).context("--dead-letters"))?;
         let settings = partitions.collection().settings.unwrap_or_default();
         let obstacle = if name.eq_ignore_ascii_case(source) {
             Some("is the collection that is read")

@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use prkdb_client::{CollectionPartition, ConsumedRecord, ErrorCode};
+use prkdb_client::{Client, CollectionPartition, ConsumedRecord, ErrorCode};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::shell::name_with;
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -36,7 +36,6 @@ use crate::support::{
     output::{Format, Output, OutputOptions},
     runtime::{Signals, runtime},
     session::{self, Session},
-    settings::Settings,
     stderr::Stderr,
 };
 
@@ -78,7 +77,8 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
         let job = Some(Job::start(stderr).await?);
         let mut handler = Handler {
             args,
-            settings: &session.settings,
+            session,
+            client: &client,
             command,
             input,
             source,
@@ -113,7 +113,8 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
 
 struct Handler<'a> {
     args: &'a Args,
-    settings: &'a Settings,
+    session: &'a Session,
+    client: &'a Client,
     command: &'a OsStr,
     input: Input,
     source: Source,
@@ -208,6 +209,7 @@ impl Handler<'_> {
                         "{place} failed ({fault}); delivery {number} follows in {delay}"
                     ));
                     if !self.pause(record, pause).await? {
+                        self.check_collection_exists().await?;
                         self.stderr.warning(&format!(
                             "this member has lost the partition, so it does not retry or commit {place}"
                         ));
@@ -347,6 +349,17 @@ impl Handler<'_> {
         }
     }
 
+    /// A member also loses the partitions of a collection that is dropped.
+    async fn check_collection_exists(&self) -> Result {
+        let client = self.client.with_deadline(self.session.deadline());
+        match Box::pin(client.latest().metadata(&[&self.args.collection])).await {
+            Err(error) if error.code() == ErrorCode::CollectionNotFound => {
+                Err(session::failure(&error).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn write_dead_letter(
         &mut self,
         record: &ConsumedRecord,
@@ -396,8 +409,10 @@ impl Handler<'_> {
             Some(group) if matches!(self.source, Source::Group(_)) => {
                 let options =
                     format!("--topic {collection}:{partition} --to-offset {}", record.offset + 1);
-                let skip =
-                    self.settings.command(format!("reset-offset {}", name_with(group, &options)));
+                let skip = self
+                    .session
+                    .settings
+                    .command(format!("reset-offset {}", name_with(group, &options)));
                 format!(
                     "the next run starts with this record; to skip it, wait until the group has no members, and run: {skip}"
                 )
@@ -425,7 +440,7 @@ impl Handler<'_> {
             ("PRKDB_RECORD_DELIVERY", Some(delivery.to_string().into())),
             ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
             (TOMBSTONE, record.value.is_none().then(|| "1".into())),
-            self.settings.for_children(),
+            self.session.settings.for_children(),
         ];
         Command {
             program: "/bin/sh".into(),
