@@ -40,6 +40,11 @@ fn warning_precedes_the_confirmation_and_lists_only_groups_with_unread_records()
     let planned = node.run(&format!("{line} --dry-run"));
     assert_eq!((planned.code, planned.stderr.as_str()), (0, warning));
     assert_eq!(starts(&node), "0 0 ");
+    assert!(
+        node.run("collection truncate default --before 0 --dry-run")
+            .stderr
+            .contains("deletes each key")
+    );
     assert_eq!(node.run(&format!("{line} --dry-run --partition 1")).stderr, "");
     assert_eq!(node.run(&format!("{line} --dry-run --partition 2")).code, 3);
     assert_eq!(node.run("collection truncate events --before @2020-01-01 --yes -q").stderr, "");

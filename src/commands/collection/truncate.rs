@@ -6,6 +6,7 @@ use prkdb_client::{
         Position, TruncateCollectionRequest, list_offsets_request::Item, position::Place,
         truncate_collection_reply::Partition, truncate_collection_request::Before,
     },
+    wire::KeyIndex,
 };
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::shell::quoted;
@@ -74,6 +75,9 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     } else {
         None
     };
+    if args.dry_run || args.keep_unread {
+        warn_of_keys(session, &client, &args.name).await;
+    }
     if args.dry_run {
         return dry_run(session, &client, args, position, plan).await;
     }
@@ -299,6 +303,16 @@ async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u
         "--before {offset}: this offset is after the last record, so all records are deleted"
     ));
     Ok(())
+}
+
+/// Warns that a collection has keys, which neither a dry run's table nor a group's offsets show.
+async fn warn_of_keys(session: &Session, client: &Client, name: &str) {
+    let Ok(partitions) = client.partitions(name).await else { return };
+    if partitions.collection().settings.unwrap_or_default().key_index() != KeyIndex::Off {
+        session.stderr.warning(&format!(
+            "collection '{name}' has a key index: the truncation also deletes each key whose latest record is removed"
+        ));
+    }
 }
 
 /// Counts the keys of a collection with ranges. The child of a split inherits keys that have no offset in it, so the
