@@ -270,6 +270,7 @@ async fn a_failure_halts_its_partition_until_the_caller_resumes_it() {
     assert_eq!(producer.failure(0).unwrap().code(), ErrorCode::BatchInvalid);
     let refused = producer.send(Record::new(b"1234").partition(0)).await.unwrap_err();
     assert!(matches!(refused, ClientError::Halted { partition: 0 }), "{refused}");
+    assert!(refused.to_string().contains("call `resume`"), "{refused}");
     assert_eq!(producer.flush().await.unwrap_err().code(), ErrorCode::BatchInvalid);
     // Records without a key go elsewhere meanwhile.
     for _ in 0..6 {
