@@ -10,7 +10,7 @@ use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, Survey, changes::refused, survey::has_log};
+use super::{Cluster, Survey, changes::refused, lead::eligibility::is_full, survey::has_log};
 use crate::{outcome::Failure, timeouts::PeerTimeout};
 
 /// A voter that lacks more committed entries than this would hold up the writes of its shard.
@@ -144,7 +144,7 @@ fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64)
     let mut own = node.replicas.iter().filter(|replica| replica.shard == view.shard);
     match own.find(|own| own.replica == id || (id == 0 && has_log(node, own))) {
         None => Some(Fault::Empty),
-        Some(own) if own.is_full => Some(Fault::Full),
+        Some(_) if is_full(node) => Some(Fault::Full),
         Some(_) if node.is_drained => Some(Fault::Drained),
         // Older releases report no index.
         Some(own) => (own.last_index > 0 && own.last_index + BEHIND_ENTRIES_MAX < view.committed)
@@ -322,5 +322,10 @@ mod tests {
         assert_eq!(fault((8, 5000, true), 8), None, "the new replica has got the vote");
         assert_eq!(fault((8, 5000, true), 0), Some(Empty));
         assert_eq!(fault_of(None, &view, 7), Some(Silent));
+        let report =
+            |shard, is_full| v1::ReplicaReport { shard, replica: 7, is_full, ..Default::default() };
+        let replicas = vec![report(1, false), report(2, true)];
+        let node = v1::Introduction { replicas, ..Default::default() };
+        assert_eq!(fault_of(Some(&node), &view, 7), Some(Full), "the shards share a disk");
     }
 }
