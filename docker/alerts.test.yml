@@ -293,7 +293,7 @@ tests:
               summary: A token of shop in prkdb expires soon
               description: Create another token, give it to the clients, and revoke the old one.
               runbook: prkdb token list
-              guide: docs/guide/security.md#credentials
+              guide: docs/guide/runbooks.md#certificates-and-access
 
   - name: every way to write counts
     interval: 1m

@@ -213,7 +213,7 @@ groups:
           summary: "A token of {{ $labels.user }} in {{ $labels.job }} expires soon"
           description: Create another token, give it to the clients, and revoke the old one.
           runbook: prkdb token list
-          guide: docs/guide/security.md#credentials
+          guide: docs/guide/runbooks.md#certificates-and-access
 
       - alert: PrkdbReplicaRepaired
         expr: sum by (job, instance, cause) (increase(prkdb_repairs_total[1d])) > 0

@@ -57,4 +57,5 @@ def test_clients_of_the_old_voter_continue_through_each_switch(start, request):
     stored = [(row["offset"], row["key"]) for row in cluster.rows("consume puts --exit-at-end")]
     assert stored == [(number, f"k{number}") for number in range(len(put_times))]
     worker.check(settled_at, f"{2 * ROUNDS} switches")
-    print(f"{len(put_times)} puts; longest pause: {longest_pause(put_times):.2f} s for puts, {longest_pause(ack_times):.2f} s for Kafka")
+    print(f"{len(put_times)} puts with a longest pause of {longest_pause(put_times):.2f} s")
+    print(f"the longest pause of the Kafka producer: {longest_pause(ack_times):.2f} s")

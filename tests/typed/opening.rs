@@ -358,3 +358,27 @@ fn an_index_that_is_made_meanwhile_misses_no_write() {
     assert_eq!(db.search::<plain::User>("words", "ROLE").wait().unwrap().len(), count);
     assert_clean(&db);
 }
+
+#[test]
+fn a_type_without_its_earlier_version_advises_restoring_it() {
+    #[derive(Debug, Collection, Serialize, Deserialize)]
+    #[collection(name = "users")]
+    struct Unchained {
+        id: u64,
+        role: String,
+    }
+    impl Versioned for Unchained {
+        const VERSION: u32 = 2;
+        type PreviousVersion = Self;
+        fn migrate(old: Self) -> Self {
+            old
+        }
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let db = open_with::<indexed::User>(&dir).unwrap();
+    db.insert(&indexed::User { id: 1, role: "admin".into() }).wait().unwrap();
+    drop(db);
+    let read = open_with::<Unchained>(&dir).and_then(|db| db.get::<Unchained>(&1).wait());
+    let error = read.unwrap_err().to_string();
+    assert!(error.contains("restore the earlier types"), "{error}");
+}
