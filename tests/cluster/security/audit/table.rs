@@ -110,7 +110,7 @@ pub(super) const OF_MEMBERS: &[Row] = &[
     ("Members/ReplaceMember", "@kill", "member replace 2 --dry-run", "ok node 2 (dry run)", MEMBERS),
     ("Admin/StopReplication", "", "replication remove 2 --yes", "ok 2", MEMBERS),
     ("Members/AddMember", "@standby", "member add SECOND --dry-run", "ok node 2 (dry run)", MEMBERS),
-    ("Members/SwitchRoles", "replication add SECOND --wait", "member promote 2 --demote 1 --dry-run", "ok node 2, demoted nodes [1] (dry run)", MEMBERS),
+    ("Members/SwitchRoles", "replication add SECOND --wait", "member promote 2 --demote 1 --dry-run", "member_refused node 2, demoted nodes [1] (dry run)", MEMBERS),
     ("Members/PromoteMember", "", "member promote 2", "ok node 2", MEMBERS),
     ("Members/RemoveMember", "", "member remove 2 --dry-run", "ok node 2 (dry run)", MEMBERS),
     ("Members/Rebalance", "", "rebalance --replicas 1 --dry-run", "ok the cluster, replicas 1, dry run", MEMBERS),
