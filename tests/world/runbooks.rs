@@ -13,6 +13,7 @@ use crate::{
     hosts::Hosts,
     log, operator,
     run::{Run, assert_soon, refuse_internal},
+    scheduler,
 };
 
 pub(crate) const SITUATIONS: [&str; 6] = [
@@ -28,6 +29,8 @@ pub(crate) const SITUATIONS: [&str; 6] = [
 const TIME_MAX: Duration = Duration::from_secs(400);
 /// Longer than a node remembers a member's call if it has a cluster in use.
 const SILENCE: Duration = Duration::from_secs(15);
+/// The last disk may never fill, because two full nodes of three stop the writes.
+const FILLING_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) async fn live(run: &Run) {
     run.hosts.configure(|host, config| {
@@ -221,10 +224,16 @@ async fn replace_full_nodes(run: &Run) {
         disk.set_capacity(Some(space.total - space.free + spare_bytes));
     }
     let writer = run.hosts.client(Some(Duration::from_secs(5))).await;
+    let began = scheduler::now();
     for key in 0.. {
         let written = writer.put(Put::new("large", key.to_string(), vec![7; 200_000])).await;
         let members = client.latest().list_members().await.unwrap().members;
-        if written.is_err() && members.iter().all(|it| it.disk_is_full || it.is_standby) {
+        let are_full = members.iter().all(|it| it.disk_is_full || it.is_standby);
+        if written.is_err() && (are_full || scheduler::now() > began + FILLING_TIME_MAX) {
+            // The cluster needs a node with free space until the full ones have left.
+            old.sort_by_key(|host| {
+                !members.iter().any(|it| it.node == u64::from(*host) && it.disk_is_full)
+            });
             break;
         }
     }
