@@ -16,7 +16,9 @@ use prkdb_client::{
 use tokio::time::sleep;
 
 use crate::{
-    chance, keys, network,
+    chance,
+    deadlines::bounded,
+    keys, network,
     run::{Run, refuse_internal},
     streams,
 };
@@ -188,7 +190,7 @@ impl Bursts {
             let response = Response::of(write, result);
             Call { key: key.to_owned(), write, burst, response, stored: None }
         };
-        let calls = join_all((first..).zip(writes).map(call)).await;
+        let calls = bounded("a burst", join_all((first..).zip(writes).map(call))).await;
         self.calls.borrow_mut().extend(calls);
     }
 

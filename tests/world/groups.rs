@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     chance,
+    deadlines::bounded,
     run::{Run, refuse_internal},
     streams,
 };
@@ -58,7 +59,7 @@ pub(crate) async fn fetch(
     (group, collection): (&str, &str),
     before: &Offsets,
 ) -> Result<Offsets, ClientError> {
-    let reply = client.fetch_offsets(group, collection).await?;
+    let reply = bounded("a fetch of offsets", client.fetch_offsets(group, collection)).await?;
     let found: Offsets = reply.offsets.iter().map(|it| (it.partition, it.offset)).collect();
     let is_kept =
         before.iter().all(|(partition, offset)| found.get(partition).unwrap_or(&0) >= offset);
@@ -119,7 +120,7 @@ impl Groups {
             } else if chance::one_in(10) && !run.is_ending() {
                 self.process(client, partition).await;
             }
-            if member.commit().await.inspect_err(refuse_internal).is_ok() {
+            if bounded("a commit", member.commit()).await.inspect_err(refuse_internal).is_ok() {
                 raise(&self.committed, partition, next);
                 run.count("commits");
             }

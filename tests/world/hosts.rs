@@ -28,7 +28,7 @@ use prkdb_client::{Client, ClientOptions};
 use tokio::time::sleep;
 
 use crate::{
-    chance, disks, log, membership, network,
+    chance, deadlines, disks, log, membership, network,
     scheduler::{self, Process},
 };
 
@@ -274,7 +274,9 @@ impl Hosts {
             .for_each(|(number, host)| change(number, &mut host.config));
     }
 
+    /// Returns the disk of a host. This counts as a fault, because the caller may slow, fill or damage it.
     pub(crate) fn disk(&self, number: u8) -> SimDisk {
+        deadlines::note_fault();
         self.with(number, |host| host.disk.clone())
     }
 
@@ -346,6 +348,7 @@ impl Hosts {
                 let ended = prkdb::serve::run_with_api(config, process, |port| {
                     Some(prkdb_http::start(api, port))
                 });
+                deadlines::note_fault();
                 end.set(ended.unwrap_err().to_string()).unwrap();
             });
         });
@@ -401,6 +404,7 @@ impl Hosts {
 
     /// Lets one of the next syncs of a host fail.
     pub(crate) fn fail_sync(&self, number: u8) {
+        deadlines::note_fault();
         let (calls, nth) = (Calls::DataSyncs, 1 + chance::below(5));
         let fault = Fault { calls, nth, failure: Failure::Io, repeat: Repeat::Once };
         self.with(number, |host| host.disk.fail(fault));
@@ -412,6 +416,7 @@ impl Hosts {
 
     pub(crate) fn freeze(&self, number: u8, time: Duration) {
         if let Some((process, _)) = self.with(number, |host| host.running.clone()) {
+            deadlines::note_delay(time);
             scheduler::freeze(process, time);
         }
     }

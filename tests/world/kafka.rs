@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::{
     ResponseError,
     messages::{
-        ApiVersionsRequest, FetchRequest, RequestHeader, ResponseHeader,
+        ApiVersionsRequest, FetchRequest, JoinGroupRequest, RequestHeader, ResponseHeader,
+        SyncGroupRequest,
         fetch_request::{FetchPartition, FetchTopic},
     },
     protocol::{Decodable as _, Encodable as _, HeaderVersion as _, Request, StrBytes},
@@ -17,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{hosts, run::Run};
+use crate::{deadlines, hosts, run::Run, scheduler};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
 
@@ -119,6 +120,7 @@ impl<'a> Kafka<'a> {
         request: &R,
         code: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ResponseError> {
+        let began = scheduler::now();
         loop {
             let mut hosts = self.run.hosts.all();
             hosts.sort_by_key(|host| self.leaders.get(&partition) != Some(host));
@@ -129,6 +131,10 @@ impl<'a> Kafka<'a> {
                 if error.is_none_or(|it| {
                     !it.is_retriable() && it != ResponseError::ConcurrentTransactions
                 }) {
+                    // These two requests wait for the other members of their group.
+                    if ![JoinGroupRequest::KEY, SyncGroupRequest::KEY].contains(&R::KEY) {
+                        deadlines::check_call(&format!("Kafka request {}", R::KEY), began);
+                    }
                     self.leaders.insert(partition, host);
                     return error.map_or(Ok(response), Err);
                 }

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use crate::{
     chance,
+    deadlines::bounded,
     history::{Did, History},
     run::{Run, refuse_internal},
 };
@@ -86,7 +87,7 @@ impl Keys {
         // A stale read may return any earlier value, as if it had begun before all other calls.
         let begun = if consistency == Consistency::Stale { 0 } else { self.history.begin() };
         let get = Get::new(COLLECTION, key.to_owned()).consistency(consistency);
-        let found = client.get(get).await?.value;
+        let found = bounded("a get", client.get(get)).await?.value;
         let number = |value: &[u8]| str::from_utf8(value).unwrap().trim().parse().unwrap();
         self.history.answered(key, begun, Did::Got(found.map(|found| number(&found.value))));
         Ok(())
@@ -97,19 +98,21 @@ impl Keys {
         let put = Put::new(COLLECTION, key.to_owned(), format!("{call:6000}"));
         let (wanted, answer) = match chance::below(5) {
             0 => {
-                let deleted = client.delete(Delete::new(COLLECTION, key.to_owned())).await;
+                let deleted =
+                    bounded("a delete", client.delete(Delete::new(COLLECTION, key.to_owned())))
+                        .await;
                 (
                     Did::Deleted(None),
                     deleted.map(|it| Did::Deleted((!it.duplicate).then_some(it.existed))),
                 )
             }
-            1 => match client.put(put.if_absent()).await {
+            1 => match bounded("a put", client.put(put.if_absent())).await {
                 Err(error) if error.code() == ErrorCode::VersionMismatch => {
                     (Did::Created(call), Ok(Did::FoundTaken))
                 }
                 created => (Did::Created(call), created.map(|_| Did::Created(call))),
             },
-            _ => (Did::Put(call), client.put(put).await.map(|_| Did::Put(call))),
+            _ => (Did::Put(call), bounded("a put", client.put(put)).await.map(|_| Did::Put(call))),
         };
         match &answer {
             Ok(did) => self.history.answered(key, begun, *did),

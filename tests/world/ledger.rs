@@ -18,7 +18,9 @@ use prkdb_client::{
 use tokio::time::sleep;
 
 use crate::{
-    chance, keys,
+    chance,
+    deadlines::bounded,
+    keys,
     run::{Run, refuse_internal},
     streams,
 };
@@ -100,14 +102,15 @@ impl Ledger {
         let value = format!("{:300}", format!("{MARK}{number:06}"));
         let place = if chance::one_in(2) {
             let key = format!("{}{number}", chance::one_of(&keys::LETTERS));
-            client.put(Put::new(keys::COLLECTION, key.clone(), value)).await?;
+            bounded("a put", client.put(Put::new(keys::COLLECTION, key.clone(), value))).await?;
             Place::Key(key)
         } else {
             let producer =
                 Producer::open(client, streams::COLLECTION, ProducerOptions::default()).await?;
             let partition = u32::try_from(chance::below(streams::PARTITIONS.into())).unwrap();
-            let at =
-                producer.send(Record::new(value.as_bytes()).partition(partition)).await?.await?;
+            let delivery =
+                producer.send(Record::new(value.as_bytes()).partition(partition)).await?;
+            let at = bounded("a record", delivery).await?;
             Place::Event { partition, offset: at.offset }
         };
         let earlier = self.acknowledged.borrow().values().any(|it| *it == place);
@@ -121,7 +124,7 @@ impl Ledger {
             let (group, collection) = (GROUP.to_owned(), streams::COLLECTION.to_owned());
             let request =
                 wire::CommitOffsetsRequest { group, collection, offsets, ..Default::default() };
-            client.latest().commit_offsets(request).await?;
+            bounded("a commit", client.latest().commit_offsets(request)).await?;
         }
         Ok(())
     }

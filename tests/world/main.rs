@@ -14,6 +14,7 @@ mod backups;
 mod bucket;
 mod bursts;
 mod chance;
+mod deadlines;
 mod disaster;
 mod disks;
 mod expiry;

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use crate::{
-    chance, log,
+    chance, deadlines, log,
     scheduler::{self, Process},
 };
 
@@ -148,13 +148,25 @@ pub(crate) fn lag_end() -> Duration {
     sockets().lag_end
 }
 
+/// Returns whether every link works, and every host has power.
+pub(crate) fn is_healthy() -> bool {
+    let faults = FAULTS.borrow();
+    faults.cut.is_empty()
+        && faults.slow.is_empty()
+        && faults.hidden.is_none()
+        && faults.held.is_none()
+        && faults.off.is_empty()
+}
+
 /// Lets nothing through from the first host of each pair to the second. All other links are whole.
 pub(crate) fn cut(links: impl IntoIterator<Item = (u8, u8)>) {
+    deadlines::note_fault();
     FAULTS.send_modify(|faults| faults.cut = links.into_iter().collect());
 }
 
 /// Delays what the first host of each pair sends to the second. All other links are quick.
 pub(crate) fn slow_down(links: impl IntoIterator<Item = ((u8, u8), Duration)>) {
+    deadlines::note_fault();
     FAULTS.send_modify(|faults| faults.slow = links.into_iter().collect());
 }
 
@@ -192,17 +204,23 @@ fn aim(host: u8, from_now: Range<Duration>, lag: Duration) {
 
 /// Lets no node connect to a host, which can still connect to them. `None` ends that.
 pub(crate) fn hide(host: Option<u8>) {
+    deadlines::note_fault();
     FAULTS.send_modify(|faults| faults.hidden = host);
     host.into_iter().for_each(reset);
 }
 
 /// Breaks the connections that a host has now.
 pub(crate) fn reset(host: u8) {
+    // A client notices a reset at once, and must still keep its deadlines.
+    if host != 0 {
+        deadlines::note_fault();
+    }
     FAULTS.send_modify(|faults| *faults.resets.entry(host).or_default() += 1);
 }
 
 /// Holds back one direction of the connections that clients have now, until [`disconnect_clients`]. New connections work.
 pub(crate) fn hold(direction: Direction) {
+    deadlines::note_fault();
     let last_port = sockets().last_port;
     FAULTS.send_modify(|faults| faults.held = Some((last_port, direction)));
 }
@@ -218,6 +236,7 @@ pub(crate) async fn disconnect_clients() -> Vec<LateRequests> {
 
 /// A host without power neither answers nor refuses.
 pub(crate) fn set_power(host: u8, is_on: bool) {
+    deadlines::note_fault();
     FAULTS.send_modify(|faults| {
         faults.off.retain(|off| *off != host);
         faults.off.extend((!is_on).then_some(host));
@@ -391,6 +410,9 @@ async fn carry(
                     *end = (scheduler::now() + lag).max(*end);
                 }
                 let slow = faults.slow.get(&link).copied().unwrap_or_default();
+                if !(lag + slow).is_zero() {
+                    deadlines::note_delay(lag + slow);
+                }
                 let jitter = chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 });
                 underway.push_back((now + lag + slow + jitter, piece));
             }

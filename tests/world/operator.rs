@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use crate::{
-    chance,
+    chance, deadlines,
     hosts::Hosts,
     keys, log,
     run::{Run, refuse_internal},
@@ -272,9 +272,10 @@ pub(crate) async fn await_healthy(run: &Run) {
     let (mut last, mut since) = (String::new(), scheduler::now());
     let mut unchanged_since = since;
     loop {
+        let began = scheduler::now();
         let found = problems(run).await;
         if found.is_empty() {
-            return;
+            return deadlines::note_healthy(&run.hosts.all(), began);
         }
         let said: Vec<_> = found
             .iter()

@@ -13,7 +13,9 @@ use prkdb_client::{Client, ClientError, Get, Put, latest::wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    chance, faults,
+    chance,
+    deadlines::bounded,
+    faults,
     hosts::{self, Hosts},
     log, membership, network,
     run::{Run, refuse_internal},
@@ -196,12 +198,8 @@ impl<'a> Operator<'a> {
     async fn write(&self, client: &Client) {
         loop {
             let key = format!("{:x}", chance::below(u64::MAX));
-            if client
-                .put(Put::new("default", key.clone(), "1"))
-                .await
-                .inspect_err(refuse_internal)
-                .is_ok()
-            {
+            let put = client.put(Put::new("default", key.clone(), "1"));
+            if bounded("a put", put).await.inspect_err(refuse_internal).is_ok() {
                 self.acknowledged.borrow_mut().push(key);
             }
             sleep(chance::millis(0..600)).await;

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use prkdb_client::{Client, Consumer, ConsumerOptions, Producer, ProducerOptions, Record, StartAt};
 use tokio::time::sleep;
 
-use crate::{chance, run::Run};
+use crate::{chance, deadlines::bounded, run::Run};
 
 /// A collection without a key index, whose partitions the operator moves.
 pub(crate) const COLLECTION: &str = "events";
@@ -77,7 +77,8 @@ impl Streams {
                     sleep(chance::millis(0..10)).await;
                 }
                 for (delivery, value) in sent {
-                    let at = delivery.await.map(|it| (it.partition, it.offset)).unwrap();
+                    let delivered = bounded("a record", delivery).await.unwrap();
+                    let at = (delivered.partition, delivered.offset);
                     assert!(
                         last.insert(at.0, at.1) < Some(at.1),
                         "{value} is out of order at {at:?}"

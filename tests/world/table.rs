@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     chance,
+    deadlines::bounded,
     hosts::Hosts,
     keys::LETTERS,
     log,
@@ -53,7 +54,8 @@ pub(crate) async fn scan(
     consistency: Consistency,
     before: &Counters,
 ) -> Result<(), ClientError> {
-    let mut scan = client.scan(Scan::new(COLLECTION).consistency(consistency)).await?;
+    let mut scan =
+        bounded("a scan", client.scan(Scan::new(COLLECTION).consistency(consistency))).await?;
     let mut found = Vec::new();
     while let Some(row) = scan.next_row().await? {
         let (key, value) = counter(&row.key, &row.value);
@@ -123,11 +125,8 @@ impl Table {
         while !run.is_ending() {
             let key = chance::one_of(&keys.iter().collect::<Vec<_>>()).clone();
             let next = self.acknowledged.borrow().get(&key).map_or(1, |value| value + 1);
-            match client
-                .put(Put::new(COLLECTION, key.clone(), format!("{MARK}{next}")))
-                .await
-                .inspect_err(refuse_internal)
-            {
+            let put = client.put(Put::new(COLLECTION, key.clone(), format!("{MARK}{next}")));
+            match bounded("a put", put).await.inspect_err(refuse_internal) {
                 Ok(_) => drop(self.acknowledged.borrow_mut().insert(key, next)),
                 Err(error) if error.outcome() == Some(Outcome::NotApplied) => {}
                 // The write may still be applied, so no other may follow it.

@@ -6,7 +6,7 @@ use prkdb_client::{Client, latest::wire};
 use tokio::time::sleep;
 
 use super::Roles;
-use crate::{hosts, operator, run::Run, scheduler};
+use crate::{deadlines, hosts, operator, run::Run, scheduler};
 
 const PAUSE: Duration = Duration::from_millis(300);
 const TIME_MAX: Duration = Duration::from_secs(60);
@@ -21,7 +21,11 @@ pub(super) fn voters(shard: &wire::ClusterShard) -> BTreeSet<u8> {
 pub(super) async fn await_roles(run: &Run, roles: &Roles) {
     let (mut since, deadline) = (scheduler::now(), scheduler::now() + TIME_MAX);
     let client = run.hosts.client(Some(Duration::from_secs(2))).await;
-    while let Err(difference) = Box::pin(compare(run, &client, roles)).await {
+    loop {
+        let began = scheduler::now();
+        let Err(difference) = Box::pin(compare(run, &client, roles)).await else {
+            return deadlines::note_healthy(&run.hosts.all(), began);
+        };
         for host in roles.keys() {
             assert_eq!(run.hosts.end_of(*host), None, "node {host} has exited");
         }

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::{leader_of, reach, start_with_shards};
 use crate::{
+    deadlines::{self, bounded},
     hosts::{self, Hosts},
     log, operator,
     run::{Run, assert_soon},
@@ -47,7 +48,8 @@ pub(super) async fn slow_follower(run: &Run) {
     let follower = &Hosts::try_client_of(SLOW).await.unwrap();
     let last = Cell::new(0);
     let put = async |bytes| {
-        last.set(client.put(Put::new("large", "key", vec![7; bytes])).await.unwrap().offset);
+        let written = bounded("a put", client.put(Put::new("large", "key", vec![7; bytes]))).await;
+        last.set(written.unwrap().offset);
     };
     let lag = async || {
         let read = follower.get(Get::new("large", "key").consistency(Consistency::Stale)).await;
@@ -56,6 +58,7 @@ pub(super) async fn slow_follower(run: &Run) {
     let is_far_behind = async || lag().await * VALUE_BYTES as u64 > BYTES_MAX;
     let steps = async {
         run.hosts.disk(SLOW).before_each_sync(|| scheduler::pause(Duration::from_millis(700)));
+        deadlines::expect_progress(&[1, 2]);
         let first_line = log::len();
         reach(run, &["elections_with_backlog"], async || {
             for _ in 0..VALUES {
