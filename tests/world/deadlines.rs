@@ -9,10 +9,12 @@ use std::{
     time::Duration,
 };
 
-use crate::{network, scheduler};
+use crate::{hosts, network, scheduler};
 
 /// Longer than an election, and shorter than the timeouts after which a client or a leader sends a request again.
 const CALL_TIME_MAX: Duration = Duration::from_secs(4);
+/// A request that was sent during a fault may time out this much later.
+const FAULT_EFFECT_TIME: Duration = Duration::from_secs(6);
 
 struct Periods {
     ended: Vec<Range<Duration>>,
@@ -75,6 +77,20 @@ pub(crate) fn check_call(what: &str, began: Duration) {
         "{what} has stalled for {longest:?} while nodes {:?} were healthy; it began at {began:?}",
         periods.hosts
     );
+}
+
+/// Reads a line that the calling node logs, and fails the run if a request between two healthy nodes has timed out.
+pub(crate) fn observe(line: &str) {
+    if !line.contains("a request to a node has timed out") {
+        return;
+    }
+    let periods = periods();
+    let sender = scheduler::process().host;
+    let is_explained = periods.healthy_since.is_none()
+        || scheduler::now() < periods.last_fault_end + FAULT_EFFECT_TIME
+        || !periods.hosts.contains(&sender)
+        || !periods.hosts.iter().any(|host| line.contains(&hosts::address(*host)));
+    assert!(is_explained, "no fault explains a timeout at node {sender}: {line}");
 }
 
 /// Adds [`check_call`] to a call, whether that succeeds or fails.

@@ -5,7 +5,7 @@ use std::{io, sync::Mutex};
 use tokio::sync::Notify;
 use tracing_subscriber::EnvFilter;
 
-use crate::{membership, scheduler};
+use crate::{deadlines, membership, scheduler};
 
 static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static ADDED: Notify = Notify::const_new();
@@ -20,6 +20,7 @@ impl io::Write for Writer {
             note(text.trim());
         }
         membership::observe(text.trim());
+        deadlines::observe(text.trim());
         Ok(line.len())
     }
 
@@ -31,7 +32,7 @@ impl io::Write for Writer {
 /// Collects what the nodes log. `PRKDB_LOG` sets the filter, as for a node.
 pub(crate) fn begin() {
     let filter = prkdb::node::log_filter(std::env::var("PRKDB_LOG").ok().as_deref())
-        + ",prkdb_node::membership=debug";
+        + ",prkdb_node::membership=debug,prkdb_node::raft::connections=debug";
     let lines = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);
     lines.with_env_filter(EnvFilter::new(filter)).with_writer(|| Writer).init();
 }

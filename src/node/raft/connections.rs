@@ -18,7 +18,7 @@ use prkdb_proto::v1::peer_client::PeerClient;
 use prkdb_tls::{ConnectError, Stream};
 use tokio::{runtime::Handle, time::Instant};
 use tonic::transport::Endpoint;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::membership::Member;
 use crate::{
@@ -172,6 +172,7 @@ impl PeerConnections {
     /// Gives up the connections to a node that did not answer in time. TCP would wait for minutes where a firewall has
     /// forgotten them, or packets were lost for a while; a new connection gets through at once.
     pub(super) fn give_up(&self, address: &str) {
+        debug!(address, "a request to a node has timed out");
         let mut channels = lock(&self.channels);
         channels.retain(|(to, _), _| to != address);
         let mut silences = lock(&self.silences);
