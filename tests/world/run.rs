@@ -30,7 +30,9 @@ use crate::{
 
 /// How long new faults begin.
 const FAULTS_TIME: Duration = Duration::from_secs(20);
-/// After that, the cluster has this long to heal, and the clients to finish.
+/// Some runs begin with this much time without faults and commands, so that the deadlines apply to their clients.
+const HEALTHY_TIME: Duration = Duration::from_secs(8);
+/// After the faults, the cluster has this long to heal, and the clients to finish.
 pub(crate) const HEALING_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// The name of a defect that needs no switch in the nodes.
@@ -139,7 +141,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let run = Run { hosts, archived, counts: RefCell::default(), is_ending: Cell::default() };
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let story = match story {
-            Story::Faults => live(&run).boxed_local(),
+            Story::Faults => live(&run, seed).boxed_local(),
             Story::Disaster => disaster::live(&run, seed).boxed_local(),
             Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
@@ -175,13 +177,23 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
     .unwrap()
 }
 
-async fn live(run: &Run) {
+/// Keeps the operator from taking steps while the clients work in a healthy cluster.
+async fn stay_healthy(run: &Run, operator: &Operator) {
+    let _turn = operator.turn.lock().await;
+    operator::await_healthy(run).await;
+    log::note("the clients work without faults");
+    sleep(HEALTHY_TIME).await;
+    run.count("healthy_phases");
+}
+
+async fn live(run: &Run, seed: u64) {
     let (operator, keys, streams) = (Operator::default(), Keys::default(), Streams::default());
     run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
     let bursts = Bursts::new("bursts");
     let awaited = Cell::new("the cluster starts");
+    let begins_healthy = seed.is_multiple_of(3) && run.archived.is_none();
     let limit = async {
-        sleep(FAULTS_TIME).await;
+        sleep(FAULTS_TIME + HEALTHY_TIME * u32::from(begins_healthy)).await;
         run.end();
         log::note("no further fault begins");
         sleep(HEALING_TIME_MAX).await;
@@ -191,8 +203,12 @@ async fn live(run: &Run) {
             sleep(Duration::from_secs(5)).await;
             run.hosts.go_back(Duration::from_secs(2)).await;
         }
-        // Some runs have faults during the first start.
-        sleep(chance::one_of(&[0, 4, 4]) * Duration::from_secs(1)).await;
+        if begins_healthy {
+            Box::pin(stay_healthy(run, &operator)).await;
+        } else {
+            // Some runs have faults during the first start.
+            sleep(chance::one_of(&[0, 4, 4]) * Duration::from_secs(1)).await;
+        }
         faults::cause(run).await;
         awaited.set("the cluster is healthy");
         operator::await_healthy(run).await;
