@@ -119,6 +119,15 @@ fn draw_config() -> Config {
     }
 }
 
+/// Sets the limits on memory, files and messages to the smallest values that a node accepts.
+pub(crate) fn set_smallest_limits(config: &mut Config) {
+    config.memory = 32 << 20;
+    config.segment_bytes = 64 << 10;
+    config.checkpoint_bytes = 64 << 10;
+    config.open_segments = Some(1);
+    config.max_message = config.max_value + (1 << 20);
+}
+
 pub(crate) fn wait_for_sync() {
     scheduler::pause(chance::millis(if chance::one_in(100) { 0..200 } else { 0..4 }));
 }

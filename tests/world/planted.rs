@@ -55,6 +55,16 @@ fn scenarios_catch_their_injected_bugs() {
             "bytes of entries in memory",
         ),
         (
+            "requests_above_the_smallest_limits_keep_their_deadlines",
+            "AllNodesStall",
+            "a put has stalled",
+        ),
+        (
+            "requests_above_the_smallest_limits_keep_their_deadlines",
+            "FollowerStalls",
+            "no fault explains a timeout",
+        ),
+        (
             "all_disks_of_a_shard_are_replaced_in_turn",
             "ReadyWhileFilling",
             "is ready before its repair has ended",

@@ -1,6 +1,7 @@
 //! Scenarios: fixed sequences of faults and commands. They need no luck, so they outlast changes of the code.
 
 mod backlog;
+mod limits;
 mod members;
 mod reads;
 mod retries;
@@ -69,6 +70,7 @@ scenarios! {
     writes_see_the_keys_of_a_pending_shared_batch: 103, 1, retries::keys_of_shared_batches;
     reads_see_an_acknowledged_write_at_a_node_that_is_behind: 104, 3, reads::nodes_that_are_behind;
     slow_follower_limits_its_backlog_and_catches_up_across_elections: 105, 3, backlog::slow_follower;
+    requests_above_the_smallest_limits_keep_their_deadlines: 106, 3, limits::large_requests;
     transactions_follow_the_next_leader: 1, 3, transactions_follow_the_leader;
     a_stale_backup_from_a_change_of_members_serves: 2, 3, stale_backup_in_a_change_of_members;
     a_time_to_live_goes_down_in_an_idle_shard: 3, 1, time_to_live_in_an_idle_shard;
