@@ -17,7 +17,7 @@ use crate::{
     archive::{self, Archived},
     bursts::Bursts,
     chance, disaster, disks, faults,
-    hosts::Hosts,
+    hosts::{self, Hosts},
     keys::Keys,
     log, membership, mistakes, network,
     operator::{self, Operator},
@@ -188,6 +188,9 @@ async fn stay_healthy(run: &Run, operator: &Operator) {
 
 async fn live(run: &Run, seed: u64) {
     let (operator, keys, streams) = (Operator::default(), Keys::default(), Streams::default());
+    if seed % 3 == 2 {
+        run.hosts.configure(|_, config| hosts::set_smallest_limits(config));
+    }
     run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
     let bursts = Bursts::new("bursts");
     let awaited = Cell::new("the cluster starts");
