@@ -53,6 +53,10 @@ const VOID: u64 = 999_999;
 const BLOWS: usize = 5;
 /// With everything whole, writes go on within this time.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// Without faults, a call ends within this time, although lost messages may cause an election.
+const CALL_TIME_MAX: Duration = Duration::from_secs(4);
+/// More than a replica's tail cache can hold.
+const LARGE_VALUE_BYTES: usize = 20 << 10;
 
 /// A defect of the product, which the checks must see.
 #[derive(Clone, Copy, Debug)]
@@ -378,10 +382,25 @@ impl Cluster {
         if self.read("an hour").await?.is_none() {
             return Err("a key that lasts an hour is gone".to_owned());
         }
+        self.check_deadlines().await?;
         self.history.check()?;
         self.compare().await?;
         let calls = *self.calls.lock().unwrap();
         Ok(Told { calls, trace: self.world.trace() })
+    }
+
+    /// Writes and reads large values in a healthy cluster. A stall must not pass because a retry ends it.
+    async fn check_deadlines(&self) -> Result<(), String> {
+        for letter in ["a", "b", "c"] {
+            let value = letter.repeat(LARGE_VALUE_BYTES);
+            let write = self.write(Self::put("large", value.clone(), None));
+            timeout(CALL_TIME_MAX, write).await.map_err(|_| "a write stalls without a fault")??;
+            let read = timeout(CALL_TIME_MAX, self.read("large")).await;
+            if read.map_err(|_| "a read stalls without a fault")?? != Some(Bytes::from(value)) {
+                return Err("a large value is lost".to_owned());
+            }
+        }
+        Ok(())
     }
 
     /// Checks that all replicas have the same.
