@@ -289,6 +289,16 @@ impl Hosts {
         self.with(number, |host| host.disk.clone())
     }
 
+    /// Reads the disk of a host, including the changes that are not synced.
+    pub(crate) fn read_disk<T>(&self, number: u8, read: impl FnOnce(&SimDisk) -> T) -> T {
+        self.with(number, |host| read(&host.disk))
+    }
+
+    /// Returns how often a host has started its node.
+    pub(crate) fn starts(&self, number: u8) -> u32 {
+        self.with(number, |host| host.starts)
+    }
+
     /// Gives a stopped node another disk.
     pub(crate) fn set_disk(&self, number: u8, disk: SimDisk) {
         self.with(number, |host| host.disk = disk);

@@ -46,6 +46,7 @@ mod run;
 mod runbooks;
 mod scenarios;
 mod scheduler;
+mod second_failure;
 mod seeds;
 mod streams;
 mod table;

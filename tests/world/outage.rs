@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// A collection whose partitions stay in their shards.
-const PROBES: &str = "probes";
+pub(crate) const PROBES: &str = "probes";
 /// Progress, or a reason, is due within this time.
 const TIME_MAX: Duration = Duration::from_secs(30);
 /// Nodes that are not ready after this time may need the operator's help.
@@ -88,7 +88,7 @@ async fn await_repair(run: &Run) {
 }
 
 /// Returns a key of [`PROBES`] in each shard that has a partition of it.
-async fn create_probes(client: &Client) -> Result<BTreeMap<u32, String>, ClientError> {
+pub(crate) async fn create_probes(client: &Client) -> Result<BTreeMap<u32, String>, ClientError> {
     client.ensure_collection(PROBES, 4).await?;
     let places = client.latest().describe_collection(PROBES).await?.partitions;
     let partitions = client.partitions(PROBES).await?;

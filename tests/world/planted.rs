@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
     ARCHIVE, FAULTS, MEMBERS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE, print, run,
+    second_failure,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -75,6 +76,14 @@ fn scenarios_catch_their_injected_bugs() {
         let wrong = simulate_named(scenario, Some(Planted { bug, clients: "" })).expect_err(bug);
         assert!(wrong.contains(words), "{bug} fails otherwise: {wrong}");
     }
+}
+
+#[test]
+fn planted_marker_that_is_not_removed_is_caught() {
+    let planted = Planted { bug: second_failure::MARKER_STAYS, clients: "" };
+    let scenario = "a_standby_with_a_new_disk_takes_its_old_place";
+    let wrong = simulate_named(scenario, Some(planted)).expect_err(planted.bug);
+    assert!(wrong.contains("keeps temporary files"), "{wrong}");
 }
 
 #[test]

@@ -21,6 +21,7 @@ use crate::{
     hosts::{self, Hosts},
     log, network, operator,
     run::Run,
+    second_failure,
     seeds::simulate_named,
     table::{self, Table},
     transfers::Transfers,
@@ -254,6 +255,9 @@ async fn silent_node_is_replaced(run: &Run) {
     let silent = shard.replicas.iter().find(|it| !it.is_leader).unwrap().node;
     run.hosts.kill(silent.try_into().unwrap(), Some(faults::draw_loss()));
     log::Tail::new().next(&["a replica has moved here shard=1"]).await;
+    run.hosts.start(silent.try_into().unwrap(), false);
+    operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// A node gets a new disk while another voter is down. It is not ready before it has the shard: the next new disk would
@@ -271,6 +275,7 @@ async fn empty_replica_without_a_leader(run: &Run) {
     assert!(asked.latest().is_catching_up().await.unwrap(), "a node without its data is ready");
     run.hosts.start(down, false);
     operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// Two data shards with different leaders.
@@ -339,6 +344,7 @@ async fn removal_beside_a_stuck_shard(run: &Run) {
     client.remove_member(gone.into(), false).await.unwrap();
     tail.next(&["a new shard begins again"]).await;
     operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// The first two servers of a client are cut off from the others, and each refuses slowly. The client goes on to the third.
@@ -391,6 +397,7 @@ async fn kills_in_the_first_start_on_a_new_disk(run: &Run) {
         run.hosts.start(3, false);
         operator::await_healthy(run).await;
     }
+    second_failure::check(run).await;
 }
 
 /// A stale backup waits for the late replica of one shard. Meanwhile a partition moves to a shard that it already has.
@@ -477,6 +484,7 @@ async fn new_disk_during_a_move(run: &Run) {
     assert!(asked.latest().is_catching_up().await.unwrap(), "a voter without its data is ready");
     network::cut([]);
     operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// A value ends while its leader has no majority. That returns without an election, and no read has the value.

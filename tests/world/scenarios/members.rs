@@ -10,7 +10,7 @@ use super::{rebalance, start_with_shards};
 use crate::{
     hosts, log, network, operator,
     run::{Run, assert_soon},
-    scheduler,
+    scheduler, second_failure,
 };
 
 /// Connects to one node. The client does not retry, so that it cannot hide a timeout between nodes.
@@ -30,6 +30,9 @@ pub(super) async fn change_after_a_closed_connection(run: &Run) {
     run.hosts.kill(4, None);
     sleep(Duration::from_secs(1)).await;
     client.remove_member(4, false).await.unwrap();
+    run.hosts.retire(4);
+    operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// Each removal is sent to the node that was removed just before, and that has not exited yet.
@@ -43,6 +46,8 @@ pub(super) async fn removals_in_a_row(run: &Run) {
     }
     let have_exited = async || (2..=5).all(|host| run.hosts.end_of(host).is_some());
     assert_soon("a removed node keeps running", have_exited).await;
+    run.hosts.set_apart(&[2, 3, 4, 5]);
+    second_failure::check(run).await;
 }
 
 /// Every link between nodes has a delay of 600 ms, and the operator has raised only the election timeout.
@@ -102,6 +107,9 @@ pub(super) async fn new_disk_without_an_id(run: &Run) {
     let client = run.hosts.client(None).await;
     client.put(Put::new("default", "other", "value")).await.unwrap();
     assert!(client.get(Get::new("default", "key")).await.unwrap().value.is_some());
+    run.hosts.start(1, false);
+    operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// A standby without `--node-id` gets an empty disk, and is added again as its hint says.
@@ -120,6 +128,7 @@ pub(super) async fn standby_with_a_new_disk(run: &Run) {
     let members = client.list_members().await.unwrap();
     let roles: Vec<_> = members.iter().map(|it| (it.node, it.is_voter, it.is_standby)).collect();
     assert_eq!(roles, [(1, true, false), (2, false, true)]);
+    second_failure::check(run).await;
 }
 
 /// The client of `member promote` disconnects while the standby gets its vote in the metadata shard.
@@ -141,6 +150,7 @@ pub(super) async fn interrupted_promotion(run: &Run) {
     for shard in client.latest().list_shards().await.unwrap().shards {
         assert_eq!(shard.replicas.iter().filter(|it| it.is_voter).count(), 4, "{shard:?}");
     }
+    second_failure::check(run).await;
 }
 
 /// A node notices the missing replicas of its new disk one by one. Together they count once towards `--repairs-per-day`.
@@ -153,6 +163,7 @@ pub(super) async fn new_disk_with_many_shards(run: &Run) {
     let shards = client.latest().list_shards().await.unwrap().shards;
     run.hosts.renew(shards[1].replicas[0].node.try_into().unwrap());
     operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// The operator replaces all three disks of a shard, each as soon as every node is ready. The other disks are slow, so a
@@ -181,6 +192,7 @@ pub(super) async fn disks_in_turn(run: &Run) {
     operator::await_healthy(run).await;
     let read = run.hosts.client(None).await.get(Get::new("default", "key")).await.unwrap();
     assert!(read.value.is_some(), "the key is lost");
+    second_failure::check(run).await;
 }
 
 /// The only replica of a shard is lost, and an unrelated node is down. A third node restarts, and must become ready.
@@ -447,6 +459,8 @@ pub(super) async fn former_ids(run: &Run) {
         assert!(line.contains(&format!("ready node={host}")), "{line}");
     }
     assert_eq!(member_ids(&client).await, [1, 2, 3, 4]);
+    operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 pub(super) async fn promotion_beside_a_dead_voter(run: &Run) {
@@ -468,6 +482,7 @@ pub(super) async fn promotion_beside_a_dead_voter(run: &Run) {
     run.hosts.start(3, false);
     operator::await_healthy(run).await;
     assert_eq!(client.list_shards().await.unwrap()[1].replicas.len(), 3);
+    second_failure::check(run).await;
 }
 
 pub(super) async fn removal_among_six(run: &Run) {
@@ -480,6 +495,9 @@ pub(super) async fn removal_among_six(run: &Run) {
         shards.iter().all(|shard| shard.replicas.iter().filter(|it| it.is_voter).count() == 5)
     })
     .await;
+    run.hosts.retire(1);
+    operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
 
 /// The leader of a data shard learns a new address from the membership, before one of its probes has failed.
@@ -502,4 +520,6 @@ pub(super) async fn new_addresses(run: &Run) {
         })
         .await;
     }
+    operator::await_healthy(run).await;
+    second_failure::check(run).await;
 }
