@@ -23,7 +23,7 @@ use crate::{
     ledger::{self, Ledger, Place},
     log, network, operator, readers,
     run::{Run, refuse_internal},
-    streams,
+    second_failure, streams,
 };
 
 /// What nodes log at the steps of a recovery, and the names under which a run counts faults there.
@@ -94,6 +94,9 @@ pub(crate) async fn live(run: &Run, seed: u64) {
     };
     let ended = timeout(TIME_MAX, Box::pin(disaster.happen())).await;
     assert!(ended.is_ok(), "waited in vain until {}", disaster.awaited.get());
+    if run.archived.is_none() {
+        second_failure::check(run).await;
+    }
 }
 
 /// Waits until a node logs a step of the recovery, if it comes to that one; returns the node.

@@ -30,6 +30,7 @@ use crate::{
     hosts::{self, Hosts},
     log, network, operator,
     run::{Run, refuse_internal},
+    second_failure,
 };
 
 /// What the seeds of CI must reach.
@@ -101,9 +102,11 @@ pub(crate) async fn live(run: &Run, seed: u64) {
             }
             operator::await_healthy(run).await;
             Box::pin(clients.check()).await;
+            second_failure::await_no_markers(run).await;
         };
         timeout(TIME_MAX, Box::pin(steps)).await.expect("waited in vain until a rewind ends");
     }
+    second_failure::check(run).await;
 }
 
 async fn save(run: &Run) -> Saved {

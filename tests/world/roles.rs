@@ -19,6 +19,7 @@ use crate::{
     hosts::{self, Hosts},
     log, membership, network,
     run::{Run, refuse_internal},
+    second_failure,
 };
 
 /// What the seeds of CI must reach together.
@@ -123,6 +124,7 @@ pub(crate) async fn live(run: &Run, seed: u64, is_level_8: bool) {
         operator.check_writes().await;
     };
     timeout(TIME_MAX, Box::pin(steps)).await.expect("waited in vain until the commands end");
+    second_failure::check(run).await;
 }
 
 impl<'a> Operator<'a> {
@@ -176,6 +178,7 @@ impl<'a> Operator<'a> {
     async fn settle(&self) {
         let roles = self.roles.borrow().clone();
         expected::await_roles(self.run, &roles).await;
+        second_failure::await_no_markers(self.run).await;
         self.run.count_up("six_members", (self.with_role(false).len() > 5).into());
         self.run.count_up("two_standbys", (self.with_role(true).len() > 1).into());
     }

@@ -23,7 +23,7 @@ use crate::{
     operator::{self, Operator},
     resets, rewinds, roles, runbooks,
     scenarios::Scenario,
-    scheduler,
+    scheduler, second_failure,
     streams::Streams,
     wide,
 };
@@ -251,5 +251,8 @@ async fn live(run: &Run, seed: u64) {
         () = operator.supervise(run) => {}
         () = disks::watch(run) => {}
         () = limit => panic!("waited in vain until {}", awaited.get()),
+    }
+    if run.archived.is_none() {
+        second_failure::check(run).await;
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     hosts::Hosts,
     log, operator,
     run::{Run, assert_soon, refuse_internal},
-    scheduler,
+    scheduler, second_failure,
 };
 
 pub(crate) const SITUATIONS: [&str; 6] = [
@@ -53,6 +53,7 @@ pub(crate) async fn live(run: &Run) {
         assert!(read.value.is_some(), "the acknowledged key {key} is lost");
         run.count("puts");
     }
+    second_failure::check(run).await;
 }
 
 async fn operate(run: &Run) {

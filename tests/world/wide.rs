@@ -21,7 +21,7 @@ use crate::{
     operator::{self, Operator},
     outage, retention,
     run::{HEALING_TIME_MAX, Run, refuse_internal},
-    scheduler,
+    scheduler, second_failure,
     streams::Streams,
     table::{self, Table},
     transfers::{self, Transfers},
@@ -88,6 +88,7 @@ pub(crate) async fn live(run: &Run, seed: u64) {
         () = wide.follow(run) => {}
         () = limit => panic!("waited in vain until {}", wide.awaited.get()),
     }
+    second_failure::check(run).await;
     wide.await_that("the backups are restored", wide.backups.check(run)).await;
 }
 

@@ -10,6 +10,7 @@ use super::{Command, Operator, TIME_MAX, expected};
 use crate::{
     chance, log, membership,
     run::{Run, assert_soon},
+    second_failure,
 };
 
 /// What the seeds of CI must reach together.
@@ -53,6 +54,7 @@ pub(crate) async fn live(run: &Run) {
         assert!(written.offset < 1_000_000, "a switch has left a gap in the offsets");
     };
     timeout(TIME_MAX * 2, Box::pin(steps)).await.expect("waited in vain until the switches end");
+    second_failure::check(run).await;
 }
 
 fn request(new: u8, old: &[u8]) -> wire::SwitchRolesRequest {
