@@ -385,6 +385,10 @@ impl Cluster {
         self.check_deadlines().await?;
         self.history.check()?;
         self.compare().await?;
+        self.restart_without(usize::try_from(self.world.below(3)).unwrap()).await?;
+        if self.read("last").await?.is_none() {
+            return Err("a write is lost in the last restart".to_owned());
+        }
         let calls = *self.calls.lock().unwrap();
         Ok(Told { calls, trace: self.world.trace() })
     }

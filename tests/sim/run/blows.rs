@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prkdb::{
     node::outcome::{Outcome, WrittenKind},
-    storage::sequencer::Condition,
+    storage::{disk::sim::Loss, sequencer::Condition},
 };
 use tokio::time::{sleep, timeout};
 
@@ -38,6 +38,24 @@ impl Cluster {
         self.world.cut([]);
         sleep(pause).await;
         Ok(())
+    }
+
+    /// Cuts the power of all replicas, and restarts all but one. The two must accept a write, whatever they have been through.
+    pub(super) async fn restart_without(&self, down: usize) -> Result<(), String> {
+        let has_doubt =
+            || self.running.lock().unwrap().iter().flatten().any(|replica| replica.is_in_doubt());
+        let all_vote = async {
+            while has_doubt() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(PATIENCE, all_vote).await.map_err(|_| "a replica never votes again")?;
+        (0..3).for_each(|place| self.end_with(place, Loss::All));
+        for place in (0..3).filter(|place| *place != down) {
+            self.start(place).await?;
+        }
+        let result = self.write(written("restarted", 1, None, Condition::None)).await;
+        result.map_err(|error| format!("after a restart without node {}: {error}", REPLICAS[down]))
     }
 
     /// Transfers the leadership while the leader receives nothing, and reads from that replica after its successor's write.

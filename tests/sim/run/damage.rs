@@ -167,7 +167,12 @@ impl Story<'_> {
             }
         };
         timeout(PATIENCE, votes).await.map_err(|_| "the node never votes again")?;
-        cluster.end_with([behind, third][self.below(2)], Loss::All);
+        let down = [behind, third][self.below(2)];
+        cluster.end_with(down, Loss::All);
+        self.write(1).await?;
+        self.check(victim).await?;
+        // The repair must not have left anything that keeps the node from voting after its next start.
+        cluster.restart_without(down).await?;
         self.write(1).await?;
         self.check(victim).await.map(|()| met)
     }
