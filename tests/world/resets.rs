@@ -3,6 +3,7 @@
 //! After the last acknowledged reset to R, every record from R up to the committed offset must have been returned to, or skipped
 //! with `seek` by, a read that continued from R.
 
+mod commits;
 mod readers;
 mod reports;
 
@@ -28,7 +29,7 @@ use crate::{
 };
 
 /// The seeds of CI must reach each of these.
-pub(crate) const SITUATIONS: [&str; 17] = [
+pub(crate) const SITUATIONS: [&str; 19] = [
     "forced_resets",
     "unforced_resets",
     "refused_resets",
@@ -46,6 +47,8 @@ pub(crate) const SITUATIONS: [&str; 17] = [
     "in_range",
     "out_of_range",
     "added_out_of_range",
+    "partly_changed_commits",
+    "partly_outdated_commits",
 ];
 
 const COLLECTION: &str = "input";
@@ -127,6 +130,7 @@ async fn work(run: &Run) {
     Box::pin(reports::check_kafka_member(run)).await;
     Box::pin(reports::check_out_of_range(run, &client)).await;
     Box::pin(reports::check_moving_log_start(&client)).await;
+    Box::pin(commits::check_several_partitions(run, &client)).await;
 }
 
 async fn create(client: &Client, name: &str, partitions: u32) {
