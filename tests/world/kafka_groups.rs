@@ -8,8 +8,8 @@ use kafka_protocol::{
     ResponseError,
     messages::{
         ConsumerProtocolAssignment, ConsumerProtocolSubscription, HeartbeatRequest,
-        JoinGroupRequest, OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
-        SyncGroupRequest,
+        JoinGroupRequest, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest,
+        OffsetFetchResponse, SyncGroupRequest,
         consumer_protocol_assignment::TopicPartition,
         join_group_request::JoinGroupRequestProtocol,
         offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
@@ -33,6 +33,9 @@ const MEMBERS: usize = 2;
 const SESSION_MS: i32 = 3000;
 /// A join waits for the other members, at most for their session.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(7);
+/// This offset is always sent with too much metadata, so that its partition is refused.
+const REFUSED: u64 = 1 << 40;
+const METADATA_BYTES_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct KafkaGroups {
@@ -55,6 +58,23 @@ pub(crate) fn embedded(message: &impl Encodable) -> Bytes {
     bytes.put_i16(0);
     message.encode(&mut bytes, 0).unwrap();
     bytes.freeze()
+}
+
+/// Draws a commit that advances one partition. Each other partition advances, stays, is refused or is omitted.
+fn draw_commit(partitions: &[i32], offsets: &mut Offsets) -> Vec<(i32, u64)> {
+    let advanced = chance::one_of(partitions);
+    let mut commit = Vec::new();
+    for &partition in partitions {
+        let offset = offsets.entry(partition.cast_unsigned()).or_default();
+        let state = if partition == advanced { 0 } else { chance::below(4) };
+        *offset += u64::from(state == 0);
+        match state {
+            0 | 1 => commit.push((partition, *offset)),
+            2 => commit.push((partition, REFUSED)),
+            _ => {}
+        }
+    }
+    commit
 }
 
 impl Member<'_> {
@@ -99,22 +119,36 @@ impl Member<'_> {
         Ok(assignment.assigned_partitions.into_iter().flat_map(|it| it.partitions).collect())
     }
 
-    async fn commit(&mut self, partition: i32, offset: u64) -> Result<(), ResponseError> {
-        let offset = OffsetCommitRequestPartition::default()
-            .with_partition_index(partition)
-            .with_committed_offset(offset.cast_signed());
+    /// Commits the offsets of some partitions. A refused partition must not affect the others.
+    async fn commit(&mut self, offsets: &[(i32, u64)]) -> Result<(), ResponseError> {
+        let partitions = offsets.iter().map(|&(partition, offset)| {
+            let metadata_bytes = if offset == REFUSED { METADATA_BYTES_MAX + 1 } else { 0 };
+            OffsetCommitRequestPartition::default()
+                .with_partition_index(partition)
+                .with_committed_offset(offset.cast_signed())
+                .with_committed_metadata(Some(StrBytes::from_string("m".repeat(metadata_bytes))))
+        });
         let topic = OffsetCommitRequestTopic::default()
             .with_name(text(streams::COLLECTION))
-            .with_partitions(vec![offset]);
+            .with_partitions(partitions.collect());
         let request = OffsetCommitRequest::default()
             .with_group_id(text(GROUP))
             .with_member_id(self.id.clone())
             .with_generation_id_or_member_epoch(self.generation)
             .with_topics(vec![topic]);
-        self.kafka
-            .ask((None, 6), &request, |it| it.topics[0].partitions[0].error_code)
-            .await
-            .map(drop)
+        let too_large = ResponseError::OffsetMetadataTooLarge.code();
+        let code = |response: &OffsetCommitResponse| {
+            let mut codes = response.topics[0].partitions.iter().map(|it| it.error_code);
+            codes.find(|code| ![0, too_large].contains(code)).unwrap_or(0)
+        };
+        let response = self.kafka.ask((None, 6), &request, code).await?;
+        let results = &response.topics[0].partitions;
+        let found: Vec<(i32, bool)> =
+            results.iter().map(|it| (it.partition_index, it.error_code == too_large)).collect();
+        let wanted: Vec<(i32, bool)> =
+            offsets.iter().map(|&(partition, offset)| (partition, offset == REFUSED)).collect();
+        assert_eq!(found, wanted, "a Kafka commit refuses the wrong partitions");
+        Ok(())
     }
 
     async fn heartbeat(&mut self) -> Result<(), ResponseError> {
@@ -160,13 +194,21 @@ impl KafkaGroups {
             let stalls = chance::one_in(60);
             sleep(chance::millis(if stalls { 4000..6000 } else { 0..400 })).await;
             if !partitions.is_empty() {
-                let partition = chance::one_of(&partitions);
-                let is_taken = self.claimed.borrow()[&partition] > joined;
-                let offset = offsets.entry(partition.cast_unsigned()).or_default();
-                *offset += 1;
-                member.commit(partition, *offset).await?;
-                assert!(!is_taken, "a former owner of partition {partition} has committed");
-                groups::raise(&self.committed, partition.cast_unsigned(), *offset);
+                let commit = draw_commit(&partitions, &mut offsets);
+                let mut accepted = commit.clone();
+                accepted.retain(|(_, offset)| *offset != REFUSED);
+                let is_taken =
+                    accepted.iter().any(|(partition, _)| self.claimed.borrow()[partition] > joined);
+                member.commit(&commit).await?;
+                assert!(!is_taken, "a former owner of a partition has committed {commit:?}");
+                for (partition, offset) in accepted {
+                    groups::raise(&self.committed, partition.cast_unsigned(), offset);
+                }
+                if commit.len() > 1 {
+                    // The next commit could hide an offset that this one has not stored.
+                    self.fetch(&mut member.kafka).await;
+                    run.count("kafka_commits_of_several_partitions");
+                }
                 run.count("kafka_commits");
             }
             member.heartbeat().await?;
@@ -196,6 +238,7 @@ impl KafkaGroups {
             .collect();
         let is_kept = before.iter().all(|(partition, offset)| found[partition] >= *offset);
         assert!(is_kept, "a Kafka commit is lost, or has gone back: {found:?} after {before:?}");
+        assert!(found.values().all(|offset| *offset < REFUSED), "a refused offset is stored");
         found
             .iter()
             .for_each(|(partition, offset)| groups::raise(&self.committed, *partition, *offset));
