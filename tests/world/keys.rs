@@ -3,7 +3,9 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use prkdb_client::{Client, ClientError, Consistency, Delete, ErrorCode, Get, Outcome, Put};
+use prkdb_client::{
+    Client, ClientError, Consistency, Delete, ErrorCode, Get, MultiGet, Outcome, Put,
+};
 use tokio::time::sleep;
 
 use crate::{
@@ -27,6 +29,11 @@ pub(crate) struct Keys {
     calls: Cell<u64>,
 }
 
+/// Returns the number of the call that has written a value.
+fn number(value: &[u8]) -> u64 {
+    str::from_utf8(value).unwrap().trim().parse().unwrap()
+}
+
 impl Keys {
     /// Calls until the run ends.
     pub(crate) async fn work(&self, run: &Run) {
@@ -36,10 +43,11 @@ impl Keys {
             while !run.is_ending() {
                 let call = self.calls.replace(self.calls.get() + 1);
                 let key = format!("{}{}", chance::one_of(&LETTERS), call / CALLS_PER_ROUND);
-                let kind = chance::below(6);
+                let kind = chance::below(7);
                 let done = match kind {
                     0 | 1 => self.read(&client, &key, Consistency::Linearizable).await,
                     2 => self.read_anywhere(run, &mut reader, &key).await,
+                    6 => self.read_several(run, &client, call / CALLS_PER_ROUND).await,
                     _ => match self.write(&client, &key, call).await {
                         Ok(()) if kind == 3 => self.read_anywhere(run, &mut reader, &key).await,
                         result => result,
@@ -88,8 +96,28 @@ impl Keys {
         let begun = if consistency == Consistency::Stale { 0 } else { self.history.begin() };
         let get = Get::new(COLLECTION, key.to_owned()).consistency(consistency);
         let found = bounded("a get", client.get(get)).await?.value;
-        let number = |value: &[u8]| str::from_utf8(value).unwrap().trim().parse().unwrap();
         self.history.answered(key, begun, Did::Got(found.map(|found| number(&found.value))));
+        Ok(())
+    }
+
+    /// Reads keys of a round in one request. They may repeat, be absent, and belong to different partitions and shards.
+    async fn read_several(
+        &self,
+        run: &Run,
+        client: &Client,
+        round: u64,
+    ) -> Result<(), ClientError> {
+        let draw_key = |_| format!("{}{round}", chance::one_of(&LETTERS));
+        let keys: Vec<String> = (0..2 + chance::below(2)).map(draw_key).collect();
+        let consistency = chance::one_of(&[Consistency::Linearizable, Consistency::Follower]);
+        let get = MultiGet::new(COLLECTION, keys.iter().cloned().map(Into::into).collect());
+        let begun = self.history.begin();
+        let reads = bounded("a multi-get", client.multi_get(get.consistency(consistency))).await?;
+        assert_eq!(reads.len(), keys.len());
+        for (key, read) in keys.iter().zip(reads) {
+            self.history.answered(key, begun, Did::Got(read.value.map(|it| number(&it.value))));
+        }
+        run.count("multi_gets");
         Ok(())
     }
 

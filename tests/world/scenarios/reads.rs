@@ -46,8 +46,10 @@ impl Reader {
                 client.get(get).await?.value.map(|value| value.version)
             }
             Read::MultiGet(_) => {
-                let get = MultiGet::new("default", vec!["key".into()]).consistency(consistency);
-                client.multi_get(get).await?.remove(0).value.map(|value| value.version)
+                let get = MultiGet::new("default", vec!["absent".into(), "key".into()]);
+                let mut reads = client.multi_get(get.consistency(consistency)).await?;
+                assert!(reads[0].value.is_none(), "a multi-get returns the value of another key");
+                reads.remove(1).value.map(|value| value.version)
             }
             Read::Scan => {
                 let mut rows = client.scan(Scan::new("default").consistency(consistency)).await?;
