@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProduceRequest, TopicName,
-        TransactionalId,
+        AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProduceRequest,
+        ProduceResponse, TopicName, TransactionalId,
         add_partitions_to_txn_request::AddPartitionsToTxnTopic,
         produce_request::{PartitionProduceData, TopicProduceData},
     },
@@ -26,6 +26,8 @@ use crate::{
 };
 
 const TRANSACTION_TIMEOUT_MS: i32 = 20 * 60_000;
+/// No collection has this partition.
+const MISSING_PARTITION: i32 = 9999;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
@@ -114,23 +116,52 @@ impl Run {
         encoded
     }
 
+    /// Sends one request, with at most one batch for each partition. It may also have a partition that must be refused.
+    fn produce_by_kafka(&mut self, mode: Mode, batches: &[(u32, Bytes)]) -> Vec<Sent> {
+        let data_of = |index: i32, batch: &Bytes| {
+            PartitionProduceData::default().with_index(index).with_records(Some(batch.clone()))
+        };
+        let mut data: Vec<PartitionProduceData> =
+            batches.iter().map(|(number, batch)| data_of(number.cast_signed(), batch)).collect();
+        if self.rng.below(3) == 0 {
+            let at = self.rng.below(batches.len() + 1);
+            data.insert(at, data_of(MISSING_PARTITION, &batches[0].1));
+        }
+        let wanted: Vec<(i32, bool)> =
+            data.iter().map(|it| (it.index, it.index == MISSING_PARTITION)).collect();
+        let topic = TopicProduceData::default().with_name(self.topic()).with_partition_data(data);
+        let request = ProduceRequest::default()
+            .with_transactional_id(mode.id())
+            .with_acks(-1)
+            .with_topic_data(vec![topic]);
+        let code = |response: &ProduceResponse| {
+            let mut results = response.responses[0].partition_responses.iter();
+            let failed = results.find(|it| it.index != MISSING_PARTITION && it.error_code != 0);
+            failed.map_or(0, |it| it.error_code)
+        };
+        let response = self.ask(9, &request, code).unwrap();
+        let results = &response.responses[0].partition_responses;
+        let found: Vec<(i32, bool)> =
+            results.iter().map(|it| (it.index, it.error_code != 0)).collect();
+        assert_eq!(found, wanted, "a Kafka request refuses the wrong partitions");
+        let stored = results.iter().filter(|it| it.index != MISSING_PARTITION).zip(batches);
+        stored
+            .map(|(result, (_, batch))| Sent {
+                bytes: batch.len() as u64,
+                offset: result.base_offset.cast_unsigned(),
+            })
+            .collect()
+    }
+
+    /// Sends the batches of different partitions together. Sometimes one of them is stored first, and is then a duplicate.
     fn send_by_kafka(&mut self, mode: Mode, batches: &[(u32, Bytes)]) -> Vec<Sent> {
         let mut sent = Vec::new();
-        for (partition, batch) in batches {
-            let data = PartitionProduceData::default()
-                .with_index(partition.cast_signed())
-                .with_records(Some(batch.clone()));
-            let topic =
-                TopicProduceData::default().with_name(self.topic()).with_partition_data(vec![data]);
-            let request = ProduceRequest::default()
-                .with_transactional_id(mode.id())
-                .with_acks(-1)
-                .with_topic_data(vec![topic]);
-            let response = self
-                .ask(9, &request, |it| it.responses[0].partition_responses[0].error_code)
-                .unwrap();
-            let offset = response.responses[0].partition_responses[0].base_offset.cast_unsigned();
-            sent.push(Sent { bytes: batch.len() as u64, offset });
+        for together in batches.chunk_by(|one, next| one.0 < next.0) {
+            if together.len() > 1 && self.rng.below(2) == 0 {
+                let at = self.rng.below(together.len());
+                self.produce_by_kafka(mode, &together[at..=at]);
+            }
+            sent.extend(self.produce_by_kafka(mode, together));
         }
         sent
     }
@@ -160,6 +191,15 @@ impl Run {
             batches.iter().map(|(number, _)| number.cast_signed()).collect();
         partitions.sort_unstable();
         partitions.dedup();
+        if partitions.len() > 1 && self.rng.below(2) == 0 {
+            // The next request then has partitions that are new, and one that the transaction already has.
+            let first = self.rng.pick(&partitions);
+            self.add_to_transaction(vec![first])?;
+        }
+        self.add_to_transaction(partitions)
+    }
+
+    fn add_to_transaction(&mut self, partitions: Vec<i32>) -> Result<(), ResponseError> {
         let topic =
             AddPartitionsToTxnTopic::default().with_name(self.topic()).with_partitions(partitions);
         let producer = self.producer(Mode::Transactional);
