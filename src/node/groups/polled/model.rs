@@ -34,9 +34,14 @@ fn send(
     answer
 }
 
-fn commits(roster: &Roster, id: usize, epoch: i32, key: CommitKey) -> bool {
+fn commits(
+    roster: &Roster,
+    id: usize,
+    epoch: i32,
+    keys: impl IntoIterator<Item = CommitKey>,
+) -> bool {
     let state = roster.members.get(&id.to_string()).and_then(|member| member.polled.as_ref());
-    state.is_some_and(|state| state.check_commit(epoch, [key].into_iter()).is_ok())
+    state.is_some_and(|state| state.check_commit(epoch, keys.into_iter()).is_ok())
 }
 
 /// What the clients have read, each time with the epoch that they would commit it in.
@@ -66,15 +71,20 @@ impl History {
                 }
                 present.insert((id, client.epoch));
                 let all_commit = id != acted
-                    || present.iter().all(|(id, epoch)| commits(roster, *id, *epoch, key));
+                    || present.iter().all(|(id, epoch)| commits(roster, *id, *epoch, [key]));
                 assert!(all_commit, "the reader of a partition cannot commit");
             }
         }
         // Only this member's state has changed.
         for &(key, id, epoch) in self.past.iter().filter(|(_, id, _)| *id == acted) {
             assert!(
-                !commits(roster, id, epoch, key),
+                !commits(roster, id, epoch, [key]),
                 "{id} commits {key:?} in its old epoch {epoch}"
+            );
+            let own = clients.get(&id).and_then(|client| client.reading.first()).copied();
+            assert!(
+                !commits(roster, id, epoch, own.into_iter().chain([key]).chain(own)),
+                "{id} commits {key:?} in its old epoch {epoch}, together with {own:?}"
             );
         }
     }
