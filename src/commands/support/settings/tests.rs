@@ -29,7 +29,7 @@ fn resolved(words: &[String], variables: &Variables, current: Option<&str>) -> S
         "{current}
         defaults = {{ servers = ['{name}-default'], retries = 4 }}
         profiles.one = {{ servers = ['{name}-one', 'shared'], token_file = 'secret', retries = 5 }}
-        profiles.two = {{ servers = ['{name}-two'] }}
+        profiles.two = {{ servers = ['{name}-two'], collection = '{name}-two' }}
         profiles.tls = {{ servers = ['https://{name}-tls'] }}"
     );
     let contents = vec![parse_toml(&text, name).unwrap()];
@@ -46,7 +46,8 @@ fn options() -> impl Strategy<Value = Vec<String>> {
         one("server", &["a", "shared:9090", "a, https://b", "http://localhost"]),
         one("profile", &PROFILES),
         one("config", &["user", "other"]),
-        one("token-file", &["secret"]),
+        one("token-file", &["secret-of-option"]),
+        one("tls-cert", &["own.pem"]),
         one("tls-ca", &["ca.pem"]),
         one("retries", &["7"]),
     ];
@@ -60,6 +61,9 @@ fn variables() -> impl Strategy<Value = Variables> {
         one(Variable::Profile, &["", "one", "two"]),
         one(Variable::Config, &["", "other"]),
         one(Variable::Token, &["", "secret"]),
+        one(Variable::TokenFile, &["", "secret-of-variable"]),
+        one(Variable::ClusterKey, &["", "secret-key"]),
+        one(Variable::Collection, &["", "chosen"]),
         one(Variable::Retries, &["", "6"]),
     ];
     all.prop_map(|pairs| pairs.into_iter().flatten().collect())
@@ -75,11 +79,141 @@ fn under(parent: &Settings, variables: &Variables) -> Variables {
     variables.clone().into_iter().chain([(Variable::Parent, value)]).collect()
 }
 
+/// Everything that a command is started with, and the `current` profile of the files at that time.
+#[derive(Clone, Debug, Default)]
+struct Inputs {
+    words: Vec<String>,
+    variables: Variables,
+    current: Option<&'static str>,
+}
+
+/// The cluster, the user and the collection of a command.
+#[derive(Debug, PartialEq, Eq)]
+struct Target {
+    hosts: Vec<String>,
+    user: String,
+    collection: String,
+}
+
+impl Target {
+    fn of(settings: &Settings) -> Self {
+        let user = match &settings.credentials.value {
+            Source::None => "nobody".to_owned(),
+            Source::TokenVariable | Source::Token(_) => "token".to_owned(),
+            Source::TokenFile(path) | Source::Certificate(path, _) | Source::ClusterKey(path) => {
+                path.display().to_string()
+            }
+        };
+        let hosts = settings.servers.value.iter().map(|server| server.host().to_owned()).collect();
+        Self { hosts, user, collection: settings.collection.value.clone() }
+    }
+}
+
+impl Inputs {
+    fn option(&self, name: &str) -> Option<&str> {
+        let prefix = format!("--{name}=");
+        self.words.iter().find_map(|word| word.strip_prefix(prefix.as_str()))
+    }
+
+    fn variable(&self, name: Variable) -> Option<&str> {
+        self.variables.get(&name)?.to_str().filter(|value| !value.is_empty())
+    }
+
+    fn file(&self) -> &str {
+        self.option("config").or(self.variable(Variable::Config)).unwrap_or("user")
+    }
+
+    /// Returns the target that the reference promises, without the resolver's code.
+    fn expected(&self) -> Target {
+        let file = self.file();
+        let profile = self.option("profile").or(self.variable(Variable::Profile)).or(self.current);
+        let hosts = match (self.option("server").or(self.variable(Variable::Server)), profile) {
+            (Some("a"), _) => "a".to_owned(),
+            (Some("shared:9090"), _) => "shared".to_owned(),
+            (Some("a, https://b"), _) => "a b".to_owned(),
+            (Some("http://localhost"), _) => "localhost".to_owned(),
+            (Some("c" | "HTTPS://c,"), _) => "c".to_owned(),
+            (Some(other), _) => panic!("the model does not know the servers {other}"),
+            (None, Some("one")) => format!("{file}-one shared"),
+            (None, other) => format!("{file}-{}", other.unwrap_or("default")),
+        };
+        let users = [
+            self.option("token-file"),
+            self.option("tls-cert"),
+            self.variable(Variable::Token).and(Some("token")),
+            self.variable(Variable::TokenFile),
+            (profile == Some("one")).then_some("secret"),
+            self.variable(Variable::ClusterKey),
+        ];
+        let collection = match (self.variable(Variable::Collection), profile) {
+            (Some(name), _) => name.to_owned(),
+            (None, Some("two")) => format!("{file}-two"),
+            (None, _) => "default".to_owned(),
+        };
+        Target {
+            hosts: hosts.split(' ').map(str::to_owned).collect(),
+            user: users.into_iter().flatten().next().unwrap_or("nobody").to_owned(),
+            collection,
+        }
+    }
+
+    /// Returns whether a command with these inputs selects a cluster itself, and does not just inherit its parent's variables.
+    fn has_own_selection(&self, parent: &Self) -> bool {
+        let names = [Variable::Server, Variable::Profile];
+        let is_set = names.iter().any(|name| self.variable(*name).is_some());
+        let differs = names.iter().any(|name| self.variable(*name) != parent.variable(*name));
+        (is_set && differs)
+            || ["server", "profile", "config"].iter().any(|name| self.option(name).is_some())
+    }
+
+    fn resolve(&self) -> Settings {
+        resolved(&self.words, &self.variables, self.current)
+    }
+}
+
+fn inputs() -> impl Strategy<Value = Inputs> {
+    (options(), variables(), current()).prop_map(|(words, variables, current)| Inputs {
+        words,
+        variables,
+        current,
+    })
+}
+
+/// Checks the target and the warnings of a command that `lock` or `consume --exec` runs.
+fn check_child(parent: &Inputs, child: &Inputs) {
+    let variables = under(&parent.resolve(), &child.variables);
+    let found = resolved(&child.words, &variables, child.current);
+    let is_independent = child.has_own_selection(parent);
+    // `profile use` does not redirect a running job.
+    let keeps_profile = !is_independent && child.file() == parent.file();
+    let current = if keeps_profile { parent.current } else { child.current };
+    let expected = Inputs { current, ..child.clone() }.expected();
+    assert_eq!(Target::of(&found), expected, "{child:?} under {parent:?}");
+    if is_independent {
+        assert_eq!(format!("{found:?}"), format!("{:?}", child.resolve()));
+    } else {
+        let of_parent = parent.expected();
+        let is_shared = expected.hosts.iter().any(|host| of_parent.hosts.contains(host));
+        assert_eq!(found.warnings.is_empty(), is_shared, "{child:?} under {parent:?}");
+        let loses_collection = of_parent.collection.ends_with("-two")
+            && of_parent.collection != expected.collection
+            && child.variable(Variable::Collection).is_none();
+        assert_eq!(found.collection_warning.is_some(), loses_collection, "{child:?}, {parent:?}");
+    }
+}
+
 proptest! {
+    #[test]
+    fn cluster_user_and_collection_follow_the_documented_order(given in inputs()) {
+        prop_assert_eq!(Target::of(&given.resolve()), given.expected());
+    }
+
     #[test]
     fn child_without_a_selection_uses_the_cluster_of_its_parent_or_warns(
         words in options(), variables in variables(), before in current(), after in current(),
     ) {
+        let of_parent = Inputs { words: words.clone(), variables: variables.clone(), current: before };
+        check_child(&of_parent, &Inputs { words: Vec::new(), current: after, ..of_parent.clone() });
         let parent = resolved(&words, &variables, before);
         let inherited = under(&parent, &variables);
         let child = resolved(&[], &inherited, after);
@@ -93,16 +227,8 @@ proptest! {
     }
 
     #[test]
-    fn child_with_its_own_selection_ignores_its_parent(
-        of_parent in options(), inherited in variables(),
-        words in options(), variables in variables(), before in current(), after in current(),
-    ) {
-        let alone = resolved(&words, &variables, after);
-        let own = selecting_variables(&Environment(variables.clone()));
-        let is_own = own != [None, None] && own != selecting_variables(&Environment(inherited.clone()));
-        prop_assume!(!alone.selection.options.is_empty() || is_own);
-        let child = resolved(&words, &under(&resolved(&of_parent, &inherited, before), &variables), after);
-        prop_assert_eq!(format!("{child:?}"), format!("{alone:?}"));
+    fn child_ignores_its_parent_only_if_it_has_its_own_selection(parent in inputs(), child in inputs()) {
+        check_child(&parent, &child);
     }
 
     #[test]
@@ -140,4 +266,37 @@ fn option_precedes_variable_profile_and_defaults() {
     assert_eq!(retries(&[], "6", Some("one")), (6, Origin::Variable(Variable::Retries)));
     assert_eq!(retries(&[], "", Some("one")), (5, Origin::File));
     assert_eq!(retries(&[], "", Some("two")), (4, Origin::File));
+}
+
+#[test]
+fn each_input_alone_changes_the_target_with_and_without_a_parent() {
+    // The profile has a token, which an input must override.
+    let base = Inputs { current: Some("one"), ..Inputs::default() };
+    let words = [
+        "--server=a",
+        "--profile=two",
+        "--config=other",
+        "--token-file=secret-of-option",
+        "--tls-cert=own.pem",
+    ];
+    let variables = [
+        (Variable::Server, "c"),
+        (Variable::Profile, "two"),
+        (Variable::Config, "other"),
+        (Variable::Token, "secret"),
+        (Variable::TokenFile, "secret-of-variable"),
+        (Variable::Collection, "chosen"),
+    ];
+    let with_word = |word: &str| Inputs { words: vec![word.to_owned()], ..base.clone() };
+    let with_variable = |(name, value): (Variable, &str)| Inputs {
+        variables: Variables::from([(name, OsString::from(value))]),
+        ..base.clone()
+    };
+    for changed in words.into_iter().map(with_word).chain(variables.map(with_variable)) {
+        assert_ne!(changed.expected(), base.expected(), "{changed:?}");
+        assert_eq!(Target::of(&changed.resolve()), changed.expected(), "{changed:?}");
+        // The files select another profile by the time that the child starts.
+        check_child(&base, &Inputs { current: Some("tls"), ..changed.clone() });
+        check_child(&changed, &Inputs { current: Some("tls"), ..base.clone() });
+    }
 }
