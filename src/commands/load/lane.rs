@@ -197,6 +197,20 @@ mod tests {
         lane.waiting.iter().filter_map(Batch::start).map(|(place, _)| place.offset).collect()
     }
 
+    /// Each batch has as many records as its limits allow, and at least one.
+    fn expected_starts(lengths: &[usize], cut: Cut) -> Vec<u64> {
+        let sizes: Vec<usize> = lengths.iter().map(|it| length(&entry(0, *it).record)).collect();
+        let mut starts = Vec::new();
+        let mut begin = 0;
+        while begin < sizes.len() {
+            starts.push(u64::try_from(begin).unwrap());
+            let rest = &sizes[begin..];
+            let fits = |count: &usize| rest.iter().take(*count).sum::<usize>() <= cut.bytes;
+            begin += (1..=cut.records).rfind(fits).unwrap_or(1);
+        }
+        starts
+    }
+
     #[test]
     fn batches_are_cut_by_count_and_by_bytes() {
         let cut = Cut { records: 2, bytes: 200 };
@@ -207,11 +221,12 @@ mod tests {
         #[test]
         fn a_run_that_begins_at_a_batch_cuts_the_rest_in_the_same_way(
             lengths in prop::collection::vec(0_usize..120, 1..60),
-            at in 0_usize..20,
+            at in any::<prop::sample::Index>(),
         ) {
             let cut = Cut { records: 5, bytes: 300 };
             let all = starts(&lengths, cut);
-            prop_assume!(at < all.len());
+            prop_assert_eq!(&all, &expected_starts(&lengths, cut));
+            let at = at.index(all.len());
             let begin = usize::try_from(all[at]).unwrap();
             let later = starts(&lengths[begin..], cut);
             let shifted: Vec<u64> = later.iter().map(|start| start + all[at]).collect();

@@ -59,6 +59,19 @@ mod tests {
         places
     }
 
+    /// Each partition in turn gets as many records as fit into a batch, and at least one.
+    fn expected_partitions(lengths: &[usize]) -> Vec<u32> {
+        let mut partitions: Vec<u32> = Vec::new();
+        while partitions.len() < lengths.len() {
+            let rest = &lengths[partitions.len()..];
+            let fits = |count: &usize| rest[..*count].iter().sum::<usize>() <= CUT.bytes;
+            let count = (1..=CUT.records.min(rest.len())).rfind(fits).unwrap_or(1);
+            let next = partitions.last().map_or(0, |last| (last + 1) % 3);
+            partitions.resize(partitions.len() + count, next);
+        }
+        partitions
+    }
+
     #[test]
     fn it_changes_with_each_batch_and_comes_round() {
         let placed = places(Sticky::default(), &[1, 1, 1, 60, 60, 1, 1, 500, 1]);
@@ -70,10 +83,12 @@ mod tests {
         #[test]
         fn a_run_that_goes_on_places_records_as_the_first_did(
             lengths in prop::collection::vec(1_usize..80, 1..40),
-            at in 0_usize..40,
+            at in any::<prop::sample::Index>(),
         ) {
             let all = places(Sticky::default(), &lengths);
-            prop_assume!(at < all.len());
+            let partitions: Vec<u32> = all.iter().map(|(partition, _)| *partition).collect();
+            prop_assert_eq!(partitions, expected_partitions(&lengths));
+            let at = at.index(all.len());
             let later = places(all[at].1, &lengths[at..]);
             prop_assert_eq!(&later, &all[at..]);
         }
