@@ -276,6 +276,11 @@ fn csv_text(pairs: &Pairs, separator: u8) -> Vec<u8> {
     writer.into_inner().unwrap()
 }
 
+/// Returns the bytes of a file. A writer must add a byte order mark if the data itself begins with those bytes.
+fn with_mark(text: &[u8], wants_mark: bool) -> Vec<u8> {
+    if wants_mark || text.starts_with(BOM) { [BOM, text].concat() } else { text.to_vec() }
+}
+
 proptest! {
     #[test]
     fn delimited_with_escapes_reads_what_was_written(pairs in any_pairs()) {
@@ -288,26 +293,30 @@ proptest! {
     }
 
     #[test]
-    fn delimited_by_nul_reads_what_was_written(pairs in any_pairs()) {
+    fn delimited_by_nul_reads_what_was_written(
+        pairs in any_pairs(), has_mark in any::<bool>(), has_marked_keys in any::<bool>(),
+    ) {
         let clean = |bytes: &Vec<u8>, without: u8| -> Vec<u8> {
             bytes.iter().map(|byte| if *byte == 0 || *byte == without { 1 } else { *byte }).collect()
         };
-        let pairs: Pairs =
-            pairs.iter().map(|(key, value)| (clean(key, b','), clean(value, 0))).collect();
+        // Only the first byte order mark of the input is not data.
+        let prefix = if has_marked_keys { BOM.to_vec() } else { Vec::new() };
+        let pairs: Pairs = pairs
+            .iter()
+            .map(|(key, value)| ([prefix.clone(), clean(key, b',')].concat(), clean(value, 0)))
+            .collect();
         let mut text = Vec::new();
         for (key, value) in &pairs {
             text.extend_from_slice(&[key, &b","[..], value, &b"\0"[..]].concat());
         }
-        // A byte order mark at the start is not data, and the key must not look like one.
-        prop_assume!(!text.starts_with(b"\xef\xbb\xbf"));
+        let text = with_mark(&text, has_mark);
         let reader = Delimited::new(scanner(&text), b",".to_vec(), 0);
         prop_assert_eq!(records(read(reader)), expected(&pairs));
     }
 
     #[test]
-    fn rows_read_what_was_written(pairs in any_pairs()) {
-        let text = csv_text(&pairs, b',');
-        prop_assume!(!text.starts_with(b"\xef\xbb\xbf"));
+    fn rows_read_what_was_written(pairs in any_pairs(), has_mark in any::<bool>()) {
+        let text = with_mark(&csv_text(&pairs, b','), has_mark);
         let (key, value) = (ColumnName::Number(1), ColumnName::Number(2));
         prop_assert_eq!(records(read(table(&text, false, &[key], Some(value)))), expected(&pairs));
     }
@@ -332,24 +341,23 @@ proptest! {
             bytes.extend_from_slice(&u32::try_from(part.len()).unwrap().to_be_bytes());
             bytes.extend_from_slice(part);
         }
-        prop_assume!(!bytes.starts_with(b"\xef\xbb\xbf"));
         prop_assert_eq!(records(read(Frames::new(scanner(&bytes)))), expected(&pairs));
     }
 
     #[test]
-    fn a_reader_that_begins_at_a_place_goes_on_as_the_first_did(pairs in any_pairs(), at in 0_usize..8) {
-        let text = csv_text(&pairs, b',');
-        prop_assume!(!text.starts_with(b"\xef\xbb\xbf"));
+    fn a_reader_that_begins_at_a_place_goes_on_as_the_first_did(pairs in any_pairs(), has_mark in any::<bool>()) {
+        let text = with_mark(&csv_text(&pairs, b','), has_mark);
         let columns = || (ColumnName::Number(1), ColumnName::Number(2));
         let (key, value) = columns();
         let all = read(table(&text, false, &[key], Some(value)));
-        prop_assume!(at < all.len());
-        let start = all[at].start;
-        let rest = text[usize::try_from(start.offset).unwrap()..].to_vec();
-        let input: Box<dyn Read + Send> = Box::new(io::Cursor::new(rest));
-        let input = BufReader::new(input);
-        let (key, value) = columns();
-        let later = table(b"", false, &[key], Some(value)).at(Scanner::new(input, start).unwrap()).unwrap();
-        prop_assert_eq!(read(later), all[at..].to_vec());
+        prop_assert_eq!(records(all.clone()), expected(&pairs));
+        for (at, item) in all.iter().enumerate() {
+            let rest = text[usize::try_from(item.start.offset).unwrap()..].to_vec();
+            let input: Box<dyn Read + Send> = Box::new(io::Cursor::new(rest));
+            let resumed = Scanner::new(BufReader::new(input), item.start).unwrap();
+            let (key, value) = columns();
+            let later = table(b"", false, &[key], Some(value)).at(resumed).unwrap();
+            prop_assert_eq!(read(later), all[at..].to_vec());
+        }
     }
 }
