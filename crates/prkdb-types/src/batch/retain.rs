@@ -133,6 +133,7 @@ mod tests {
                     Retained::None => prop_assert!(expected.is_empty()),
                     Retained::Some(left) => {
                         left.verify_crc().unwrap();
+                        prop_assert!((1..all.len()).contains(&expected.len()));
                         prop_assert_eq!(rows(&left), expected);
                         let (before, after) = (batch.header(), left.header());
                         prop_assert_eq!(after.offset_count(), before.offset_count());

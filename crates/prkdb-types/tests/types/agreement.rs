@@ -186,10 +186,6 @@ proptest! {
 
     #[test]
     fn ours_reads_what_theirs_writes(records in records(), codec in 0_usize..5) {
-        // The bound on decompression is ours: single-valued records beyond it are not written.
-        let plain = encode_theirs(&records, Compression::None, 0).len();
-        let packed = encode_theirs(&records, Compression::ALL[codec], 0).len();
-        prop_assume!(plain < 50 * (packed - 61));
         assert_ours_reads_theirs(&records, Compression::ALL[codec]);
     }
 

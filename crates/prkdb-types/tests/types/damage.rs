@@ -289,9 +289,15 @@ proptest! {
         bytes[23..27].copy_from_slice(&(count - 1).to_be_bytes());
         bytes[43..57].fill(0xff);
         bytes[57..61].copy_from_slice(&count.to_be_bytes());
-        if let Ok(batch) = Batch::parse(Bytes::from(bytes)) {
+        // An uncompressed record has at least 7 bytes.
+        let can_fit = attributes != 0 || usize::try_from(count).unwrap() * 7 <= bytes.len() - 61;
+        let parsed = Batch::parse(Bytes::from(bytes));
+        prop_assert_eq!(parsed.is_ok(), can_fit);
+        if let Ok(batch) = parsed {
             let _crc = batch.verify_crc();
-            if let Ok(records) = batch.records(LIMIT) {
+            let decompressed = batch.records(LIMIT);
+            prop_assert!(attributes != 0 || decompressed.is_ok());
+            if let Ok(records) = decompressed {
                 let read = records.iter().map_while(Result::ok).count();
                 prop_assert!(read <= usize::try_from(count).unwrap());
                 for ordinal in 0..records.count() {
