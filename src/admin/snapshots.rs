@@ -4,7 +4,7 @@ use prkdb_node::{Node, outcome::Failure, shards::ShardHandle};
 use prkdb_proto::{membership::Members, v1};
 use prkdb_storage::{ShardCopy, SnapshotVersion};
 use prkdb_types::ErrorCode;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
 
 /// Takes a checkpoint of a shard and returns it as files. Writes continue.
 ///
@@ -79,7 +79,7 @@ fn message(shard: u32, version: &SnapshotVersion, readers: usize) -> Result<v1::
         voters,
         learners,
         bytes: version.bytes,
-        sha256: Sha256::digest(&version.manifest).to_vec().into(),
+        sha256: digest(&SHA256, &version.manifest).as_ref().to_vec().into(),
         readers: u32::try_from(readers).unwrap_or(u32::MAX),
     })
 }

@@ -289,7 +289,7 @@ fn open(dir: &Path) -> std::result::Result<OfflineDir, Failure> {
 
 fn identity(dir: &Path, server: &Server) -> Check {
     const NAME: &str = "data-dir";
-    if let Ok(None) = DataDir::first_name(&RealDisk, dir) {
+    if DataDir::entries(&RealDisk, dir).is_ok_and(|entries| entries.is_empty()) {
         return Check::new(NAME, Status::Ok, "empty: the first start fills it");
     }
     if let Err(Stop::Failed(failure)) = (server.check_fence)(dir) {
@@ -335,7 +335,7 @@ fn permissions(dir: &Path, metadata: &fs::Metadata) -> Check {
 
 fn lock(dir: &Path) -> Check {
     const NAME: &str = "lock";
-    if let Ok(None) = DataDir::first_name(&RealDisk, dir) {
+    if DataDir::entries(&RealDisk, dir).is_ok_and(|entries| entries.is_empty()) {
         return Check::unknown(NAME, "there is no data directory");
     }
     let Ok(open) = open(dir) else { return Check::unknown(NAME, "not looked at") };

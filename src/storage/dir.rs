@@ -183,15 +183,14 @@ impl DataDir {
         }
     }
 
-    /// Returns the name of an entry that keeps a directory from counting as empty; `None` if the directory counts as
-    /// empty, or does not exist.
+    /// Returns the entries that keep a directory from counting as empty. A directory that does not exist has none.
     ///
     /// # Errors
     /// `Io`.
-    pub fn first_name(disk: &dyn Disk, path: &Path) -> Result<Option<OsString>, DirError> {
+    pub fn entries(disk: &dyn Disk, path: &Path) -> Result<Vec<OsString>, DirError> {
         match disk.list(path) {
-            Ok(names) => Ok(first_in(&names).cloned()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Ok(names) => Ok(names.into_iter().filter(|name| !is_harmless(name)).collect()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(source) => Err(io_error("read directory", path, source)),
         }
     }
@@ -251,8 +250,11 @@ fn holds(names: &[OsString], name: &str) -> bool {
     names.iter().any(|found| found == name)
 }
 
+fn is_harmless(name: &OsStr) -> bool {
+    HARMLESS.iter().any(|harmless| name == *harmless)
+}
+
 fn first_in(names: &[OsString]) -> Option<&OsString> {
-    let is_harmless = |name: &OsStr| HARMLESS.iter().any(|harmless| name == *harmless);
     names.iter().find(|name| !is_harmless(name))
 }
 

@@ -206,7 +206,7 @@ fn a_backup_under_load_is_one_revision_of_each_shard() {
 
 #[test]
 #[ignore = "slow"]
-fn a_damaged_backup_is_refused_before_anything_is_written() {
+fn damaged_backup_is_refused_and_leaves_no_files() {
     let node = used();
     ok(&node.run("backup create b.prkdb"));
     ok(&node.run("backup create z.prkdb --compress zstd"));
@@ -214,13 +214,19 @@ fn a_damaged_backup_is_refused_before_anything_is_written() {
     let whole = fs::read(path(&home, "b.prkdb")).unwrap();
     let refused = |what: &str, bytes: &[u8], code: i32| {
         fs::write(path(&home, "x.prkdb"), bytes).unwrap();
-        for line in ["backup verify x.prkdb", "backup restore x.prkdb --data-dir restored"] {
+        for line in [
+            "backup verify x.prkdb",
+            "backup restore x.prkdb --data-dir restored",
+            "backup restore x.prkdb --data-dir empty",
+        ] {
             let said = home.run(line);
             assert_eq!(said.code, code, "{what}: {line}: {}", said.stderr);
             assert!(said.stdout.is_empty() && said.stderr.contains("x.prkdb"), "{}", said.stderr);
         }
         assert!(!path(&home, "restored").exists());
+        assert_eq!(fs::read_dir(path(&home, "empty")).unwrap().count(), 0, "{what}");
     };
+    fs::create_dir(path(&home, "empty")).unwrap();
     // In the middle of each file's content.
     for place in [700, whole.len() / 4, whole.len() / 2, whole.len() * 3 / 4] {
         let mut flipped = whole.clone();
@@ -234,6 +240,16 @@ fn a_damaged_backup_is_refused_before_anything_is_written() {
     refused("two compressed backups", &fs::read(path(&home, "z.prkdb")).unwrap().repeat(2), 12);
     refused("appended text", &[&whole[..], b"done"].concat(), 12);
     refused("something else", &[b'x'; 5000], 12);
+    // The first file that cannot be written comes before the damage.
+    fs::write(path(&home, "x.prkdb"), &whole[..whole.len() - 2000]).unwrap();
+    for (file, code) in [("b.prkdb", 13), ("x.prkdb", 12)] {
+        let mut limited = std::process::Command::new("sh");
+        let line =
+            r#"trap '' XFSZ; ulimit -f 2; exec "$0" backup restore "$1" --data-dir restored"#;
+        limited.args(["-c", line, env!("CARGO_BIN_EXE_prkdb"), file]).env_clear();
+        let ended = limited.current_dir(home.dir.path()).output().unwrap();
+        assert_eq!(ended.status.code(), Some(code), "{ended:?}");
+    }
     let left: Vec<_> = fs::read_dir(home.dir.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())

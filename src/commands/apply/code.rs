@@ -2,8 +2,8 @@
 
 use prkdb_client::Client;
 use prkdb_documents::failure::Result;
+use ring::digest::{SHA256, digest};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
 use super::plan::{Request, Step};
 use crate::support::session::{self, Session};
@@ -23,7 +23,7 @@ pub(super) async fn of(
     risky.sort_unstable();
     let metadata = client.with_deadline(session.deadline()).metadata(&[]).await;
     let cluster_id = metadata.map_err(|error| session::failure(&error))?.cluster_id;
-    let hash = Sha256::new().chain_update(cluster_id).chain_update(risky.concat()).finalize();
+    let hash = digest(&SHA256, &[&cluster_id, risky.concat().as_bytes()].concat());
     // The letter makes Helm read the code as a string.
     Ok(Some(format!("p{:.12}", hex::encode(hash))))
 }

@@ -215,7 +215,7 @@ impl Chosen {
             (new, built)
         };
         match prkdb_archive::blocking(work).await.map_err(failure)? {
-            (new, Ok(contents)) => Ok((new?, contents)),
+            (new, Ok(contents)) => Ok((new?.0, contents)),
             (_, Err(error)) => Err(explained(&self.folder, self.plan.point.page, error).await),
         }
     }

@@ -9,7 +9,8 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+
+use crate::support::sha256::Sha256;
 
 /// File that describes the backup.
 const ABOUT: &str = "backup.json";
@@ -184,7 +185,7 @@ impl<W: Write> Writer<W> {
         if used > 0 {
             self.out.write_all([0; BLOCK].get(used..).unwrap_or_default())?;
         }
-        self.sums.push(Sum { name, bytes, sha256: hex::encode(hash.finalize()) });
+        self.sums.push(Sum { name, bytes, sha256: hash.finish() });
         Ok(())
     }
 }
@@ -287,7 +288,7 @@ fn read_entries(
         if content.bytes != bytes {
             return Err(damaged(format!("'{name}' is truncated")));
         }
-        let sha256 = hex::encode(content.hash.finalize());
+        let sha256 = content.hash.finish();
         found.push(Sum { name, bytes, sha256 });
     }
     Err(damaged(format!("truncated: it does not end with {SUMS}")))

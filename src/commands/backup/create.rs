@@ -20,6 +20,7 @@ use super::{
     archive::{About, AboutShard, Writer},
     records::Records,
     restore::is_data_directory,
+    writeback::Writeback,
 };
 use crate::support::{
     output::{Object, readable_size},
@@ -164,7 +165,8 @@ pub(super) async fn fill(
     let failed = |error: io::Error| Failure::io(format_args!("write {}", shown.display()), &error);
     let (mut last, mut attempts_left) = (None, RESTARTS_MAX);
     let (mut out, written) = loop {
-        match receive(client, BufWriter::with_capacity(1 << 20, file), args).await {
+        let out = BufWriter::with_capacity(1 << 20, Writeback::new(file));
+        match receive(client, out, args).await {
             // The node knows the damage now, and takes that shard from a sound replica if there is one.
             Err(Stop::Failed(failure))
                 if failure.code() == ErrorCode::Corrupt.name()

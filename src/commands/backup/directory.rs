@@ -51,11 +51,22 @@ pub(crate) fn check_unused(dir: &Path, is_dry_run: bool) -> Result {
     if !is_dry_run {
         scratch::remove_abandoned(dir);
     }
-    let found = DataDir::first_name(&RealDisk, dir)
-        .map_err(|error| Failure::of(error.code(), error.to_string()))?;
+    let found = entries(dir)?;
     check_writable(dir).map_err(|error| failed("restore into", dir, &error))?;
-    let is_scratch = |name: &OsString| name.to_string_lossy().starts_with(scratch::PREFIX);
-    let Some(name) = found.filter(|name| !is_dry_run || !is_scratch(name)) else { return Ok(()) };
+    refuse_entry(dir, found.iter().find(|name| !is_dry_run || !is_scratch(name)))
+}
+
+fn entries(dir: &Path) -> Result<Vec<OsString>> {
+    let names = DataDir::entries(&RealDisk, dir);
+    Ok(names.map_err(|error| Failure::of(error.code(), error.to_string()))?)
+}
+
+fn is_scratch(name: &OsString) -> bool {
+    name.to_string_lossy().starts_with(scratch::PREFIX)
+}
+
+fn refuse_entry(dir: &Path, name: Option<&OsString>) -> Result {
+    let Some(name) = name else { return Ok(()) };
     let (dir, name) = (dir.display(), name.display());
     let message = format!("refusing to restore into {dir}: it is not empty, it contains {name}");
     let hint = "specify a directory that does not exist";
@@ -92,19 +103,13 @@ pub(crate) struct NewNode {
 }
 
 /// Creates the directory of a node. `fill` writes and syncs its shards, and gets the id of the new cluster.
-pub(crate) fn create(
+pub(crate) fn create<T>(
     dir: &Path,
     NewNode { node_id, has_gap }: NewNode,
     is_stopped: &AtomicBool,
-    fill: impl FnOnce(&Path, ClusterId) -> Result,
-) -> Result<ClusterId> {
+    fill: impl FnOnce(&Path, ClusterId) -> Result<T>,
+) -> Result<(ClusterId, T)> {
     let is_there = fs::metadata(dir).is_ok();
-    let reserved = is_there.then(|| DataDir::reserve(&RealDisk, dir)).transpose();
-    let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
-    if is_there {
-        // The directory may have changed while the source was being checked.
-        check_unused(dir, false)?;
-    }
     let parent = nearest(dir);
     let scratch =
         Scratch::create(parent).map_err(|error| failed("create a directory in", parent, &error))?;
@@ -114,7 +119,7 @@ pub(crate) fn create(
     let opened = DataDir::open(&RealDisk, &place, &wanted, &SystemClock::default(), &mut rng);
     let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     let new = data.identity().cluster_id;
-    fill(&place, new)?;
+    let filled = fill(&place, new)?;
     mark_if_complete(&place)
         .and_then(|()| ReplicaDir::set_need_gap(&RealDisk, &place, has_gap))
         .map_err(|error| Failure::of(error.code(), error.to_string()))?;
@@ -122,13 +127,18 @@ pub(crate) fn create(
     if is_stopped.load(Ordering::Relaxed) {
         return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
     }
+    // The lock file is never removed, so it is created only for a complete restore.
+    let reserved = is_there.then(|| DataDir::reserve(&RealDisk, dir)).transpose();
+    let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     if is_there {
+        // The directory may have changed while the source was being read.
+        refuse_entry(dir, entries(dir)?.iter().find(|name| !is_scratch(name)))?;
         move_into(&scratch, dir)?;
     } else {
         RealDisk.rename(&place, dir).map_err(|error| failed("rename to", dir, &error))?;
     }
     RealDisk.sync_dir(parent).map_err(|error| failed("sync", parent, &error))?;
-    Ok(new)
+    Ok((new, filled))
 }
 
 /// Moves all files to their place, and the identity file last: without it, no node uses the directory. If a step

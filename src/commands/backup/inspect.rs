@@ -18,7 +18,7 @@ use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 
 /// Size of the pieces in which files are read.
-const PIECE_BYTES: usize = 1 << 20;
+pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 const PARTS: Listing = Listing {
     schema: "prkdb.backup-inspect/1",

@@ -8,6 +8,7 @@ pub(crate) mod contents;
 mod copy;
 mod create;
 pub(crate) mod directory;
+mod extract;
 #[doc(hidden)]
 pub mod fuzz;
 mod inspect;
@@ -15,6 +16,7 @@ mod records;
 mod restore;
 mod rotate;
 mod scratch;
+mod writeback;
 
 use prkdb_documents::failure::Result;
 

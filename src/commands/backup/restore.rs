@@ -1,11 +1,11 @@
 //! `backup restore`: creates a data directory from a backup, as a new cluster.
 //!
-//! The file is read twice: it is checked completely before anything is written. A pipe is copied to a file without a
-//! name first.
+//! The file is checked while it is written into a scratch directory, which becomes the data directory only if all
+//! checksums match. A pipe is copied to an unnamed file first, because a blocked read would prevent the cleanup.
 
 use std::{
     fs::File,
-    io::{self, IsTerminal as _, Read, Seek as _, Write as _},
+    io::{self, IsTerminal as _, Read, Seek as _},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -14,11 +14,12 @@ use std::{
 };
 
 use super::{
-    archive::{self, Archive, Fault},
+    archive::Archive,
     collection,
     contents::Contents,
     directory::{self, Guard, NewNode, announce, check_unused, failed, nearest},
-    inspect::{checked_in, failure, open},
+    extract::{NotExtracted, cluster_id, extract},
+    inspect::{checked_in, open},
     records::Records,
 };
 use crate::load::progress::Progress;
@@ -28,15 +29,8 @@ use crate::support::{
     session::Session,
 };
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_storage as storage;
-use prkdb_storage::{
-    dir::{ClusterId, IDENTITY},
-    disk::{Disk as _, RealDisk},
-};
+use prkdb_storage::dir::{ClusterId, IDENTITY};
 use prkdb_types::ErrorCode;
-
-/// Size of the pieces in which files are copied.
-const PIECE_BYTES: usize = 1 << 20;
 
 /// Arguments of `backup restore`.
 #[derive(Clone, Debug, clap::Args)]
@@ -125,40 +119,15 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     report(session, args, &archive, new, bytes)
 }
 
-/// Creates a data directory from a backup, after checking the whole backup.
-async fn restored(
-    session: &Session,
-    args: &RestoreArgs,
-    dir: &Path,
-) -> Result<(Archive, Contents, Option<ClusterId>)> {
+/// A backup, its content, and the ID of the new cluster unless this was a dry run.
+type Restored = (Archive, Contents, Option<ClusterId>);
+
+/// Creates a data directory from a backup, and warns of what the backup is missing.
+async fn restored(session: &Session, args: &RestoreArgs, dir: &Path) -> Result<Restored> {
     let guard = Guard::default();
-    let (arguments, is_stopped) = (args.clone(), Arc::clone(&guard.0));
+    let (args, is_stopped) = (args.clone(), Arc::clone(&guard.0));
     let (dir, has_progress) = (dir.to_path_buf(), session.stderr.has_progress);
-    let work =
-        tokio::task::spawn_blocking(move || -> Result<(Archive, Contents, Option<ClusterId>)> {
-            let dir = &dir;
-            check_unused(dir, arguments.dry_run)?;
-            let file = open_seekable(&arguments.file, dir, &is_stopped)?;
-            let passes = if arguments.dry_run { 1 } else { 2 };
-            let progress =
-                Progress::new(has_progress, file.metadata().ok().map(|it| it.len() * passes));
-            let watched = || Watched(Stoppable(&file, Arc::clone(&is_stopped)), progress.counter());
-            let mut records = Records::default();
-            let archive = checked_in(&arguments.file, watched(), &mut records)?;
-            let old = cluster_id(&archive).ok_or_else(|| {
-                failure(&arguments.file, Fault::Damaged("no cluster id".to_owned()))
-            })?;
-            let new = if arguments.dry_run {
-                None
-            } else {
-                let fill = |place: &Path, new: ClusterId| {
-                    extract((&arguments.file, &file), place, (old, new.0), watched())
-                };
-                let node = NewNode { node_id: arguments.node_id, has_gap: arguments.offset_gap };
-                Some(directory::create(dir, node, &is_stopped, fill)?)
-            };
-            Ok((archive, records.finish(), new))
-        });
+    let work = tokio::task::spawn_blocking(move || restore(&args, &dir, has_progress, &is_stopped));
     let internal = |error| Failure::of(ErrorCode::Internal, format!("backup restore: {error}"));
     let (archive, contents, new) = work.await.map_err(internal)??;
     for missing in [contents.gaps(&archive.about), contents.contradictions()].concat() {
@@ -170,7 +139,42 @@ async fn restored(
     Ok((archive, contents, new))
 }
 
-/// Opens a backup so that it can be read twice. The copy of a pipe is on the disk of `dir`, and ends with the process.
+fn restore(
+    args: &RestoreArgs,
+    dir: &Path,
+    has_progress: bool,
+    is_stopped: &Arc<AtomicBool>,
+) -> Result<Restored> {
+    check_unused(dir, args.dry_run)?;
+    let file = open_seekable(&args.file, dir, is_stopped)?;
+    let progress = Progress::new(has_progress, file.metadata().ok().map(|it| it.len()));
+    let input = || Watched(Stoppable(&file, Arc::clone(is_stopped)), progress.counter());
+    let mut records = Records::default();
+    if args.dry_run {
+        let archive = checked_in(&args.file, input(), &mut records)?;
+        cluster_id(&args.file, &archive)?;
+        return Ok((archive, records.finish(), None));
+    }
+    let mut is_checked = false;
+    let fill = |place: &Path, new: ClusterId| {
+        let extracted = extract((&args.file, input()), place, &mut records);
+        is_checked = !matches!(extracted, Err(NotExtracted::Directory(_)));
+        let extracted =
+            extracted.map_err(|(NotExtracted::Backup(it) | NotExtracted::Directory(it))| it)?;
+        extracted.adopt(&args.file, place, new)
+    };
+    let node = NewNode { node_id: args.node_id, has_gap: args.offset_gap };
+    let created = directory::create(dir, node, is_stopped, fill);
+    if !is_checked {
+        // Damage is reported first, because more disk space would not help then.
+        (&file).rewind().map_err(|error| failed("read", &args.file, &error))?;
+        checked_in(&args.file, input(), &mut Records::default())?;
+    }
+    let (new, archive) = created?;
+    Ok((archive, records.finish(), Some(new)))
+}
+
+/// Opens a backup so that it can be read again. The copy of a pipe is on the disk of `dir`, and ends with the process.
 fn open_seekable(path: &Path, dir: &Path, is_stopped: &Arc<AtomicBool>) -> Result<File> {
     let pipe: Box<dyn Read> = match path.as_os_str() {
         name if name == "-" => Box::new(io::stdin()),
@@ -187,69 +191,6 @@ fn open_seekable(path: &Path, dir: &Path, is_stopped: &Arc<AtomicBool>) -> Resul
 /// Returns whether a directory is a data directory: a backup inside it would be lost together with it.
 pub(super) fn is_data_directory(dir: &Path) -> bool {
     dir.join(IDENTITY).exists()
-}
-
-fn cluster_id(archive: &Archive) -> Option<[u8; 16]> {
-    hex::decode(&archive.about.cluster_id).ok()?.try_into().ok()
-}
-
-fn extract(
-    (file, mut opened): (&Path, &File),
-    place: &Path,
-    clusters: ([u8; 16], [u8; 16]),
-    input: impl Read,
-) -> Result {
-    opened.rewind().map_err(|error| failed("read", file, &error))?;
-    let mut shards = Vec::new();
-    let mut wrong: Option<storage::StorageError> = None;
-    // A failed write is no problem of the backup.
-    let mut unwritten: Option<Failure> = None;
-    let read = archive::read(input, |shard, name, content| {
-        let folder = place.join(format!("shard-{shard:010}"));
-        let path = folder.join(name);
-        let mut written = |at: &Path, result: io::Result<()>| {
-            result.inspect_err(|error| unwritten = Some(failed("write", at, error)))
-        };
-        if !shards.contains(&shard) {
-            written(&folder, RealDisk.create_dir(&folder))?;
-            shards.push(shard);
-        }
-        let mut out = None;
-        let opened = File::options().write(true).create_new(true).open(&path);
-        written(&path, opened.map(|file| out = Some(file)))?;
-        let Some(mut out) = out else { return Ok(()) };
-        let mut piece = vec![0; PIECE_BYTES];
-        loop {
-            let len = content.read(&mut piece)?;
-            if len == 0 {
-                break;
-            }
-            written(&path, out.write_all(piece.get(..len).unwrap_or_default()))?;
-        }
-        written(&path, out.sync_all())?;
-        if let Err(error) = storage::adopt(&RealDisk, &path, shard, clusters) {
-            wrong.get_or_insert(error);
-        }
-        Ok(())
-    });
-    if let Some(failure) = unwritten {
-        return Err(failure.into());
-    }
-    let archive = read.map_err(|fault| failure(file, fault))?;
-    // The node begins a missing shard empty.
-    for lost in archive.about.shards.iter().filter(|it| !shards.contains(&it.shard)) {
-        let folder = place.join(format!("shard-{:010}", lost.shard));
-        RealDisk.create_dir(&folder).map_err(|error| failed("create", &folder, &error))?;
-    }
-    if let Some(error) = wrong {
-        return Err(Failure::of(error.code(), format!("backup {}: {error}", file.display())).into());
-    }
-    for shard in shards {
-        let folder = place.join(format!("shard-{shard:010}"));
-        RealDisk.sync_dir(&folder).map_err(|error| failed("sync", &folder, &error))?;
-    }
-    RealDisk.sync_dir(place).map_err(|error| failed("sync", place, &error))?;
-    Ok(())
 }
 
 fn report(

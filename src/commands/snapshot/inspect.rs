@@ -14,13 +14,14 @@ use prkdb_storage::{
     inspect_snapshot,
 };
 use prkdb_types::ErrorCode;
+use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::id;
 use crate::support::{
     output::{Cell, Column, Kind, Listing, Object},
     session::Session,
+    sha256::Sha256,
 };
 
 const FILES: Listing = Listing {
@@ -60,7 +61,7 @@ pub(super) fn run(session: &mut Session, args: &InspectArgs) -> Result {
         sums.push((name(file), file.len, sum(file)?));
     }
     let (id, cluster_id) = (id(shard, version.generation), hex::encode(cluster_id));
-    let sha256 = hex::encode(Sha256::digest(&version.manifest));
+    let sha256 = hex::encode(digest(&SHA256, &version.manifest));
     if session.output.options.format.is_json() {
         let files: Vec<Value> = sums
             .iter()
@@ -114,7 +115,7 @@ fn sum(file: &SnapshotFile) -> std::result::Result<String, Failure> {
     let mut hasher = Sha256::new();
     let read = io::copy(&mut opened.take(file.len), &mut hasher).map_err(|error| failed(&error))?;
     if read == file.len {
-        return Ok(hex::encode(hasher.finalize()));
+        return Ok(hasher.finish());
     }
     let message = format!("{}: found only {read} of {} bytes", file.path.display(), file.len);
     Err(Failure::of(ErrorCode::Corrupt, message))

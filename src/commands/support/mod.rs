@@ -19,6 +19,7 @@ pub(crate) mod repeat;
 pub mod runtime;
 pub mod session;
 pub(crate) mod settings;
+pub(crate) mod sha256;
 pub mod stderr;
 pub(crate) mod token_expiry;
 pub(crate) mod unix_time;

@@ -46,7 +46,7 @@ pub(crate) fn map_sealed(file: &File, len: u64) -> io::Result<Bytes> {
 /// Lets the disk begin to write a range of a file, and does not wait for it. This makes nothing durable.
 ///
 /// The result is ignored: without a flag that waits, the call leaves an error of the disk for the next sync to report.
-pub(super) fn begin_writeback(file: &File, range: Range<u64>) {
+pub fn begin_writeback(file: &File, range: Range<u64>) {
     let (Ok(from), Ok(len)) = (range.start.try_into(), (range.end - range.start).try_into()) else {
         return;
     };

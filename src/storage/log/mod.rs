@@ -52,7 +52,7 @@ pub use job::{FlushJob, SyncJob};
 pub(super) use met::MetDamage;
 pub use mmap::residency_error;
 #[doc(hidden)]
-pub use mmap::tcp_info;
+pub use mmap::{begin_writeback, tcp_info};
 pub(super) use mmap::{map_sealed, prefetch};
 pub use prepare::{Done as PrepareDone, PrepareJob, PrepareMode, Prepared};
 pub use reader::{ReadPlan, read_placed};
