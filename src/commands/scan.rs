@@ -110,17 +110,20 @@ fn request(session: &Session, args: &Args) -> Result<Scan> {
 }
 
 async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result {
-    while let Some(row) = stream.next_row().await.map_err(|error| session::failure(&error))? {
-        if matches!(session.output.options.format, Format::Plain | Format::Csv) {
+    let failed = |error| session::failure(&error);
+    if matches!(session.output.options.format, Format::Plain | Format::Csv) {
+        while let Some(row) = stream.next_row_view().await.map_err(failed)? {
             // The cells of `keys::row`, without its copies of the key and the value.
             rows.line(&mut session.output, |line, column| match column {
-                0 => line.stored(&row.key),
-                1 => line.stored(&row.value),
+                0 => line.stored(row.key),
+                1 => line.stored(row.value),
                 2 => line.number(row.version),
                 3 => line.number(row.partition.into()),
                 _ => line.cell(&row.ttl_ms.map_or(Cell::Absent, Cell::Duration)),
             })?;
-        } else {
+        }
+    } else {
+        while let Some(row) = stream.next_row().await.map_err(failed)? {
             rows.row(&mut session.output, &keys::row(&row))?;
         }
     }

@@ -198,6 +198,13 @@ impl ReadMemory {
         }
     }
 
+    /// Returns the memory of one more page for a reader that holds a reservation, if plenty of memory is free.
+    pub(crate) fn try_reserve(self: &Arc<Self>) -> Option<Reservation> {
+        let mut pages = lock(&self.pages);
+        let is_free = pages.waiting.is_empty() && self.has_room(&pages) && !self.is_short(&pages);
+        is_free.then(|| self.grant(&mut pages))
+    }
+
     /// Counts an encoded page of a stream.
     pub(crate) fn hold(self: &Arc<Self>, bytes: Vec<u8>, transfer: Arc<Transfer>) -> Unsent {
         transfer.unsent_pages.fetch_add(1, Ordering::AcqRel);
@@ -218,7 +225,11 @@ impl ReadMemory {
 
     /// Returns whether unsent pages hold so much memory that stalled streams may soon have to be aborted.
     pub(crate) fn is_contended(&self) -> bool {
-        lock(&self.pages).unsent_bytes > self.page_bytes_max / 4
+        self.is_short(&lock(&self.pages))
+    }
+
+    fn is_short(&self, pages: &Pages) -> bool {
+        pages.unsent_bytes > self.page_bytes_max / 4
     }
 
     fn has_room(&self, pages: &Pages) -> bool {

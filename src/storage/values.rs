@@ -67,28 +67,38 @@ impl ValueReader {
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub fn read(&mut self, leaf: Leaf) -> Result<Found, StorageError> {
-        self.read_with(leaf, own_value)
+        self.with_record(leaf, |segment, record| found(segment, leaf, record))
     }
 
-    /// As [`ValueReader::read`], where `copy` takes the value from its record.
+    /// Calls `visit` with the value and the timestamp of the record at a leaf, without a copy of the value.
     ///
     /// # Errors
     /// As [`ValueReader::read`].
-    pub fn read_with(
+    pub fn with_value<T>(
         &mut self,
         leaf: Leaf,
-        copy: impl FnOnce(&RecordView<'_>) -> Option<Bytes>,
-    ) -> Result<Found, StorageError> {
+        visit: impl FnOnce(&[u8], i64) -> T,
+    ) -> Result<T, StorageError> {
+        self.with_record(leaf, |segment, record| {
+            Ok(visit(checked_value(segment, leaf, record)?, record.timestamp_ms))
+        })
+    }
+
+    fn with_record<T>(
+        &mut self,
+        leaf: Leaf,
+        visit: impl FnOnce(&Segment, &RecordView<'_>) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
         let is_kept = |kept: &&Kept| {
             (kept.segment.number, kept.position) == (u64::from(leaf.segment), leaf.position)
         };
         if let Some(kept) = self.kept.iter().find(is_kept) {
             let record = kept.records.get_at(leaf.start);
             let record = record.map_err(|error| damaged(&kept.segment, leaf, &error))?;
-            return found(&kept.segment, leaf, &record, copy);
+            return visit(&kept.segment, &record);
         }
         let segment = known(self.segments.get(u64::from(leaf.segment)), leaf)?;
-        let visit = |record: &RecordView<'_>| found(segment, leaf, record, copy);
+        let visit = |record: &RecordView<'_>| visit(segment, record);
         let (found, records) = segment.with_record(leaf.position.into(), leaf.start, visit)?;
         let Some(records) = records else { return found };
         let kept = Kept { segment: Arc::clone(segment), position: leaf.position, records };
@@ -114,9 +124,7 @@ impl Kept {
 pub(super) fn read(segment: Option<&Segment>, leaf: Leaf) -> Result<Found, StorageError> {
     let segment = known(segment, leaf)?;
     segment
-        .with_record(u64::from(leaf.position), leaf.start, |record| {
-            found(segment, leaf, record, own_value)
-        })?
+        .with_record(u64::from(leaf.position), leaf.start, |record| found(segment, leaf, record))?
         .0
 }
 
@@ -132,8 +140,7 @@ pub(super) fn with_value<T>(
     let segment = known(segment, leaf)?;
     segment
         .with_record(u64::from(leaf.position), leaf.start, |record| {
-            check_offset(segment, leaf, record)?;
-            record.value.map(visit).ok_or_else(|| corrupt(segment, leaf, "a tombstone"))
+            checked_value(segment, leaf, record).map(visit)
         })?
         .0
 }
@@ -152,7 +159,7 @@ pub(super) fn read_with_headers(
             let own = |(name, value): (&str, Option<&[u8]>)| {
                 (name.to_owned(), Bytes::copy_from_slice(value.unwrap_or_default()))
             };
-            Ok((found(segment, leaf, record, own_value)?, record.headers().map(own).collect()))
+            Ok((found(segment, leaf, record)?, record.headers().map(own).collect()))
         })?
         .0
 }
@@ -164,20 +171,10 @@ fn known<S>(segment: Option<S>, leaf: Leaf) -> Result<S, StorageError> {
     })
 }
 
-fn own_value(record: &RecordView<'_>) -> Option<Bytes> {
-    record.value_bytes_alone()
-}
-
-fn found(
-    segment: &Segment,
-    leaf: Leaf,
-    record: &RecordView<'_>,
-    copy: impl FnOnce(&RecordView<'_>) -> Option<Bytes>,
-) -> Result<Found, StorageError> {
-    check_offset(segment, leaf, record)?;
-    let value = copy(record);
+fn found(segment: &Segment, leaf: Leaf, record: &RecordView<'_>) -> Result<Found, StorageError> {
+    checked_value(segment, leaf, record)?;
     Ok(Found {
-        value: value.ok_or_else(|| corrupt(segment, leaf, "a tombstone"))?,
+        value: record.value_bytes_alone().unwrap_or_default(),
         version: leaf.version,
         partition: leaf.partition,
         timestamp_ms: record.timestamp_ms,
@@ -185,15 +182,16 @@ fn found(
     })
 }
 
-fn check_offset(
+/// Returns the value of a record, if it is the one that the leaf points at.
+fn checked_value<'r>(
     segment: &Segment,
     leaf: Leaf,
-    record: &RecordView<'_>,
-) -> Result<(), StorageError> {
-    if record.offset == leaf.version {
-        return Ok(());
+    record: &RecordView<'r>,
+) -> Result<&'r [u8], StorageError> {
+    if record.offset != leaf.version {
+        return Err(corrupt(segment, leaf, &format!("that of offset {}", record.offset)));
     }
-    Err(corrupt(segment, leaf, &format!("that of offset {}", record.offset)))
+    record.value.ok_or_else(|| corrupt(segment, leaf, "a tombstone"))
 }
 
 fn damaged(segment: &Segment, leaf: Leaf, error: &BatchError) -> StorageError {

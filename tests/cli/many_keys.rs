@@ -7,9 +7,10 @@ use crate::{serve::Node, support::lines};
 
 const KEYS: u32 = 36_000;
 
-/// Some keys are so long that a scan does not look beyond them.
+/// Some keys are long, and some ranges have only such keys, so that either half of a page may reach its limit first.
 fn key(number: u32) -> String {
-    format!("{number:05}{}", "x".repeat(if number % 500 < 2 { 600 } else { 0 }))
+    let is_long = number % 500 < 2 || (number > 20_000 && number % 3700 < 500);
+    format!("{number:05}{}", "x".repeat(if is_long { 900 } else { 0 }))
 }
 
 fn number(value: &[u8]) -> u32 {
@@ -33,8 +34,8 @@ async fn scans_and_runs_of_gets_return_the_right_values_from_a_large_index() {
         }
         numbers.into_iter()
     };
-    assert!(scan(Scan::new("default").from(key(33_333))).await.eq(33_333..KEYS));
-    assert!(scan(Scan::new("default").reverse().limit(1017)).await.eq((0..KEYS).rev().take(1017)));
+    assert!(scan(Scan::new("default").from(key(17_777))).await.eq(17_777..KEYS));
+    assert!(scan(Scan::new("default").reverse().limit(9017)).await.eq((0..KEYS).rev().take(9017)));
 
     // Half of these keys do not exist.
     let wanted = || (0..100).map(|at| 2 * scattered(at));

@@ -1,9 +1,14 @@
 //! Reading keys in order.
 
+mod codec;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prkdb_proto::v1;
+use prkdb_proto::{
+    scan_page::{EncodedRows, RowView},
+    v1,
+};
 use tonic::{Status, Streaming};
 
 use crate::{
@@ -104,11 +109,11 @@ impl Scan {
 /// It has a connection of its own, so that rows that wait for their reader delay no other call.
 #[derive(Debug)]
 pub struct ScanStream {
-    pages: Streaming<v1::ScanReply>,
+    pages: Streaming<Bytes>,
     /// The connection and the pool that it returns to, until the last page.
     borrowed: Option<(Arc<Shared>, Arc<Link>)>,
     address: String,
-    rows: std::vec::IntoIter<Row>,
+    rows: EncodedRows,
     revisions: Vec<ShardRevision>,
     count: Option<u64>,
 }
@@ -155,19 +160,19 @@ impl ScanStream {
         scan: &Scan,
         borrowed: Option<(Arc<Shared>, Arc<Link>)>,
     ) -> Result<Self, Fault> {
-        let opened = link.kv().scan(scan.request.clone()).await;
-        let mut pages = opened.map_err(|status| link.fault(status))?.into_inner();
+        let opened = codec::open(link, scan.request.clone()).await;
+        let mut pages = opened.map_err(|status| link.fault(status))?;
         let first = pages.message().await.map_err(|status| link.fault(status))?;
         let mut stream = Self {
             pages,
             borrowed,
             address: link.address().to_owned(),
-            rows: Vec::new().into_iter(),
+            rows: EncodedRows::default(),
             revisions: Vec::new(),
             count: None,
         };
         if let Some(page) = first {
-            stream.take(page);
+            stream.take(page).map_err(Fault::Final)?;
         }
         Ok(stream)
     }
@@ -179,15 +184,29 @@ impl ScanStream {
     /// # Errors
     /// The server's error, or an error for a stream that ended early.
     pub async fn next_row(&mut self) -> Result<Option<Row>, ClientError> {
-        loop {
-            if let Some(row) = self.rows.next() {
-                return Ok(Some(row));
-            }
+        if self.rows.is_empty() && !self.next_page().await? {
+            return Ok(None);
+        }
+        self.rows.next_row().map(Some).ok_or_else(|| malformed(&self.address))
+    }
+
+    /// As [`Self::next_row`], with a row that borrows from its page. It is not part of the stable API.
+    #[doc(hidden)]
+    pub async fn next_row_view(&mut self) -> Result<Option<RowView<'_>>, ClientError> {
+        if self.rows.is_empty() && !self.next_page().await? {
+            return Ok(None);
+        }
+        self.rows.next_view().map(Some).ok_or_else(|| malformed(&self.address))
+    }
+
+    /// Waits for a page that has rows. Returns false at the end of the scan.
+    async fn next_page(&mut self) -> Result<bool, ClientError> {
+        while self.rows.is_empty() {
             if self.count.is_some() {
-                return Ok(None);
+                return Ok(false);
             }
             match self.pages.message().await {
-                Ok(Some(page)) => self.take(page),
+                Ok(Some(page)) => self.take(page)?,
                 // The count comes last: without it rows may be missing.
                 Ok(None) => {
                     return Err(
@@ -198,6 +217,7 @@ impl ScanStream {
                 Err(status) => return Err(ClientError::from_status(&status)),
             }
         }
+        Ok(true)
     }
 
     /// Reads to the end and returns how many keys were found.
@@ -219,8 +239,9 @@ impl ScanStream {
         self.count
     }
 
-    fn take(&mut self, page: v1::ScanReply) {
-        self.rows = page.rows.into_iter();
+    fn take(&mut self, page: Bytes) -> Result<(), ClientError> {
+        let (rows, page) = EncodedRows::of(page).ok_or_else(|| malformed(&self.address))?;
+        self.rows = rows;
         self.revisions.extend(page.revisions);
         self.count = self.count.or(page.count);
         if self.count.is_some()
@@ -229,6 +250,7 @@ impl ScanStream {
             // No more data can fill the connection's window.
             shared.pool.give_back(link);
         }
+        Ok(())
     }
 
     fn broken(&self, status: Status) -> ClientError {
@@ -238,4 +260,9 @@ impl ScanStream {
             source: Arc::new(status),
         }
     }
+}
+
+fn malformed(address: &str) -> ClientError {
+    let reason = "a page of the scan cannot be decoded".to_owned();
+    ClientError::Protocol { address: address.to_owned(), reason }
 }

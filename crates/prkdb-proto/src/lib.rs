@@ -5,6 +5,8 @@
 
 #[doc(hidden)]
 pub mod membership;
+#[doc(hidden)]
+pub mod scan_page;
 
 /// The package `prkdb.v1`.
 #[allow(
@@ -59,6 +61,9 @@ pub const ATTEMPT_HEADER: &str = "prkdb-attempt";
 /// Metadata with the id of a cluster, as 32 hexadecimal digits. A node names its cluster in each answer, and refuses a
 /// call that names another one with `identity_mismatch`. A call without it is served by any cluster.
 pub const CLUSTER_HEADER: &str = "prkdb-cluster";
+
+/// Metadata of the response to `Kv/Exchange`, if the node accepts `ExchangeRequest.get_run` on this stream.
+pub const GET_RUNS_HEADER: &str = "prkdb-get-runs";
 
 /// The user agent with which the HTTP API of a node calls its own cluster. The list of clients leaves such calls out.
 #[doc(hidden)]

@@ -9,7 +9,7 @@ use std::{
     task::Poll,
 };
 
-use bytes::BufMut as _;
+use bytes::{Buf as _, Bytes};
 use futures_util::{
     StreamExt as _,
     future::AbortHandle,
@@ -68,20 +68,80 @@ impl EncodedBody {
     }
 }
 
+/// A reply of a stream, which its reader may have encoded already.
+pub(super) enum Reply<T> {
+    Message(T),
+    /// A gRPC message with its prefix.
+    Encoded(Vec<u8>),
+}
+
+impl<T> From<T> for Reply<T> {
+    fn from(message: T) -> Self {
+        Self::Message(message)
+    }
+}
+
+impl<T: Message + Default> Reply<T> {
+    /// Completes a message that was encoded after [`PREFIX_BYTES`] zeros.
+    pub(super) fn encoded(mut bytes: Vec<u8>) -> Result<Self, Status> {
+        write_prefix(&mut bytes)?;
+        Ok(Self::Encoded(bytes))
+    }
+
+    /// Returns the message, for a caller within the process.
+    pub(super) fn into_message(self) -> Result<T, Status> {
+        match self {
+            Self::Message(message) => Ok(message),
+            Self::Encoded(bytes) => {
+                let mut bytes = Bytes::from(bytes);
+                bytes.advance(PREFIX_BYTES);
+                T::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+            }
+        }
+    }
+
+    /// Appends the gRPC message, and returns its size without the prefix.
+    fn append(self, to: &mut Vec<u8>) -> Result<usize, Status> {
+        let start = to.len();
+        match self {
+            Self::Encoded(bytes) if to.is_empty() => *to = bytes,
+            Self::Encoded(bytes) => to.extend_from_slice(&bytes),
+            Self::Message(message) => {
+                to.reserve(PREFIX_BYTES + message.encoded_len());
+                to.resize(start + PREFIX_BYTES, 0);
+                message.encode_raw(to);
+                write_prefix(to.split_at_mut(start).1).inspect_err(|_| to.truncate(start))?;
+            }
+        }
+        Ok(to.len() - start - PREFIX_BYTES)
+    }
+}
+
+/// Writes the length of a gRPC message into its prefix.
+fn write_prefix(message: &mut [u8]) -> Result<(), Status> {
+    let (prefix, body) = message.split_at_mut(PREFIX_BYTES);
+    let length = u32::try_from(body.len())
+        .map_err(|_| Status::internal(format!("cannot encode a reply of {} bytes", body.len())))?;
+    prefix.split_at_mut(1).1.copy_from_slice(&length.to_be_bytes());
+    Ok(())
+}
+
 /// Opens a stream of pages, and counts the call.
-pub(super) async fn respond<T: Message + 'static>(
+pub(super) async fn respond<T: Message + Default + 'static, R: Into<Reply<T>> + 'static>(
     context: &Context,
     method: Method,
-    opening: impl Future<Output = Result<Replies<T>, Failure>>,
+    opening: impl Future<Output = Result<Replies<R>, Failure>>,
 ) -> Result<Response<Replies<T>>, Status> {
-    let mut response = context.open_read(method, opening).await?;
-    // A caller within the process has no transport, and reads the replies as they are.
+    let (metadata, replies, extensions) = context.open_read(method, opening).await?.into_parts();
+    // A caller within the process has no transport, and reads the replies as messages.
     let Ok(CallControl { client, call, wakes, connection }) = CALL.try_with(CallControl::clone)
     else {
-        return Ok(response);
+        let messages = replies.map(|reply| reply?.into().into_message());
+        return Ok(Response::from_parts(metadata, messages.boxed(), extensions));
     };
-    let encoder = Box::new(Encoder {
-        replies: std::mem::replace(response.get_mut(), Box::pin(stream::empty())),
+    let mut response = Response::from_parts(metadata, stream::empty().boxed(), extensions);
+    let encoder: Box<Encoder<T>> = Box::new(Encoder {
+        replies: replies.map(|reply| reply.map(R::into)).boxed(),
         end: None,
         unread: context.client().map(|client| client.open_stream()).unwrap_or_default(),
         context: context.clone(),
@@ -104,7 +164,7 @@ pub(super) async fn respond<T: Message + 'static>(
 }
 
 struct Encoder<T> {
-    replies: Replies<T>,
+    replies: Replies<Reply<T>>,
     /// The final status, if it follows the frame that was returned last.
     end: Option<Status>,
     unread: Arc<Unread>,
@@ -113,7 +173,7 @@ struct Encoder<T> {
     transfer: Arc<Transfer>,
 }
 
-impl<T: Message> Encoder<T> {
+impl<T: Message + Default> Encoder<T> {
     /// Returns the next page, or the final status.
     async fn next(&mut self) -> Result<Box<Page>, Status> {
         // A stream then holds only one page. It also stays abortable, because the final status ends the task of its call.
@@ -145,7 +205,7 @@ impl<T: Message> Encoder<T> {
         let mut cost = 0;
         while let Poll::Ready(next) = self.replies.poll_next_unpin(task) {
             let reply = next.unwrap_or_else(|| Err(Status::ok("")));
-            match reply.and_then(|reply| append(&reply, &mut encoded)) {
+            match reply.and_then(|reply| reply.append(&mut encoded)) {
                 Ok(bytes) => cost += bytes,
                 Err(status) if encoded.is_empty() => return Poll::Ready(Err(status)),
                 Err(status) => self.end = Some(status),
@@ -170,16 +230,4 @@ impl<T> Drop for Encoder<T> {
             );
         }
     }
-}
-
-/// Appends a gRPC message, and returns its size without the prefix.
-fn append(reply: &impl Message, to: &mut Vec<u8>) -> Result<usize, Status> {
-    let bytes = reply.encoded_len();
-    let too_large = || Status::internal(format!("cannot encode a reply of {bytes} bytes"));
-    let length = u32::try_from(bytes).map_err(|_| too_large())?;
-    to.reserve(PREFIX_BYTES + bytes);
-    to.put_u8(0);
-    to.put_u32(length);
-    reply.encode(to).map_err(|_| too_large())?;
-    Ok(bytes)
 }

@@ -1,33 +1,40 @@
 //! `Kv.Scan`: keys in order over all shards of a collection, in pages.
 //!
 //! Every shard is read at one revision: the roots are taken when the scan begins. Values are read
-//! from the log page by page, as the client takes them.
+//! from the log page by page, as the client takes them. In a large index, a second thread reads half of each page after
+//! the first, if the memory for that is free.
+
+mod reader;
+mod walk;
 
 use std::{
-    cmp::Ordering,
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeSet,
     ops::Bound,
     sync::{Arc, Weak},
 };
 
-use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use prkdb_proto::v1;
-use prkdb_storage::{KeyRange, Shard, ValueReader, after_prefix, kv::tree::Leaf};
+use prkdb_storage::{Shard, after_prefix};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
+use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 
+use self::{
+    reader::{Job, Reader, Rows, Source},
+    walk::{Order, Part, Walk},
+};
 use super::{
-    convert::expiry,
     gathered,
     kv::{Replies, consistency, keyed, stopping},
+    pages::{PREFIX_BYTES, Reply},
     paused::{Paused, REMOVED_BYTES_MAX},
 };
 use crate::{
     Node,
     context::Context,
     outcome::{Failure, to_status},
-    read_memory::Share,
+    read_memory::{ReadMemory, Share},
     router::Route,
     security::Action,
 };
@@ -37,49 +44,26 @@ use crate::{
 pub(super) const PAGE_BYTES: usize = 768 << 10;
 /// Maximum size of a row besides its key and value.
 pub(super) const ROW_OVERHEAD_BYTES: usize = 72;
-/// A page has at most this many rows.
+/// One thread reads at most this many rows of a page.
 pub(super) const PAGE_ROWS: usize = 1000;
-/// A scan of a large index prefetches the records of this many rows at once, when half as many are left.
-const PREFETCH_ROWS: usize = 16;
-/// A scan does not look beyond a longer key, because the memory of the keys ahead is not reserved.
-const PREFETCH_KEY_BYTES_MAX: usize = 512;
-/// Keys and values up to this size share buffers, because an allocation for each would cost more than reading it.
-const SHARED_BYTES_MAX: usize = 512;
-/// The size of such a buffer.
-const BUFFER_BYTES: usize = 8 << 10;
+/// Fewer rows are not worth a second thread.
+const PARALLEL_ROWS_MIN: usize = 128;
 
-/// One shard's part of the range: its next keys, and the rest.
-struct Part {
-    shard: Weak<Shard>,
-    values: ValueReader,
-    rest: KeyRange,
-    /// The route and the shard, if the replica is behind a move. The part then has only the keys that belong there.
-    behind: Option<(Arc<Route>, u32)>,
-    now_ms: i64,
-    next: VecDeque<(Vec<u8>, Leaf)>,
-    /// The buffers of short keys that were sent, for the next keys.
-    spare_keys: Vec<Vec<u8>>,
-    prefetches: bool,
-}
+type Pages = Replies<Reply<v1::ScanReply>>;
 
 /// A scan in progress.
 struct Scan {
-    route: Arc<Route>,
-    parts: Vec<Part>,
-    order: Order,
-    keys_only: bool,
+    walk: Walk,
+    /// The shard of each part of the walk.
+    shards: Vec<Weak<Shard>>,
+    reader: Reader,
+    second_reader: Option<Reader>,
     page_bytes: usize,
-    /// The memory of the decompressed batches that the parts keep.
+    /// The average size of the previous page's rows, as it counts towards the limit.
+    row_bytes: Option<usize>,
+    /// The memory of the decompressed batches that the readers keep.
     cached: Share,
-    left: u64,
-    found: u64,
     revisions: Vec<v1::scan_reply::ShardRevision>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Order {
-    Forward,
-    Reverse,
 }
 
 /// The bounds of a scan: the narrower of prefix and range.
@@ -116,7 +100,7 @@ pub(super) async fn serve(
     context: &Context,
     request: v1::ScanRequest,
     stop: CancellationToken,
-) -> Result<Replies<v1::ScanReply>, Failure> {
+) -> Result<Pages, Failure> {
     let route = route_of(context, &request).await?;
     let (from, to) = bounds(&request);
     let shards = shards_of(&route.places_between(as_slice(&from), as_slice(&to)));
@@ -132,11 +116,13 @@ pub(super) async fn serve_here(
     route: Arc<Route>,
     request: v1::ScanRequest,
     stop: CancellationToken,
-) -> Result<Replies<v1::ScanReply>, Failure> {
+) -> Result<Pages, Failure> {
     let consistency = consistency(request.consistency)?;
     let (from, to) = bounds(&request);
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     let mut parts = Vec::new();
+    let mut snapshots = Vec::new();
+    let mut shards = Vec::new();
     let mut revisions = Vec::new();
     let places = route.places_between(as_slice(&from), as_slice(&to));
     for number in shards_of(&places).into_iter().filter(|shard| context.covers(*shard)) {
@@ -153,62 +139,60 @@ pub(super) async fn serve_here(
         context.node.check_served(&route, number, places.iter().copied())?;
         revisions
             .push(v1::scan_reply::ShardRevision { shard: number, revision: snapshot.revision });
-        let rest = snapshot.range(as_slice(&from), as_slice(&to));
-        let values = snapshot.values();
-        let shard = Arc::downgrade(&handle.shard);
-        let prefetches = snapshot.is_large() && !request.keys_only && limit > PREFETCH_ROWS as u64;
-        let now_ms = handle.now_ms();
-        parts.push(Part {
-            shard,
-            values,
-            rest,
-            behind,
-            now_ms,
-            next: VecDeque::new(),
-            spare_keys: Vec::new(),
-            prefetches,
-        });
+        parts.push(Part::new(snapshot.range(as_slice(&from), as_slice(&to)), behind));
+        snapshots.push((snapshot, handle.now_ms()));
+        shards.push(Arc::downgrade(&handle.shard));
     }
     if request.count_only {
         let count: u64 = parts.into_iter().map(|part| part.count() as u64).sum();
         let reply = v1::ScanReply { rows: Vec::new(), count: Some(count.min(limit)), revisions };
-        return Ok(Box::pin(stream::iter([Ok(reply)])));
+        return Ok(Box::pin(stream::iter([Ok(Reply::Message(reply))])));
     }
     let order = if request.reverse { Order::Reverse } else { Order::Forward };
-    for part in &mut parts {
-        part.advance(order);
-    }
+    let keys_only = request.keys_only;
+    let is_large = !keys_only && snapshots.iter().any(|(snapshot, _)| snapshot.is_large());
+    let reader = || {
+        let sources =
+            snapshots.iter().map(|(it, now_ms)| Source { values: it.values(), now_ms: *now_ms });
+        Reader {
+            route: Arc::clone(&route),
+            sources: sources.collect(),
+            keys_only,
+            prefetches: is_large,
+        }
+    };
     let scan = Scan {
-        route: Arc::clone(&route),
-        parts,
-        order,
-        keys_only: request.keys_only,
+        walk: Walk::new(parts, order, limit),
+        shards,
+        reader: reader(),
+        second_reader: (is_large && std::env::var_os("PRKDB_SCAN_SERIAL").is_none()).then(reader),
         page_bytes: context.answer_bytes(PAGE_BYTES),
+        row_bytes: None,
         cached: context.node.read_memory.caches.share(),
-        left: limit,
-        found: 0,
         revisions,
     };
     Ok(context.while_readable(pages(Arc::clone(&context.node), scan, stop), route))
 }
 
-fn pages(node: Arc<Node>, scan: Scan, stop: CancellationToken) -> Replies<v1::ScanReply> {
+fn pages(node: Arc<Node>, scan: Scan, stop: CancellationToken) -> Pages {
     let state = Some((Paused::Unwatched(scan), stop, node));
     Box::pin(stream::try_unfold(state, |state| async move {
         let Some((paused, stop, node)) = state else { return Ok(None) };
         let next = stop.run_until_cancelled(next_page(&node, paused)).await;
         match next.unwrap_or_else(|| Err(stopping())) {
-            Ok((page, rest)) => Ok(Some((page, rest.map(|paused| (paused, stop, node))))),
+            Ok((page, rest)) => {
+                Ok(Some((Reply::encoded(page)?, rest.map(|paused| (paused, stop, node)))))
+            }
             Err(failure) => Err(to_status(&node.read_failed(failure))),
         }
     }))
 }
 
-/// Returns a page, and the scan unless that page is its last.
+/// Returns an encoded page, and the scan unless that page is its last.
 async fn next_page(
     node: &Node,
     paused: Paused<Scan>,
-) -> Result<(v1::ScanReply, Option<Paused<Scan>>), Failure> {
+) -> Result<(Vec<u8>, Option<Paused<Scan>>), Failure> {
     // Between pages others get their turn.
     tokio::task::yield_now().await;
     let reserved = node.read_memory.reserve().await;
@@ -217,141 +201,150 @@ async fn next_page(
             "scan again from the last key that was read; write to a file instead of a pager",
         )
     })?;
-    let page = scan.page(reserved.page_bytes.min(scan.page_bytes))?;
-    if !scan.cached.resize(scan.parts.iter().map(|part| part.values.cached_bytes()).sum()) {
-        scan.parts.iter_mut().for_each(|part| part.values.clear_cache());
-    }
-    let removed_bytes = |scan: &Scan| scan.parts.iter().map(Part::removed_bytes).sum();
-    // Only the last page has a count.
-    let rest = page.count.is_none().then(|| Paused::watched(scan, removed_bytes));
-    Ok((page, rest))
-}
-
-fn belongs(key: &[u8], behind: Option<&(Arc<Route>, u32)>) -> bool {
-    behind.is_none_or(|(route, shard)| route.shard_of(key).is_ok_and(|own| own == *shard))
-}
-
-impl Part {
-    /// Returns the bytes of removed files that it keeps. If its replica has left the node, those are all its files.
-    fn removed_bytes(&self) -> u64 {
-        self.shard.upgrade().map_or(REMOVED_BYTES_MAX, |it| it.removed_bytes_held_by(&self.values))
-    }
-
-    /// Refills the next keys. They are empty afterwards only at the end of the range.
-    fn advance(&mut self, order: Order) {
-        let count = if self.prefetches { PREFETCH_ROWS } else { 1 };
-        let left = self.next.len();
-        if left > count / 2 {
-            return;
-        }
-        while self.next.len() < left + count
-            && self.next.back().is_none_or(|(key, _)| key.len() <= PREFETCH_KEY_BYTES_MAX)
-        {
-            let mut key = self.spare_keys.pop().unwrap_or_default();
-            let found = match order {
-                Order::Forward => self.rest.next_into(&mut key),
-                Order::Reverse => self.rest.next_back_into(&mut key),
-            };
-            let Some(leaf) = found else { break };
-            if belongs(&key, self.behind.as_ref()) {
-                self.next.push_back((key, leaf));
-            }
-        }
-        if self.prefetches {
-            self.values.prefetch(self.next.range(left..).map(|(_, leaf)| *leaf));
-        }
-    }
-
-    fn count(self) -> usize {
-        match &self.behind {
-            // A range knows its length: no key is read, unless some are expired.
-            None => self.rest.count(),
-            behind => self.rest.filter(|(key, _)| belongs(key, behind.as_ref())).count(),
-        }
-    }
+    let page = scan.page(&node.read_memory, reserved.page_bytes.min(scan.page_bytes)).await?;
+    scan.limit_caches();
+    let is_last = scan.walk.final_count().is_some();
+    Ok((page, (!is_last).then(|| Paused::watched(scan, Scan::removed_bytes))))
 }
 
 impl Scan {
-    /// Returns the part whose key comes next.
-    fn next_part(&self) -> Option<usize> {
-        let keyed = self.parts.iter().enumerate();
-        let keyed = keyed.filter_map(|(at, part)| Some((at, &part.next.front()?.0)));
-        let by_key = |a: &(usize, &Vec<u8>), b: &(usize, &Vec<u8>)| a.1.cmp(b.1);
-        let chosen = match self.order {
-            Order::Forward => keyed.min_by(by_key),
-            Order::Reverse => keyed.max_by(|a, b| match by_key(a, b) {
-                Ordering::Equal => b.0.cmp(&a.0),
-                other => other,
-            }),
+    /// Returns the bytes of removed files that it keeps. If a replica has left the node, those are all its files.
+    fn removed_bytes(&self) -> u64 {
+        let of_part = |(shard, source): (&Weak<Shard>, &Source)| {
+            shard.upgrade().map_or(REMOVED_BYTES_MAX, |it| it.removed_bytes_held_by(&source.values))
         };
-        chosen.map(|(at, _)| at)
+        self.shards.iter().zip(&self.reader.sources).map(of_part).sum()
     }
 
-    fn page(&mut self, page_bytes: usize) -> Result<v1::ScanReply, Failure> {
-        let mut rows = Vec::with_capacity(64);
-        let (mut bytes, mut buffer) = (0, BytesMut::new());
-        while rows.len() < PAGE_ROWS && bytes < page_bytes && self.left > 0 {
-            let Some(part) = self.next_part().and_then(|at| self.parts.get_mut(at)) else { break };
-            let Some((key, leaf)) = part.next.pop_front() else { break };
-            let key = match shared_copy(&mut buffer, &key) {
-                Some(copy) => {
-                    part.spare_keys.push(key);
-                    copy
-                }
-                None => key.into(),
-            };
-            part.advance(self.order);
-            let mut row = v1::scan_reply::Row {
-                key,
-                version: leaf.version,
-                partition: self.route.number_of(leaf.partition),
-                ..v1::scan_reply::Row::default()
-            };
-            if !self.keys_only {
-                let found = part.values.read_with(leaf, |record| {
-                    shared_copy(&mut buffer, record.value?).or_else(|| record.value_bytes_alone())
-                })?;
-                (row.value, row.timestamp_ms) = (found.value, found.timestamp_ms);
-            }
-            (row.expires_at_ms, row.ttl_ms) = expiry(leaf.expires_ms, || part.now_ms);
-            bytes += row.key.len() + row.value.len() + ROW_OVERHEAD_BYTES;
-            rows.push(row);
-            self.left -= 1;
-            self.found += 1;
+    fn sources(&mut self) -> impl Iterator<Item = &mut Source> {
+        let readers = std::iter::once(&mut self.reader).chain(&mut self.second_reader);
+        readers.flat_map(|reader| &mut reader.sources)
+    }
+
+    fn limit_caches(&mut self) {
+        let bytes = self.sources().map(|source| source.values.cached_bytes()).sum();
+        if !self.cached.resize(bytes) {
+            self.sources().for_each(|source| source.values.clear_cache());
         }
-        let is_done = self.left == 0 || self.next_part().is_none();
-        Ok(v1::ScanReply {
-            rows,
-            count: is_done.then_some(self.found),
-            revisions: std::mem::take(&mut self.revisions),
-        })
     }
-}
 
-/// Copies a short key or value into the buffer of a page; `None` if it is too long for that.
-fn shared_copy(buffer: &mut BytesMut, bytes: &[u8]) -> Option<Bytes> {
-    if bytes.len() > SHARED_BYTES_MAX {
-        return None;
+    /// Encodes the next reply, after the space for its prefix.
+    ///
+    /// Cancel safety: after a drop or an error, the scan cannot continue.
+    async fn page(
+        &mut self,
+        memory: &Arc<ReadMemory>,
+        page_bytes: usize,
+    ) -> Result<Vec<u8>, Failure> {
+        let start = self.walk.clone();
+        let row_bytes = self.row_bytes.unwrap_or_default();
+        let fitting = page_bytes.checked_div(row_bytes);
+        let is_worth_a_thread =
+            self.second_reader.is_some() && fitting.is_some_and(|it| it >= 2 * PARALLEL_ROWS_MIN);
+        let reserved = is_worth_a_thread.then(|| memory.try_reserve()).flatten();
+        let (count, bytes_max) = match fitting {
+            // With a margin, because the second half is lost if the first one reaches its limit.
+            Some(fitting) if reserved.is_some() => (fitting * 3 / 8, page_bytes / 2),
+            Some(fitting) => (2 * fitting + 1, page_bytes),
+            None => (PAGE_ROWS, page_bytes),
+        };
+        let keys = self.walk.take(count.min(PAGE_ROWS), bytes_max);
+        let mut taken = keys.entries().len();
+        let capacity = (taken * row_bytes).min(bytes_max);
+        let mut rows =
+            Rows::with_capacity(if reserved.is_some() { 2 * capacity } else { capacity });
+        rows.encoded.resize(PREFIX_BYTES, 0);
+        let offered = reserved.and_then(|reserved| {
+            let reader = self.second_reader.take()?;
+            let keys = self.walk.take(taken, bytes_max);
+            taken += keys.entries().len();
+            let rows = Rows::with_capacity(capacity);
+            Some(Job { reader, keys, bytes_max, rows, _reserved: reserved }.offer())
+        });
+        self.reader.read(&keys, bytes_max, &mut rows)?;
+        if let Some(offered) = offered {
+            let second = offered.finish().await.ok_or_else(stopping)?;
+            if rows.bytes < bytes_max {
+                rows.append(&second.rows);
+            }
+            self.second_reader = Some(second.reader);
+        }
+        if rows.count < taken {
+            self.walk = start;
+            self.walk.take(rows.count, usize::MAX);
+        }
+        self.row_bytes = rows.bytes.checked_div(rows.count);
+        let mut page = rows.encoded;
+        let (count, revisions) = (self.walk.final_count(), std::mem::take(&mut self.revisions));
+        v1::ScanReply { rows: Vec::new(), count, revisions }.encode_raw(&mut page);
+        // An unsent page counts with its capacity.
+        page.shrink_to(page.len() + page.len() / 8);
+        Ok(page)
     }
-    if buffer.capacity() < bytes.len() {
-        *buffer = BytesMut::with_capacity(BUFFER_BYTES);
-    }
-    buffer.extend_from_slice(bytes);
-    Some(buffer.split().freeze())
 }
 
 #[cfg(test)]
 mod tests {
+    use prkdb_proto::{scan_page::EncodedRows, v1::scan_reply::Row};
+    use proptest::{collection::vec, option, prelude::*, sample::Index};
+
     use super::*;
 
+    fn row() -> impl Strategy<Value = Row> {
+        let bytes = || vec(any::<u8>(), 0..3).prop_union(vec(any::<u8>(), 100..300));
+        // Numbers of every encoded length, including zero.
+        let number = || (any::<u64>(), 0..70_u32).prop_map(|(n, by)| n.unbounded_shr(by));
+        let numbers = (number(), 0..300_u32, number(), option::of(number()), option::of(number()));
+        (bytes(), bytes(), numbers).prop_map(|(key, value, numbers)| Row {
+            key: key.into(),
+            value: value.into(),
+            version: numbers.0,
+            partition: numbers.1,
+            timestamp_ms: numbers.2.cast_signed(),
+            expires_at_ms: numbers.3.map(u64::cast_signed),
+            ttl_ms: numbers.4,
+        })
+    }
+
+    fn decoded(page: &[u8]) -> Option<v1::ScanReply> {
+        let (mut rows, mut reply) = EncodedRows::of(page.to_vec().into())?;
+        while !rows.is_empty() {
+            reply.rows.push(rows.next_row()?);
+        }
+        Some(reply)
+    }
+
+    proptest! {
+        #[test]
+        fn rows_are_encoded_and_decoded_as_by_the_generated_code(
+            rows in vec(row(), 0..4),
+            count in option::of(0..300_u64),
+            cut in any::<Index>(),
+        ) {
+            let mut page = Vec::new();
+            for row in &rows {
+                let Row { version, partition, timestamp_ms, expires_at_ms, ttl_ms, .. } = *row;
+                let (key, value) = (&row.key[..], &row.value[..]);
+                RowView { key, value, version, partition, timestamp_ms, expires_at_ms, ttl_ms }
+                    .encode(&mut page);
+            }
+            let revisions = vec![v1::scan_reply::ShardRevision { shard: 1, revision: 9 }];
+            let others = v1::ScanReply { rows: Vec::new(), count, revisions };
+            others.encode_raw(&mut page);
+            let reply = v1::ScanReply { rows, ..others };
+            prop_assert_eq!(&page, &reply.encode_to_vec());
+            prop_assert_eq!(decoded(&page), Some(reply));
+            page.truncate(cut.index(page.len()));
+            prop_assert_eq!(decoded(&page), v1::ScanReply::decode(&page[..]).ok());
+        }
+    }
+
     #[test]
-    fn shared_copies_keep_their_bytes_when_later_ones_fill_the_buffer() {
-        let mut buffer = BytesMut::new();
-        let values = (0..=SHARED_BYTES_MAX).map(|len| vec![len.to_le_bytes()[0]; len]);
-        let copies: Vec<_> =
-            values.clone().filter_map(|it| shared_copy(&mut buffer, &it)).collect();
-        assert_eq!(copies, values.collect::<Vec<_>>());
-        assert_eq!(shared_copy(&mut buffer, &[0; SHARED_BYTES_MAX + 1]), None);
+    fn fields_of_a_newer_node_are_skipped_and_a_field_of_the_wrong_type_is_refused() {
+        let row = Row { key: "k".into(), ..Row::default() };
+        let with_unknown_fields = [0x0a, 5, 0x40, 1, 0x0a, 1, b'k', 0x22, 1, 0];
+        assert_eq!(decoded(&with_unknown_fields).unwrap().rows, [row]);
+        assert_eq!(decoded(&[0x0a, 2, 0x08, 1]), None);
     }
 
     #[test]

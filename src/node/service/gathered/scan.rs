@@ -17,6 +17,7 @@ use crate::{
     router::Route,
     service::{
         kv::Replies,
+        pages::Reply,
         scan::{PAGE_BYTES, PAGE_ROWS, ROW_OVERHEAD_BYTES, serve_here},
     },
 };
@@ -44,12 +45,14 @@ pub(in crate::service) async fn serve(
     (route, shards): (&Arc<Route>, BTreeSet<u32>),
     request: v1::ScanRequest,
     stop: CancellationToken,
-) -> Result<Replies<v1::ScanReply>, Failure> {
+) -> Result<Replies<Reply<v1::ScanReply>>, Failure> {
     let parts = shards.into_iter().map(async |shard| {
         let (part, asks) = (Part::of(route, shard), request.clone());
         let pages = match context.node.holder_elsewhere(shard)? {
             None => {
-                serve_here(&context.for_part(part), Arc::clone(route), asks, stop.clone()).await?
+                let context = context.for_part(part);
+                let pages = serve_here(&context, Arc::clone(route), asks, stop.clone()).await?;
+                pages.map(|page| page?.into_message()).boxed()
             }
             Some(holder) => {
                 let call = async |channel, request| {
@@ -72,7 +75,7 @@ pub(in crate::service) async fn serve(
         let Some(mut merge) = merge else { return Ok(None) };
         let page = merge.page().await?;
         let rest = page.count.is_none().then_some(merge);
-        Ok(Some((page, rest)))
+        Ok(Some((Reply::Message(page), rest)))
     })))
 }
 
