@@ -161,6 +161,8 @@ pub enum Bug {
     OnlyLastBatchRecognised,
     /// A run of gets with the consistency `follower` does not wait for the leader's read index.
     FollowerReadIsStale,
+    /// Gets that share a request do not wait for a read index.
+    SharedGetsAreStale,
     /// A repeat of a transaction is not known.
     RepeatNotKnown,
     /// Version conditions are ignored.

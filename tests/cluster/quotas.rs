@@ -10,7 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_client::{Client, ClientOptions, Credentials, ErrorCode, Outcome, Put, Transport};
+use futures_util::future::join_all;
+use prkdb_client::{Client, ClientOptions, Credentials, ErrorCode, Get, Outcome, Put, Transport};
 use prkdb_proto::v1::{self, kv_client::KvClient};
 use prkdb_testkit::{TIME_LIMIT, free_addresses, wait_until};
 use serde_json::Value;
@@ -169,6 +170,48 @@ async fn previous_value_is_charged_as_a_read_and_its_write_waits_for_the_read_ra
         client.put(put("without a read")).await.unwrap();
         cluster.must(0, "quota set --user ads --read-rate none");
     }
+}
+
+// One thread, so that all concurrent gets are queued before the transport takes the first.
+#[tokio::test]
+async fn gets_that_share_a_request_are_counted_charged_limited_and_denied_like_single_gets() {
+    let cluster = secured(1);
+    cluster.must(0, "collection create ads.keys");
+    let options = ClientOptions::at(&cluster.addresses[0].to_string()).unwrap();
+    let token = Credentials::token_file(cluster.home().join("ads")).unwrap();
+    let options = options.with_credentials(token);
+    let timeout = Some(TIME_LIMIT);
+    let options = ClientOptions { retries: 0, timeout, connect_timeout: TIME_LIMIT, ..options };
+    let client = Client::connect(options).await.unwrap();
+    client.put(Put::new("ads.keys", "large", "x".repeat(LARGE))).await.unwrap();
+    let gets = |collection: &'static str| {
+        ["large", "absent", "", "large"]
+            .repeat(5)
+            .into_iter()
+            .map(move |key| Get::new(collection, key))
+    };
+    let counts = || {
+        let page = cluster.must(0, "metrics -o prometheus");
+        let is_count = |line: &&str| line.contains("Exchange.Get\"") && line.contains("_total{");
+        let count = |line: &str| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap();
+        (page.lines().filter(is_count).map(count).sum::<usize>(), charged(&cluster, 0, "read"))
+    };
+    let before = counts();
+    for get in gets("ads.keys") {
+        drop(client.get(get).await);
+    }
+    let single = counts();
+    assert_eq!(single.0 - before.0, 20);
+    let together = async |collection| join_all(gets(collection).map(|get| client.get(get))).await;
+    together("ads.keys").await;
+    assert_eq!(counts(), (2 * single.0 - before.0, 2 * single.1 - before.1));
+
+    for read in together("default").await {
+        assert_eq!(read.unwrap_err().code(), ErrorCode::PermissionDenied);
+    }
+    cluster.must(0, "quota set --user ads --read-rate 1");
+    let reads = together("ads.keys").await;
+    assert_eq!(reads.iter().flatten().count(), 1, "only the first get has no debt before it");
 }
 
 #[tokio::test(flavor = "multi_thread")]

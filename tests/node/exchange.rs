@@ -11,12 +11,12 @@ use tokio_stream::{StreamExt as _, iter, wrappers::ReceiverStream};
 
 use crate::rig::{NOT_APPLIED, Rig, delete, get, keys_of, partition_of, put};
 
-fn ask(id: u64, operation: Operation) -> ExchangeRequest {
+pub(crate) fn ask(id: u64, operation: Operation) -> ExchangeRequest {
     ExchangeRequest { id, timeout_ms: 0, operation: Some(operation) }
 }
 
 /// Sends all requests, ends the stream, and returns the answers by id.
-async fn exchange(rig: &Rig, requests: Vec<ExchangeRequest>) -> BTreeMap<u64, Answer> {
+pub(crate) async fn exchange(rig: &Rig, requests: Vec<ExchangeRequest>) -> BTreeMap<u64, Answer> {
     let count = requests.len();
     let mut replies = rig.kv().exchange(iter(requests)).await.unwrap().into_inner();
     let mut answers = BTreeMap::new();
@@ -28,7 +28,7 @@ async fn exchange(rig: &Rig, requests: Vec<ExchangeRequest>) -> BTreeMap<u64, An
     answers
 }
 
-fn refusal(answer: &Answer) -> &ErrorDetail {
+pub(crate) fn refusal(answer: &Answer) -> &ErrorDetail {
     match answer {
         Answer::Error(detail) => detail,
         other => panic!("{other:?} is no refusal"),
@@ -177,9 +177,11 @@ async fn a_full_index_refuses_only_the_new_keys_of_a_run_and_keeps_the_order() {
     let key = |number: u64| format!("key-{number:0100}");
     let fill = (0..2000).map(|id| ask(id, Operation::Put(put(&key(id), "v"))));
     exchange(&rig, fill.collect()).await;
-    let puts = (0..600).map(|id| {
+    let puts = (0..1200).map(|id| {
         let key = if id % 2 == 0 { key(0) } else { key(10_000 + id) };
-        ask(id, Operation::Put(put(&key, "w")))
+        // The stream does not combine puts with different timeouts, but the proposer does.
+        let timeout_ms = if id < 600 { 0 } else { 60_000 + u32::try_from(id).unwrap() };
+        ExchangeRequest { timeout_ms, ..ask(id, Operation::Put(put(&key, "w"))) }
     });
     let mut offsets = Vec::new();
     for (id, answer) in exchange(&rig, puts.collect()).await {

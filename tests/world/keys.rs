@@ -43,11 +43,12 @@ impl Keys {
             while !run.is_ending() {
                 let call = self.calls.replace(self.calls.get() + 1);
                 let key = format!("{}{}", chance::one_of(&LETTERS), call / CALLS_PER_ROUND);
-                let kind = chance::below(7);
+                let kind = chance::below(8);
                 let done = match kind {
                     0 | 1 => self.read(&client, &key, Consistency::Linearizable).await,
                     2 => self.read_anywhere(run, &mut reader, &key).await,
                     6 => self.read_several(run, &client, call / CALLS_PER_ROUND).await,
+                    7 => self.read_together(run, &client, call / CALLS_PER_ROUND).await,
                     _ => match self.write(&client, &key, call).await {
                         Ok(()) if kind == 3 => self.read_anywhere(run, &mut reader, &key).await,
                         result => result,
@@ -97,6 +98,27 @@ impl Keys {
         let get = Get::new(COLLECTION, key.to_owned()).consistency(consistency);
         let found = bounded("a get", client.get(get)).await?.value;
         self.history.answered(key, begun, Did::Got(found.map(|found| number(&found.value))));
+        Ok(())
+    }
+
+    /// Starts gets at the same time, so that they share a request. Some have another consistency than their neighbours.
+    async fn read_together(
+        &self,
+        run: &Run,
+        client: &Client,
+        round: u64,
+    ) -> Result<(), ClientError> {
+        let usual = chance::one_of(&[Consistency::Linearizable, Consistency::Follower]);
+        let get = async |_| {
+            let key = format!("{}{round}", chance::one_of(&LETTERS));
+            self.read(client, &key, if chance::one_in(5) { Consistency::Stale } else { usual })
+                .await
+        };
+        join_all((0..2 + chance::below(3)).map(get))
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+        run.count("shared_gets");
         Ok(())
     }
 

@@ -51,6 +51,11 @@ fn scenarios_catch_their_injected_bugs() {
             "misses an acknowledged write",
         ),
         (
+            "reads_see_an_acknowledged_write_at_a_node_that_is_behind",
+            "SharedGetsAreStale",
+            "misses an acknowledged write: SharedGet",
+        ),
+        (
             "slow_follower_limits_its_backlog_and_catches_up_across_elections",
             "BacklogUnlimited",
             "bytes of entries in memory",

@@ -4,27 +4,34 @@
 //! are ready into one write; one task reads the replies. When the stream ends every waiting caller gets the reason, and
 //! decides for itself whether to send again.
 
+mod requests;
+
 use std::{
     collections::HashMap,
     hash::{BuildHasherDefault, Hasher},
     pin::{Pin, pin},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use prkdb_proto::v1::{
-    ExchangeReply, ExchangeRequest, exchange_reply, exchange_request, kv_client::KvClient,
+    ExchangeReply, ExchangeRequest, GetReply, exchange_reply, exchange_request, get_run_reply,
+    kv_client::KvClient,
 };
 use prkdb_types::limits::EXCHANGE_LANES_MAX;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot},
 };
-use tokio_stream::{Stream as _, StreamExt as _, wrappers::ReceiverStream};
+use tokio_stream::Stream as _;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
+use self::requests::Requests;
 use crate::channel::Channel;
 use crate::{
     address::Endpoint,
@@ -133,12 +140,21 @@ impl Exchange {
     /// Opens the stream.
     pub(crate) async fn open(
         mut client: KvClient<Channel>,
+        message_bytes_max: u64,
         (failing, server): (Arc<FailingServers>, Endpoint),
     ) -> Result<Self, Status> {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
-        let queue = ReceiverStream::new(queue).map(Queued::into_request);
-        let replies = client.exchange(queue).await?.into_inner();
         let waiting = Arc::new(Waiting::default());
+        let accepts_get_runs = Arc::new(AtomicBool::new(false));
+        let queue = Requests::new(
+            queue,
+            Arc::clone(&waiting),
+            Arc::clone(&accepts_get_runs),
+            message_bytes_max,
+        );
+        let (headers, replies, _) = client.exchange(queue).await?.into_parts();
+        accepts_get_runs
+            .store(headers.contains_key(prkdb_proto::GET_RUNS_HEADER), Ordering::Release);
         let reader = tokio::spawn(read(replies, Arc::clone(&waiting), failing, server));
         Ok(Self {
             requests,
@@ -288,10 +304,18 @@ async fn read(
 }
 
 fn deliver(reply: ExchangeReply, waiting: &Waiting) {
-    let answer = waiting.table().answers.remove(&reply.id);
-    // The caller no longer waits if its deadline passed or it was dropped.
-    if let (Some(answer), Some(result)) = (answer, reply.result) {
-        let _gone = answer.send(Ok(result));
+    let send = |id, result| {
+        let answer = waiting.table().answers.remove(&id);
+        // The caller no longer waits if its deadline passed or it was dropped.
+        if let (Some(answer), Some(result)) = (answer, result) {
+            let _gone = answer.send(Ok(result));
+        }
+    };
+    let Some(exchange_reply::Result::GetRun(run)) = reply.result else {
+        return send(reply.id, reply.result);
+    };
+    for get_run_reply::Get { id, found, revision } in run.gets {
+        send(id, Some(exchange_reply::Result::Get(GetReply { found, revision })));
     }
 }
 

@@ -137,9 +137,10 @@ async fn unary(
                 .map(Response::into_inner)
                 .map(exchange_reply::Result::MultiGet)
                 .map_err(|status| link.fault(status)),
-            Operation::Put(_) | Operation::PutRun(_) | Operation::Delete(_) => {
-                Err(link.wrong_answer("about a read"))
-            }
+            Operation::Put(_)
+            | Operation::PutRun(_)
+            | Operation::Delete(_)
+            | Operation::GetRun(_) => Err(link.wrong_answer("about a read")),
         }
     });
     attempts.within(true, link.watch(call)).await

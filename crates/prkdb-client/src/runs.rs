@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// A run has the deadline of its first put, so only puts with nearly the same deadline may join it.
-const DEADLINE_TOLERANCE: Duration = Duration::from_millis(5);
+pub(crate) const DEADLINE_TOLERANCE: Duration = Duration::from_millis(5);
 /// An upper bound of the bytes that a put needs in a request besides its key and its value.
 const PUT_OVERHEAD_BYTES: usize = 32;
 

@@ -395,6 +395,7 @@ pub(crate) fn check_message(link: &Link, operation: &Operation) -> Result<(), Fa
         Operation::Put(request) => request.encoded_len(),
         Operation::PutRun(request) => request.encoded_len(),
         Operation::Get(request) => request.encoded_len(),
+        Operation::GetRun(request) => request.encoded_len(),
         Operation::Delete(request) => request.encoded_len(),
         Operation::MultiGet(request) => request.encoded_len(),
     };

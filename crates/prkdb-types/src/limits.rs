@@ -55,6 +55,9 @@ pub const EXCHANGE_LANES_MAX: usize = 256;
 /// The maximum number of puts that share a batch (`run-puts`).
 pub const RUN_PUTS_MAX: usize = 256;
 
+/// The maximum number of gets that share a request (`run-gets`).
+pub const RUN_GETS_MAX: usize = 256;
+
 /// No more puts are added to a shared batch that has reached this size.
 pub const RUN_BYTES_MAX: usize = 64 * 1024;
 

@@ -172,6 +172,9 @@ impl Reader {
         let is_limited = queues.is_some()
             || has_rate(direction)
             || (wants_previous(first) && has_rate(Direction::Read));
+        if matches!(first.operation, Some(Operation::GetRun(_))) {
+            return self.begin_get_run(ready, is_limited).await;
+        }
         if !is_limited && (self.begin_gets(ready).await || self.begin_puts(ready).await) {
             return;
         }
@@ -226,7 +229,8 @@ impl Reader {
             Some(Operation::MultiGet(get)) => {
                 return self.reads.serve(Read::Many(get), responder).await;
             }
-            None => {
+            // A run of gets was split before.
+            None | Some(Operation::GetRun(_)) => {
                 let message = "the request has no operation";
                 return responder.send(Err(Failure::new(ErrorCode::InvalidArgument, message)));
             }
@@ -273,7 +277,7 @@ fn deadline_of(timeout_ms: u32) -> Instant {
 fn method_of(request: &v1::ExchangeRequest) -> Method {
     match request.operation {
         Some(Operation::Put(_) | Operation::PutRun(_)) => Method::ExchangePut,
-        Some(Operation::Get(_)) => Method::ExchangeGet,
+        Some(Operation::Get(_) | Operation::GetRun(_)) => Method::ExchangeGet,
         Some(Operation::Delete(_)) => Method::ExchangeDelete,
         Some(Operation::MultiGet(_)) => Method::ExchangeMultiGet,
         None => Method::Exchange,
@@ -282,7 +286,7 @@ fn method_of(request: &v1::ExchangeRequest) -> Method {
 
 fn direction_of(request: &v1::ExchangeRequest) -> Direction {
     match request.operation {
-        Some(Operation::Get(_) | Operation::MultiGet(_)) => Direction::Read,
+        Some(Operation::Get(_) | Operation::GetRun(_) | Operation::MultiGet(_)) => Direction::Read,
         _ => Direction::Write,
     }
 }

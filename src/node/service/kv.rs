@@ -471,7 +471,9 @@ impl Kv for KvService {
             // The clone counts references.
             Ok(exchange::serve(context.clone(), request.into_inner(), self.stop.clone()))
         };
-        context.open(Method::Exchange, opened).await
+        let mut response = context.open(Method::Exchange, opened).await?;
+        response.metadata_mut().insert(prkdb_proto::GET_RUNS_HEADER, 1.into());
+        Ok(response)
     }
 
     type BatchPutStream = Replies<v1::ProduceReply>;

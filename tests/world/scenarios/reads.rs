@@ -17,6 +17,8 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 enum Read {
     Get(Transport),
+    /// The last of several concurrent gets, after a stale one.
+    SharedGet,
     MultiGet(Transport),
     Scan,
 }
@@ -45,6 +47,19 @@ impl Reader {
                 let get = Get::new("default", "key").consistency(consistency);
                 client.get(get).await?.value.map(|value| value.version)
             }
+            Read::SharedGet => {
+                let get = |(key, level)| client.get(Get::new("default", key).consistency(level));
+                let stale = ("key", Consistency::Stale);
+                let gets = [
+                    stale,
+                    stale,
+                    ("absent", consistency),
+                    ("absent", consistency),
+                    ("key", consistency),
+                ];
+                let mut reads = join_all(gets.map(get)).await;
+                reads.pop().unwrap()?.value.map(|value| value.version)
+            }
             Read::MultiGet(_) => {
                 let get = MultiGet::new("default", vec!["absent".into(), "key".into()]);
                 let mut reads = client.multi_get(get.consistency(consistency)).await?;
@@ -65,7 +80,7 @@ async fn read_after_write(run: &Run, host: u8, fault: impl FnOnce()) -> (usize, 
     let mut readers =
         vec![Reader::connect(host, Read::Get(Transport::Stream), Consistency::Stale).await];
     let gets = [Transport::Stream, Transport::Unary].map(|it| [Read::Get(it), Read::MultiGet(it)]);
-    for read in gets.into_iter().flatten().chain([Read::Scan]) {
+    for read in gets.into_iter().flatten().chain([Read::SharedGet, Read::Scan]) {
         for consistency in [Consistency::Linearizable, Consistency::Follower] {
             readers.push(Reader::connect(host, read, consistency).await);
         }

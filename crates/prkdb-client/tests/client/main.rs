@@ -10,6 +10,7 @@ mod collections;
 mod connects;
 mod consumes;
 mod errors;
+mod get_runs;
 mod produces;
 mod reads;
 mod released;

@@ -61,6 +61,14 @@ impl State {
             Operation::MultiGet(get) => Answer::MultiGet(v1::MultiGetReply {
                 replies: get.keys.iter().map(|key| self.get(key)).collect(),
             }),
+            Operation::GetRun(run) => {
+                let get = |get: &v1::get_run_request::Get| {
+                    let v1::GetReply { found, revision } = self.get(&get.key);
+                    v1::get_run_reply::Get { id: get.id, found, revision }
+                };
+                // A node may respond in any order.
+                Answer::GetRun(v1::GetRunReply { gets: run.gets.iter().rev().map(get).collect() })
+            }
             Operation::Put(put) => self.write(operation, &put.key, Some(&put.value), put.condition),
             Operation::PutRun(run) => Answer::PutRun(self.put_run(run)),
             Operation::Delete(delete) => self.write(operation, &delete.key, None, None),
@@ -160,6 +168,10 @@ impl Fake {
                 state.writes.push(operation.clone());
             }
             Operation::Get(_) | Operation::MultiGet(_) => state.reads += 1,
+            Operation::GetRun(run) => {
+                state.reads += run.gets.len();
+                state.get_runs.push(run.clone());
+            }
         }
         let step = state.script.pop_front().unwrap_or(Step::Serve);
         if matches!(step, Step::ApplyAndCut | Step::ApplyAndHold) {
@@ -235,7 +247,11 @@ impl kv_server::Kv for Fake {
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        let mut response = Response::new(Box::pin(ReceiverStream::new(receiver)) as Replies<_>);
+        if self.state().accepts_get_runs {
+            response.metadata_mut().insert(prkdb_proto::GET_RUNS_HEADER, 1.into());
+        }
+        Ok(response)
     }
 
     async fn batch_put(

@@ -124,6 +124,10 @@ pub struct State {
     pub waiting_bytes_max: usize,
     /// Whether the metadata offers runs of puts.
     pub accepts_put_runs: bool,
+    /// Whether new streams offer runs of gets.
+    pub accepts_get_runs: bool,
+    /// Every run of gets, as it arrived.
+    pub get_runs: Vec<v1::GetRunRequest>,
     /// The number of calls for metadata.
     pub metadata_calls: usize,
     /// The number of requests that changed something.

@@ -6,16 +6,18 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
 use prkdb_storage::bug::bug;
-use prkdb_types::limits::RUN_BYTES_MAX;
+use prkdb_types::limits::{RUN_BYTES_MAX, RUN_GETS_MAX};
+use prost::Message as _;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::{Reader, Ready, Responder, share};
 use crate::{
     context::Context,
     metrics::Method,
-    outcome::Failure,
+    outcome::{Failure, invalid, of_a_read},
     quotas::{Direction, REQUEST_BYTES_MIN},
     router::Route,
     security::Action,
@@ -29,13 +31,22 @@ pub(super) enum Read {
     Many(v1::MultiGetRequest),
 }
 
-/// Gets of one collection and one shard.
-struct GetRun {
+/// The collection and the consistency of gets that are served together.
+#[derive(Clone)]
+struct Source {
     route: Arc<Route>,
-    shard: u32,
-    is_stale: bool,
-    gets: Vec<v1::GetRequest>,
+    consistency: v1::Consistency,
 }
+
+/// The gets of a run for one shard.
+struct Collected {
+    ids: Vec<u64>,
+    keys: Vec<Bytes>,
+    bytes: usize,
+}
+
+/// A get of a run: its ID, its key, and the memory that it holds while it waits.
+type RunGet = (u64, Bytes, usize);
 
 fn as_get(request: &v1::ExchangeRequest) -> Option<&v1::GetRequest> {
     if let Some(Operation::Get(get)) = &request.operation { Some(get) } else { None }
@@ -47,44 +58,100 @@ impl Reader {
         let Some(first) = ready.front().and_then(|(request, _)| as_get(request)) else {
             return false;
         };
-        let Ok(consistency) = kv::consistency(first.consistency) else { return false };
-        let Some(route) = self.route_of_run(Action::Read, &first.collection) else { return false };
+        let Some(source) = self.source(&first.collection, first.consistency) else { return false };
         let shard_of = |(request, _): &(v1::ExchangeRequest, usize)| {
             let get = as_get(request)?;
             let is_alike =
                 get.consistency == first.consistency && get.collection == first.collection;
-            route.shard_of(&get.key).ok().filter(|_| is_alike)
+            source.route.shard_of(&get.key).ok().filter(|_| is_alike)
         };
         let mut shards = Vec::with_capacity(ready.len());
         shards.extend(ready.iter().map_while(shard_of));
-        let mut by_shard = BTreeMap::<u32, (Vec<u64>, Vec<v1::GetRequest>, usize)>::new();
-        for ((request, size), shard) in ready.drain(..shards.len()).zip(&shards) {
-            let Some(Operation::Get(get)) = request.operation else { continue };
-            let (ids, gets, bytes) = by_shard.entry(*shard).or_insert_with(|| {
-                let count = shards.iter().filter(|other| *other == shard).count();
-                (Vec::with_capacity(count), Vec::with_capacity(count), 0)
-            });
-            ids.push(request.id);
-            gets.push(get);
-            *bytes += size;
-        }
-        self.charge(Direction::Read, shards.len() * REQUEST_BYTES_MIN);
-        let is_stale = consistency == v1::Consistency::Stale
-            || (consistency == v1::Consistency::Follower && bug!(FollowerReadIsStale));
-        for (shard, (ids, gets, bytes)) in by_shard {
-            let mut responder = Responder::new(self, Method::ExchangeGet, ids);
-            let run = GetRun { route: Arc::clone(&route), shard, is_stale, gets };
-            if self.context.node.is_alone() {
-                self.reads.answer_run(run, responder).await;
-            } else {
-                responder.share = share(&self.bytes, bytes).await;
-                let reads = self.reads.clone();
-                // The barrier has a timeout, and sending to a closed stream returns at once.
-                tokio::spawn(async move { reads.answer_run(run, responder).await });
-            }
-        }
+        let gets = ready.drain(..shards.len()).filter_map(|(request, size)| {
+            let Some(Operation::Get(get)) = request.operation else { return None };
+            Some((request.id, get.key, size))
+        });
+        self.start_gets(&source, by_shard(gets, &shards), false).await;
         !shards.is_empty()
     }
+
+    /// Starts the run at the front of `ready`, which the client has put together. If its gets cannot be served together, or
+    /// must wait for a rate, they take its place in `ready` as single requests.
+    pub(super) async fn begin_get_run(&self, ready: &mut Ready, is_limited: bool) {
+        let Some((request, size)) = ready.pop_front() else { return };
+        let v1::ExchangeRequest { id, timeout_ms, operation } = request;
+        let Some(Operation::GetRun(run)) = operation else { return };
+        let count = run.gets.len();
+        if !(1..=RUN_GETS_MAX).contains(&count) {
+            let message = format!("the run has {count} gets; send 1 to {RUN_GETS_MAX} (run-gets)");
+            let responder = Responder::new(self, Method::ExchangeGet, vec![id]);
+            return responder.send(Err(of_a_read(invalid(message))));
+        }
+        // Each get needs a place, and so does each request that was read with the run.
+        let places = u32::try_from(count + ready.len()).unwrap_or(u32::MAX);
+        drop(self.places.acquire_many(places).await);
+        let source = self.source(&run.collection, run.consistency).filter(|_| !is_limited);
+        let shards = source.as_ref().and_then(|source| {
+            run.gets
+                .iter()
+                .map(|get| source.route.shard_of(&get.key).ok())
+                .collect::<Option<Vec<_>>>()
+        });
+        if let (Some(source), Some(shards)) = (source, shards) {
+            let gets = run.gets.into_iter().map(|get| (get.id, get.key, size / count));
+            self.start_gets(&source, by_shard(gets, &shards), true).await;
+            if !ready.is_empty() {
+                // The transport sends this response first, so that the client can work during the next run.
+                tokio::task::yield_now().await;
+            }
+            return;
+        }
+        for v1::get_run_request::Get { id, key } in run.gets.into_iter().rev() {
+            let (collection, consistency) = (run.collection.clone(), run.consistency);
+            let operation = Some(Operation::Get(v1::GetRequest { collection, key, consistency }));
+            let request = v1::ExchangeRequest { id, timeout_ms, operation };
+            let size = request.encoded_len();
+            ready.push_front((request, size));
+        }
+    }
+
+    fn source(&self, collection: &str, consistency: i32) -> Option<Source> {
+        let consistency = kv::consistency(consistency).ok()?;
+        Some(Source { route: self.route_of_run(Action::Read, collection)?, consistency })
+    }
+
+    async fn start_gets(&self, source: &Source, gets: BTreeMap<u32, Collected>, is_get_run: bool) {
+        for (shard, Collected { ids, keys, bytes }) in gets {
+            self.charge(Direction::Read, ids.len() * REQUEST_BYTES_MIN);
+            let mut responder = Responder::new(self, Method::ExchangeGet, ids);
+            responder.is_get_run = is_get_run;
+            if self.context.node.is_alone() {
+                self.reads.answer_run(source, shard, keys, responder).await;
+            } else {
+                responder.share = share(&self.bytes, bytes).await;
+                let (reads, source) = (self.reads.clone(), source.clone());
+                // The barrier has a timeout, and sending to a closed stream returns at once.
+                tokio::spawn(
+                    async move { reads.answer_run(&source, shard, keys, responder).await },
+                );
+            }
+        }
+    }
+}
+
+/// Groups gets by shard. `shards` has the shard of each get.
+fn by_shard(gets: impl Iterator<Item = RunGet>, shards: &[u32]) -> BTreeMap<u32, Collected> {
+    let mut by_shard = BTreeMap::new();
+    for ((id, key, size), shard) in gets.zip(shards) {
+        let collected = by_shard.entry(*shard).or_insert_with(|| {
+            let count = shards.iter().filter(|other| *other == shard).count();
+            Collected { ids: Vec::with_capacity(count), keys: Vec::with_capacity(count), bytes: 0 }
+        });
+        collected.ids.push(id);
+        collected.keys.push(key);
+        collected.bytes += size;
+    }
+    by_shard
 }
 
 /// Answers the gets of one stream.
@@ -110,8 +177,16 @@ impl Reads {
         }
     }
 
-    async fn answer_run(&self, run: GetRun, mut responder: Responder) {
-        let GetRun { route, shard, is_stale, gets } = run;
+    async fn answer_run(
+        &self,
+        Source { route, consistency }: &Source,
+        shard: u32,
+        keys: Vec<Bytes>,
+        mut responder: Responder,
+    ) {
+        let is_stale = *consistency == v1::Consistency::Stale
+            || (*consistency == v1::Consistency::Follower && bug!(FollowerReadIsStale))
+            || (responder.is_get_run && bug!(SharedGetsAreStale));
         let barrier = async {
             let handle = self.context.node.shard(shard)?;
             if is_stale { Ok(handle) } else { handle.read_barrier().await.map(|()| handle) }
@@ -121,19 +196,21 @@ impl Reads {
             Err(failure) => return responder.fail(&self.context.node.read_failed(failure)),
         };
         if !is_stale && route.newer_version_in(shard, &handle.shard).is_some() {
-            for get in gets {
+            for key in keys {
+                let collection = route.collection.name.as_str().to_owned();
+                let get = v1::GetRequest { collection, key, consistency: (*consistency).into() };
                 self.answer_apart(Read::One(get), responder.split_front(1));
             }
             return;
         }
         let _turn = self.turn.lock().await;
         responder.share = None;
-        let mut gets = gets.as_slice();
+        let mut keys = keys.as_slice();
         loop {
-            let (results, bytes) = self.read_some(&route, &handle, gets);
-            gets = gets.get(results.len()..).unwrap_or_default();
+            let (results, bytes) = self.read_some(route, &handle, keys);
+            keys = keys.get(results.len()..).unwrap_or_default();
             let share = share(&self.bytes, bytes).await;
-            if gets.is_empty() {
+            if keys.is_empty() {
                 responder.share = share;
                 return responder.send_all(results);
             }
@@ -148,12 +225,12 @@ impl Reads {
         &self,
         route: &Route,
         handle: &ShardHandle,
-        gets: &[v1::GetRequest],
+        keys: &[Bytes],
     ) -> (Vec<Result<exchange_reply::Result, Failure>>, usize) {
         let reader = kv::KeyReader::new(&self.context, route, handle);
-        let mut results = Vec::with_capacity(gets.len());
+        let mut results = Vec::with_capacity(keys.len());
         let mut bytes = 0;
-        for result in reader.get_all(gets, |get| &get.key) {
+        for result in reader.get_all(keys, |key| key) {
             let result = result.map(exchange_reply::Result::Get);
             bytes += result.as_ref().map_or(0, |result| self.charge(result));
             results.push(result.map_err(|failure| self.context.node.read_failed(failure)));

@@ -84,6 +84,8 @@ pub(super) struct Responder {
     method: Method,
     /// The number of calls that one response counts as in the metrics.
     pub(super) calls_per_response: usize,
+    /// Whether successful gets share one response, because they have shared a request.
+    pub(super) is_get_run: bool,
     began: Duration,
     replies: Sender,
     places: Option<OwnedSemaphorePermit>,
@@ -101,6 +103,7 @@ impl Responder {
             context: Arc::clone(&reader.context),
             method,
             calls_per_response: 1,
+            is_get_run: false,
             began: reader.context.now(),
             replies: reader.replies.clone(),
             places,
@@ -147,7 +150,10 @@ impl Responder {
     ) {
         let ids = std::mem::take(&mut self.ids);
         let mut successes = ids.len();
-        let message = |(id, result): (&u64, Result<exchange_reply::Result, Failure>)| {
+        let capacity = |is_used: bool| if is_used { ids.len() } else { 0 };
+        let mut messages = Vec::with_capacity(capacity(!self.is_get_run));
+        let mut gets = Vec::with_capacity(capacity(self.is_get_run));
+        for (&id, result) in ids.iter().zip(results) {
             let result = result.unwrap_or_else(|failure| {
                 successes -= 1;
                 for _ in 0..self.calls_per_response {
@@ -155,10 +161,20 @@ impl Responder {
                 }
                 exchange_reply::Result::Error(to_detail(&failure))
             });
-            v1::ExchangeReply { id: *id, result: Some(result) }
-        };
-        let messages: Vec<_> = ids.iter().zip(results).map(message).collect();
-        debug_assert_eq!(messages.len(), ids.len(), "each request has a result");
+            match result {
+                exchange_reply::Result::Get(v1::GetReply { found, revision })
+                    if self.is_get_run =>
+                {
+                    gets.push(v1::get_run_reply::Get { id, found, revision });
+                }
+                result => messages.push(v1::ExchangeReply { id, result: Some(result) }),
+            }
+        }
+        debug_assert_eq!(messages.len() + gets.len(), ids.len(), "each request has a result");
+        if let Some(id) = gets.first().map(|first| first.id) {
+            let result = Some(exchange_reply::Result::GetRun(v1::GetRunReply { gets }));
+            messages.push(v1::ExchangeReply { id, result });
+        }
         self.context.count_successes(self.method, self.began, successes * self.calls_per_response);
         let responses = Responses {
             messages: messages.into_iter(),
