@@ -8,6 +8,7 @@
 //! After an entry was refused or found void, everything decided on it is void too. Nothing is accepted then until every
 //! proposal of the term is resolved; a new sequencer starts from the applied state.
 
+mod combine;
 mod progress;
 pub(super) mod queue;
 mod saturation;
@@ -249,8 +250,13 @@ impl Proposer {
         }
         let is_full = self.is_full();
         while let Some(write) = next.take() {
-            self.decide_write(term, write, is_full);
-            count += 1;
+            let following = combine::take_following(&self.queue, &write);
+            count += 1 + following.len();
+            if following.is_empty() {
+                self.decide_write(term, write, is_full);
+            } else {
+                self.decide_combined(term, std::iter::once(write).chain(following), is_full);
+            }
             let can_go_on = count < DECISIONS_AT_ONCE
                 && term.blocked.is_none()
                 && term.sequencer.pending_bytes() < BYTES_WAITING;
@@ -292,39 +298,45 @@ impl Proposer {
         if is_new && !self.group.is_alone() { no_leader() } else { disk_full(&self.shard) }
     }
 
-    fn decide_write(&mut self, term: &mut Term, write: Submission, disk_is_full: bool) {
+    /// Refuses a write that must not reach the sequencer.
+    fn check(&self, term: &Term, write: &Submission, disk_is_full: bool) -> Result<(), Failure> {
         if write.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             let message = "the deadline passed before the write was begun";
-            (write.reply)(Err(Failure::new(ErrorCode::Deadline, message)));
-            return;
+            return Err(Failure::new(ErrorCode::Deadline, message));
         }
         if write.term.is_some_and(|only_in| only_in != term.number) {
-            (write.reply)(Err(no_leader()));
-            return;
+            return Err(no_leader());
         }
-        if disk_is_full && !goes_on_when_full(&write, || self.has_spare_room()) {
-            (write.reply)(Err(self.no_room()));
-            return;
+        if disk_is_full && !goes_on_when_full(write, || self.has_spare_room()) {
+            return Err(self.no_room());
         }
         if let Some(limit) = self.shard.lacks_maps()
-            && !goes_on_when_full(&write, || true)
+            && !goes_on_when_full(write, || true)
         {
-            (write.reply)(Err(no_maps(limit)));
-            return;
+            return Err(no_maps(limit));
         }
         let check =
             |route: &Arc<Route>| route.check_current((self.number, &self.shard), &self.metadata);
-        if let Err(outdated) = write.routes.iter().try_for_each(check) {
-            (write.reply)(Err(outdated));
-            return;
-        }
+        write.routes.iter().try_for_each(check)
+    }
+
+    /// Returns the time for a decision, and notes how far the wall clock is from it.
+    fn log_time_ms(&self) -> i64 {
         let time = self.log_time.now();
         self.clock_skew_ms.store(time.clock_offset_ms, Ordering::Relaxed);
+        time.ms
+    }
+
+    fn decide_write(&mut self, term: &mut Term, write: Submission, disk_is_full: bool) {
+        if let Err(failure) = self.check(term, &write, disk_is_full) {
+            return (write.reply)(Err(failure));
+        }
+        let time_ms = self.log_time_ms();
         term.sequencer.refuse_appends(write.refusal.clone());
         let verdict = if write.may_arrive_again {
-            self.shard.decide_repeatable(&mut term.sequencer, &write.request, time.ms)
+            self.shard.decide_repeatable(&mut term.sequencer, &write.request, time_ms)
         } else {
-            self.shard.decide(&mut term.sequencer, &write.request, time.ms)
+            self.shard.decide(&mut term.sequencer, &write.request, time_ms)
         };
         let run = if let WriteRequest::Puts(run) = &write.request { Some(run) } else { None };
         match verdict {
