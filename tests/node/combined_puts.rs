@@ -1,4 +1,4 @@
-//! Single puts that the proposer combines behave as if each was decided alone.
+//! Puts that the node combines behave as if each was decided alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,8 +63,7 @@ fn request((id, key, write): (u64, &str, Write)) -> ExchangeRequest {
         }
         Write::Delete => Operation::Delete(delete(key)),
     };
-    // The stream does not combine puts with different timeouts, so they reach the proposer one by one.
-    ExchangeRequest { timeout_ms: 60_000 + u32::from(id % 2 == 0), ..ask(id, operation) }
+    ask(id, operation)
 }
 
 async fn has_shared_batch(rig: &Rig) -> bool {

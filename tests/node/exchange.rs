@@ -177,11 +177,9 @@ async fn a_full_index_refuses_only_the_new_keys_of_a_run_and_keeps_the_order() {
     let key = |number: u64| format!("key-{number:0100}");
     let fill = (0..2000).map(|id| ask(id, Operation::Put(put(&key(id), "v"))));
     exchange(&rig, fill.collect()).await;
-    let puts = (0..1200).map(|id| {
+    let puts = (0..600).map(|id| {
         let key = if id % 2 == 0 { key(0) } else { key(10_000 + id) };
-        // The stream does not combine puts with different timeouts, but the proposer does.
-        let timeout_ms = if id < 600 { 0 } else { 60_000 + u32::try_from(id).unwrap() };
-        ExchangeRequest { timeout_ms, ..ask(id, Operation::Put(put(&key, "w"))) }
+        ask(id, Operation::Put(put(&key, "w")))
     });
     let mut offsets = Vec::new();
     for (id, answer) in exchange(&rig, puts.collect()).await {

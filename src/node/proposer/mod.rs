@@ -8,7 +8,6 @@
 //! After an entry was refused or found void, everything decided on it is void too. Nothing is accepted then until every
 //! proposal of the term is resolved; a new sequencer starts from the applied state.
 
-mod combine;
 mod progress;
 pub(super) mod queue;
 mod saturation;
@@ -250,13 +249,8 @@ impl Proposer {
         }
         let is_full = self.is_full();
         while let Some(write) = next.take() {
-            let following = combine::take_following(&self.queue, &write);
-            count += 1 + following.len();
-            if following.is_empty() {
-                self.decide_write(term, write, is_full);
-            } else {
-                self.decide_combined(term, std::iter::once(write).chain(following), is_full);
-            }
+            self.decide_write(term, write, is_full);
+            count += 1;
             let can_go_on = count < DECISIONS_AT_ONCE
                 && term.blocked.is_none()
                 && term.sequencer.pending_bytes() < BYTES_WAITING;
@@ -298,45 +292,39 @@ impl Proposer {
         if is_new && !self.group.is_alone() { no_leader() } else { disk_full(&self.shard) }
     }
 
-    /// Refuses a write that must not reach the sequencer.
-    fn check(&self, term: &Term, write: &Submission, disk_is_full: bool) -> Result<(), Failure> {
+    fn decide_write(&mut self, term: &mut Term, write: Submission, disk_is_full: bool) {
         if write.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             let message = "the deadline passed before the write was begun";
-            return Err(Failure::new(ErrorCode::Deadline, message));
+            (write.reply)(Err(Failure::new(ErrorCode::Deadline, message)));
+            return;
         }
         if write.term.is_some_and(|only_in| only_in != term.number) {
-            return Err(no_leader());
+            (write.reply)(Err(no_leader()));
+            return;
         }
-        if disk_is_full && !goes_on_when_full(write, || self.has_spare_room()) {
-            return Err(self.no_room());
+        if disk_is_full && !goes_on_when_full(&write, || self.has_spare_room()) {
+            (write.reply)(Err(self.no_room()));
+            return;
         }
         if let Some(limit) = self.shard.lacks_maps()
-            && !goes_on_when_full(write, || true)
+            && !goes_on_when_full(&write, || true)
         {
-            return Err(no_maps(limit));
+            (write.reply)(Err(no_maps(limit)));
+            return;
         }
         let check =
             |route: &Arc<Route>| route.check_current((self.number, &self.shard), &self.metadata);
-        write.routes.iter().try_for_each(check)
-    }
-
-    /// Returns the time for a decision, and notes how far the wall clock is from it.
-    fn log_time_ms(&self) -> i64 {
+        if let Err(outdated) = write.routes.iter().try_for_each(check) {
+            (write.reply)(Err(outdated));
+            return;
+        }
         let time = self.log_time.now();
         self.clock_skew_ms.store(time.clock_offset_ms, Ordering::Relaxed);
-        time.ms
-    }
-
-    fn decide_write(&mut self, term: &mut Term, write: Submission, disk_is_full: bool) {
-        if let Err(failure) = self.check(term, &write, disk_is_full) {
-            return (write.reply)(Err(failure));
-        }
-        let time_ms = self.log_time_ms();
         term.sequencer.refuse_appends(write.refusal.clone());
         let verdict = if write.may_arrive_again {
-            self.shard.decide_repeatable(&mut term.sequencer, &write.request, time_ms)
+            self.shard.decide_repeatable(&mut term.sequencer, &write.request, time.ms)
         } else {
-            self.shard.decide(&mut term.sequencer, &write.request, time_ms)
+            self.shard.decide(&mut term.sequencer, &write.request, time.ms)
         };
         let run = if let WriteRequest::Puts(run) = &write.request { Some(run) } else { None };
         match verdict {

@@ -10,7 +10,7 @@
 mod tests;
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -82,8 +82,6 @@ struct Shared {
 struct State {
     /// Ordered by finish tag, then by arrival.
     waiting: BTreeMap<(u64, u64), Submission>,
-    /// Writes that were taken and put back. They precede all others.
-    returned: VecDeque<Submission>,
     arrivals: u64,
     /// The virtual time: the finish tag of the last write taken.
     reached: u64,
@@ -106,7 +104,7 @@ struct Waiting {
 impl QueueSender {
     /// Returns how many writes wait.
     pub(crate) fn waiting(&self) -> usize {
-        lock(&self.0.state).len()
+        lock(&self.0.state).waiting.len()
     }
 
     /// Puts a write after those of its flow. Never blocks.
@@ -119,10 +117,10 @@ impl QueueSender {
         if state.is_closed {
             return Err(PushError::Closed(write));
         }
-        if state.len() >= QUEUE_WRITES_MAX {
+        if state.waiting.len() >= QUEUE_WRITES_MAX {
             return Err(PushError::Full(write));
         }
-        let was_empty = state.len() == 0;
+        let was_empty = state.waiting.is_empty();
         if was_empty {
             state.filled_at = Some(Instant::now());
         }
@@ -136,10 +134,6 @@ impl QueueSender {
 }
 
 impl State {
-    fn len(&self) -> usize {
-        self.returned.len() + self.waiting.len()
-    }
-
     fn insert(&mut self, write: Submission) {
         let flow = self.flows.entry(write.from).or_default();
         let start = self.reached.max(flow.end);
@@ -156,9 +150,6 @@ impl State {
     }
 
     fn take(&mut self) -> Option<Submission> {
-        if let Some(write) = self.returned.pop_front() {
-            return Some(write);
-        }
         let ((end, _), write) = self.waiting.pop_first()?;
         self.reached = end;
         self.left(&write);
@@ -197,27 +188,6 @@ impl QueueReceiver {
         lock(&self.0.state).take()
     }
 
-    /// Takes the next writes for as long as `accepts` returns true. It never takes a write that was put back.
-    pub(crate) fn take_while(
-        &self,
-        mut accepts: impl FnMut(&Submission) -> bool,
-    ) -> Vec<Submission> {
-        let mut state = lock(&self.0.state);
-        let mut taken = Vec::new();
-        while state.returned.is_empty()
-            && state.waiting.first_key_value().is_some_and(|(_, next)| accepts(next))
-        {
-            taken.extend(state.take());
-        }
-        taken
-    }
-
-    /// Returns the writes that were taken last to the front of the queue, in the given order.
-    pub(crate) fn put_back(&self, writes: impl DoubleEndedIterator<Item = Submission>) {
-        let mut state = lock(&self.0.state);
-        writes.rev().for_each(|write| state.returned.push_front(write));
-    }
-
     /// Returns when a write found the queue empty, if one did since the last call.
     pub(crate) fn take_filled_at(&self) -> Option<Instant> {
         lock(&self.0.state).filled_at.take()
@@ -231,10 +201,7 @@ impl QueueReceiver {
         for write in &leaving {
             state.left(write);
         }
-        let (staying, mut first): (VecDeque<_>, _) = state.returned.drain(..).partition(&stays);
-        state.returned = staying;
-        first.extend(leaving);
-        first.into()
+        leaving
     }
 
     /// Waits for the next write. Yields to other tasks now and then, even if the queue is never empty.
@@ -261,7 +228,7 @@ impl Drop for QueueReceiver {
         let waiting = {
             let mut state = lock(&self.0.state);
             state.is_closed = true;
-            (std::mem::take(&mut state.returned), std::mem::take(&mut state.waiting))
+            std::mem::take(&mut state.waiting)
         };
         // Release the lock first: dropping a write answers it.
         drop(waiting);

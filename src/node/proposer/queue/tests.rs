@@ -255,18 +255,3 @@ async fn whoever_waits_hears_of_each_write() {
     let taken = tokio::time::timeout(Duration::from_secs(30), taken).await.unwrap().unwrap();
     assert_eq!(taken, (0..1000).collect::<Vec<_>>());
 }
-
-#[test]
-fn writes_that_are_put_back_come_first_and_are_taken_singly() {
-    let (sender, queue) = new();
-    let flow = Flow::new();
-    for number in 0..6 {
-        sender.push(write(flow, 1, number)).unwrap();
-    }
-    let taken = queue.take_while(|next| number(next) != 4);
-    queue.put_back(taken.into_iter().skip(1));
-    assert_eq!((sender.waiting(), queue.take_while(|_| true).len()), (5, 0));
-    let removed = queue.remove_all_but(|write| ![2, 4].contains(&number(write)));
-    assert_eq!(removed.iter().map(number).collect::<Vec<_>>(), [2, 4]);
-    assert_eq!(drain(&queue), [(flow, 1), (flow, 3), (flow, 5)]);
-}

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
 use prkdb_storage::sequencer::{PutRun, RunPut, WriteRequest};
-use prkdb_types::command::PartitionPlace;
+use prkdb_types::{command::PartitionPlace, limits::RUN_PUT_BYTES_MAX};
 use tokio::time::Instant;
 
 use super::{Reader, Ready, Responder, deadline_of, share};
@@ -23,7 +23,7 @@ use crate::{
     router::Route,
     security::Action,
     service::{
-        convert::{is_plain, place_of_put, record_reply, stamp},
+        convert::{place_of_put, record_reply, stamp},
         expire, kv,
         rates::cost,
     },
@@ -35,9 +35,10 @@ pub fn accepts_put_runs(node: &Node) -> bool {
 }
 
 /// Returns the put of a request, if the node may combine it with others.
-fn as_plain_put((request, _): &(v1::ExchangeRequest, usize)) -> Option<&v1::PutRequest> {
+fn as_plain_put((request, size): &(v1::ExchangeRequest, usize)) -> Option<&v1::PutRequest> {
     let Some(Operation::Put(put)) = &request.operation else { return None };
-    is_plain(put).then_some(put)
+    let is_plain = put.producer.is_none() && put.condition.is_none() && !put.want_previous;
+    (is_plain && *size <= RUN_PUT_BYTES_MAX).then_some(put)
 }
 
 /// The puts of one partition, while they are collected.

@@ -14,16 +14,6 @@ impl RecordSet {
         }
     }
 
-    /// Returns the set for a batch that has only the record at this position.
-    #[must_use]
-    pub fn of_record(&self, position: usize) -> Self {
-        let mut set = Self::default();
-        if self.contains(position) {
-            set.insert(0);
-        }
-        set
-    }
-
     /// Returns whether the record at a position is in the set.
     #[inline]
     pub fn contains(&self, position: usize) -> bool {
