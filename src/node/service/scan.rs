@@ -165,7 +165,7 @@ pub(super) async fn serve_here(
         walk: Walk::new(parts, order, limit),
         shards,
         reader: reader(),
-        second_reader: (is_large && std::env::var_os("PRKDB_SCAN_SERIAL").is_none()).then(reader),
+        second_reader: is_large.then(reader),
         page_bytes: context.answer_bytes(PAGE_BYTES),
         row_bytes: None,
         cached: context.node.read_memory.caches.share(),
