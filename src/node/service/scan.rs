@@ -285,7 +285,10 @@ impl Scan {
 
 #[cfg(test)]
 mod tests {
-    use prkdb_proto::{scan_page::EncodedRows, v1::scan_reply::Row};
+    use prkdb_proto::{
+        scan_page::{EncodedRows, RowView},
+        v1::scan_reply::Row,
+    };
     use proptest::{collection::vec, option, prelude::*, sample::Index};
 
     use super::*;
