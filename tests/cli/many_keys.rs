@@ -1,5 +1,7 @@
 //! Reads of a key index that is large enough for prefetching.
 
+use std::{fs, os::unix::fs::FileExt as _};
+
 use futures_util::future::join_all;
 use prkdb_client::{Client, ClientOptions, Get, MultiGet, Read, Scan};
 
@@ -45,4 +47,32 @@ async fn scans_and_runs_of_gets_return_the_right_values_from_a_large_index() {
     assert!(client.multi_get(get).await.unwrap().into_iter().map(found).eq(expected()));
     let gets = wanted().map(|number| client.get(Get::new("default", key(number))));
     assert!(join_all(gets).await.into_iter().map(Result::unwrap).map(found).eq(expected()));
+}
+
+#[test]
+#[ignore = "slow"]
+fn scan_fails_after_the_earlier_rows_if_its_second_thread_finds_damage() {
+    let node = Node::start();
+    let rows = lines(KEYS, |number| format!("{number:05},value-{number:05}"));
+    node.write("keys.csv", &rows);
+    node.done("batch-put keys.csv");
+    let scan = || node.run("scan --no-headers --columns key,value -o csv");
+    // From now on, a read verifies only the blocks of its own record.
+    assert_eq!(scan().text(), rows);
+    // This row is in the second half of the second page.
+    let value = b"value-02700";
+    for entry in fs::read_dir(node.home.dir.path().join("d/shard-0000000001")).unwrap() {
+        let path = entry.unwrap().path();
+        let is_log = path.extension().is_some_and(|it| it == "log");
+        let Ok(file) = fs::File::options().read(true).write(true).open(&path) else { continue };
+        let mut start = vec![0; 4 << 20];
+        let len = file.read_at(&mut start, 0).unwrap();
+        if is_log && let Some(at) = start[..len].windows(value.len()).position(|it| it == value) {
+            file.write_all_at(b"V", at as u64).unwrap();
+        }
+    }
+    let said = scan();
+    assert_eq!(said.code, 12, "{}", said.stderr);
+    assert!(rows.starts_with(&said.text()));
+    assert!((2000..=2700).contains(&said.text().lines().count()));
 }
