@@ -62,7 +62,10 @@ def arguments() -> argparse.Namespace:
         metavar="FILE",
         help="write the docs from saved results; later files repeat comparisons with the same binary and machine",
     )
+    add("--update", action="store_true", help="with --publish: replace only the sides in these files, and keep all others")
     args = parser.parse_args()
+    if args.update and not args.publish:
+        parser.error("--update needs --publish, and the saved results of the sides that you have repeated")
     if args.goals is not None:
         if args.names or args.sides or args.publish:
             parser.error("--goals chooses its own comparisons and sides, and publishes nothing")
@@ -82,12 +85,14 @@ def arguments() -> argparse.Namespace:
     return args
 
 
-def publish(files: list[Path]) -> None:
+def publish(files: list[Path], is_update: bool = False) -> None:
     """Writes the docs from saved results."""
     results, *later = map(Results.read, files)
     for each in later:
         results = results.completed_by(each)
     print(pages.report(results))
+    if is_update:
+        results = pages.updated(Results.read(PROJECT / pages.RESULTS_FILE), results)
     pages.publish(results, PROJECT)
     say(f"wrote {', '.join([*pages.PAGES, pages.CHART_FILE, pages.RESULTS_FILE])}")
     if gaps := [name for name, text in pages.blocks(results).items() if NOT_MEASURED in text]:
@@ -135,7 +140,7 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)
     try:
         if args.publish:
-            publish(args.publish)
+            publish(args.publish, args.update)
         else:
             measure(args)
     except (Failure, OSError, ValueError) as error:

@@ -218,6 +218,21 @@ class Pages(unittest.TestCase):
             with mock.patch.object(later, field, "other"), self.assertRaisesRegex(ValueError, f"differ in {field}"):
                 first.completed_by(later)
 
+    def test_an_update_replaces_whole_rows_and_names_its_commit(self) -> None:
+        """An update is refused if a round has failed, or if a row would compare it with a peer of the first run."""
+        update = dataclasses.replace(whole_run(), build="the profile `dist` of commit 0abc")
+        update.comparisons = {"load-csv": {"prkdb": [{"load_s": 7}] * 3}}
+        with self.assertRaisesRegex(ValueError, "would compare two runs"):
+            pages.publish(pages.updated(whole_run(), update), self.project)
+        update.comparisons["load-csv"]["sqlite"] = [{"load_s": 14}, {}, {"load_s": 14}]
+        with self.assertRaisesRegex(ValueError, "incomplete run of load-csv"):
+            pages.updated(whole_run(), update)
+        update.comparisons["load-csv"]["sqlite"][1] = {"load_s": 14}
+        pages.publish(pages.updated(whole_run(), update), self.project)
+        table = pages.blocks(Results.read(self.project / pages.RESULTS_FILE))["operations"]
+        self.assertIn("| load a CSV file; SQLite | 7.00 (7.00-7.00) | 14.0 (14.0-14.0) | 2.00 (2.00-2.00) |", table)
+        self.assertRegex(table, r'A build, .machine 1.*; "load a CSV file; SQLite": commit 0abc, .machine 2')
+
     def test_a_failed_load_loses_no_other(self) -> None:
         """The sides alternate, and the file has every round that succeeded."""
         order = []

@@ -16,11 +16,16 @@ class Headline:
     unit: str
     peer: str
 
+    def parts(self) -> tuple[str, str, str]:
+        """Returns the comparison, both sides, and the figure."""
+        comparison, own, peer, figure = self.cells.split()
+        return comparison, f"{own} {peer}", figure
+
 
 def row(headline: Headline, results: Results) -> list[str]:
     """Returns both medians with their unit, and the better one in bold."""
-    comparison, *sides, figure = headline.cells.split()
-    rounds = [values(results, f"{comparison} {side} {figure}") for side in sides]
+    comparison, sides, figure = headline.parts()
+    rounds = [values(results, f"{comparison} {side} {figure}") for side in sides.split()]
     if not all(rounds):
         return [headline.load, NOT_MEASURED, headline.peer]
     medians = [statistics.median(each) for each in rounds]

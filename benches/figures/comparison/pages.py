@@ -1,11 +1,12 @@
 """Writes results into the docs: each block replaces the lines between `<!-- figures: NAME -->` and `<!-- end -->`."""
 
+import dataclasses
 import re
 from pathlib import Path
 
 from . import chart, goals, headline, tables
 from .catalogue import COMPARISONS
-from .layout import CHART, HEADLINES, TABLES
+from .layout import CHART, HEADLINES, TABLES, row
 from .results import Results
 
 TOPICS = ["streams", "keys", "operations", "clusters", "shell", "embedded"]
@@ -32,18 +33,51 @@ def incomplete(results: Results) -> list[str]:
     return names
 
 
+def updated(results: Results, update: Results) -> Results:
+    """Adds a later run of some sides. Raises ValueError if that run is shortened or incomplete."""
+    update = update.without_other()
+    for name, sides in update.comparisons.items():
+        needed = 1 if COMPARISONS[name].has_one_round else ROUNDS_MIN
+        if update.scale != 1 or any(sum(map(bool, rounds)) < needed for rounds in sides.values()):
+            raise ValueError(f"cannot publish a shortened or incomplete run of {name}: repeat it with {needed} full rounds")
+    return dataclasses.replace(results, updates=[*results.updates, update])
+
+
+def source(table: tables.Table, results: Results, method_page: str) -> str:
+    """Returns the commit and the machine of a table's rows. Raises ValueError if a row mixes two runs."""
+    labels: dict[int, list[str]] = {}
+    for label, *cells in table.rows:
+        runs = {results.run_of(name, side) for cell in cells if cell for name, side, _ in tables.terms(cell)}
+        if len(runs) > 1:
+            raise ValueError(f"the row '{label}' would compare two runs: repeat all its sides together")
+        labels.setdefault(runs.pop(), []).append(label)
+    # The run with the most rows comes first, and does not list them.
+    texts: list[str] = []
+    for at in sorted(labels, key=lambda at: (-len(labels[at]), at)):
+        build = results.runs()[at].build.rpartition(" of ")[2]
+        rows = " and ".join(f'"{label}"' for label in labels[at]) + ": " if texts else ""
+        texts.append(f"{rows}{build}, [machine {at + 1}]({method_page}#method)")
+    text = "; ".join(texts)
+    return f"\n{text[0].upper()}{text[1:]}.\n"
+
+
+def run_table(results: Results) -> str:
+    """Returns the machine and the builds of each run. An update lists only the peers whose version has changed."""
+    rows = []
+    for at, run in enumerate(results.runs()):
+        peers = [f"{name} {version}" for name, version in run.versions.items() if not at or results.versions.get(name) != version]
+        machine = "the same type" if at and run.machine == results.machine else run.machine
+        rows.append([f"{at + 1}: {machine}", run.build, ", ".join(peers) or "the same", str(round_count(run))])
+    return tables.markdown(["machine", "PrkDB", "others", "rounds"], rows)
+
+
 def blocks(results: Results) -> dict[str, str]:
     """Returns the text for each pair of markers."""
-    texts = {name: tables.render(table, results) for name, table in TABLES.items()}
-    run = [
-        ["machine", results.machine],
-        ["PrkDB", results.build],
-        ["others", ", ".join(f"{name} {version}" for name, version in results.versions.items())],
-        ["rounds", str(round_count(results))],
-    ]
+    texts = {name: tables.render(table, results) + source(table, results, "../benchmarks.md") for name, table in TABLES.items()}
+    headlines = tables.Table([], [row(each.load, *each.parts()) for each in HEADLINES])
     return texts | {
-        "readme-headline": headline.render(HEADLINES, results),
-        "run": tables.markdown(["", "the run"], run),
+        "readme-headline": headline.render(HEADLINES, results) + source(headlines, results, "docs/benchmarks.md"),
+        "run": run_table(results),
         "machine": f"Clients and servers share {results.machine}.\n",
     }
 

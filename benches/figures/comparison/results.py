@@ -24,12 +24,15 @@ class Results:
     scale: float
     # Comparison, then side, then the figures of each round; a round that failed has none.
     comparisons: dict[str, dict[str, list[Figures]]] = dataclasses.field(default_factory=dict)
+    # Later runs of some sides, oldest first. Their figures replace those of the earlier runs.
+    updates: list[Self] = dataclasses.field(default_factory=list)
 
     @classmethod
     def read(cls, path: Path) -> Self:
         """Reads a file. Raises ValueError if it has no results."""
         try:
-            return cls(**json.loads(path.read_text()))
+            fields = json.loads(path.read_text())
+            return cls(**fields | {"updates": [cls(**update) for update in dict(fields).get("updates", [])]})
         except (OSError, TypeError, ValueError) as error:
             raise ValueError(f"cannot read results from {path}: {error}") from error
 
@@ -55,6 +58,15 @@ class Results:
         }
         return dataclasses.replace(self, comparisons=kept)
 
+    def runs(self) -> list[Self]:
+        """Returns this run and its updates."""
+        return [self, *self.updates]
+
+    def run_of(self, comparison: str, side: str) -> int:
+        """Returns the position in `runs` of the last run that has measured a side."""
+        return max((at for at, run in enumerate(self.runs()) if side in run.comparisons.get(comparison, {})), default=0)
+
     def rounds(self, comparison: str, side: str, figure: str) -> list[float | None]:
         """Returns one figure of each round."""
-        return [figures.get(figure) for figures in self.comparisons.get(comparison, {}).get(side, [])]
+        run = self.runs()[self.run_of(comparison, side)]
+        return [figures.get(figure) for figures in run.comparisons.get(comparison, {}).get(side, [])]
