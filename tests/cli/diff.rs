@@ -59,20 +59,32 @@ impl Record {
     }
 }
 
+/// The number of cases of [`Collection::change`]. The seeds take them in turn, so that a short run has each.
+const CHANGES: u64 = 13;
+
 impl Collection {
-    fn draw(rng: &mut Rng) -> Self {
-        let is_indexed = rng.below(2) == 0;
+    /// Draws a collection to which a change applies. With a key index, its last record is a value that expires.
+    fn draw(rng: &mut Rng, change: u64) -> Self {
+        let is_indexed = match change {
+            7..=9 => true,
+            10 | 11 => false,
+            _ => rng.below(2) == 0,
+        };
         let partitions = if is_indexed { 1 } else { 1 + rng.below(3) };
-        let records =
+        let mut records: Vec<_> =
             (0..2 + rng.below(12)).map(|_| Record::draw(rng, is_indexed, partitions)).collect();
+        if let Some(last) = records.last_mut().filter(|_| is_indexed) {
+            (last.value, last.ttl_hours) = (Some("last".into()), Some(1));
+        }
         Self { is_indexed, partitions, records }
     }
 
     /// Changes at most one thing.
-    fn change(&mut self, rng: &mut Rng) {
-        let at = rng.below(self.records.len() - 1);
+    fn change(&mut self, rng: &mut Rng, change: u64) {
+        let last = self.records.len() - 1;
+        let at = if (7..=9).contains(&change) { last } else { rng.below(last) };
         let record = &mut self.records[at];
-        match rng.below(12) {
+        match change {
             0 => record.key.iter_mut().for_each(|key| key.push('x')),
             1 => {
                 record.value =
@@ -82,16 +94,21 @@ impl Collection {
             3 if record.headers.len() > 1 => record.headers.reverse(),
             3 => record.headers.push(["added".into(), String::new()]),
             4 => self.records.swap(at, at + 1),
-            5 if self.is_indexed && record.value.is_some() => {
-                record.ttl_hours = rng.pick(&[None, Some(2)]);
-            }
-            6 => drop(self.records.pop()),
-            7 => {
+            5 => drop(self.records.pop()),
+            6 => {
                 let last = Record::draw(rng, self.is_indexed, self.partitions);
                 self.records.push(Record { key: Some("z".into()), ..last });
             }
-            8 if !self.is_indexed => {
+            7 => record.ttl_hours = None,
+            8 => record.ttl_hours = Some(2),
+            9 => record.headers.extend(["prkdb.own", "added"].map(|it| [it.into(), String::new()])),
+            10 => {
                 record.partition = rng.pick(&[record.partition, self.partitions]);
+                self.partitions += 1;
+            }
+            11 => {
+                let added = Record { partition: self.partitions, ..record.clone() };
+                self.records.push(added);
                 self.partitions += 1;
             }
             _ => {}
@@ -137,13 +154,14 @@ fn run_model(seeds: u64, bug: &str) -> Result<(), String> {
     let node = Node::start();
     let mut rng = Rng::from_env();
     for seed in 0..seeds {
-        let source = Collection::draw(&mut rng);
+        let source = Collection::draw(&mut rng, seed % CHANGES);
         let mut target = source.clone();
-        target.change(&mut rng);
+        target.change(&mut rng, seed % CHANGES);
         let mut names = [format!("s{seed}"), format!("t{seed}")];
         source.create(&node, &names[0], &mut rng);
         target.create(&node, &names[1], &mut rng);
-        names.rotate_left(rng.below(2));
+        // The next round of changes has the other direction.
+        names.rotate_left(usize::from(seed / CHANGES % 2 == 1));
         let code = |is_equal| if is_equal { 0 } else { 7 };
         let has_same_keys = !source.is_indexed || source.keys() == target.keys();
         let of_records = code(has_same_keys && source.by_partition() == target.by_partition());
@@ -187,15 +205,16 @@ fn planted_merge_that_ends_with_the_shorter_side_is_detected() {
 fn verdict_depends_on_changes_but_not_on_the_output() {
     let node = Node::start();
     node.write("pairs", lines(400, |n| format!("{n:01000},v")));
-    node.done("batch-put pairs");
+    node.done("collection create c --partitions 1");
+    node.done("put -c c overwritten first");
+    node.done("put -c c overwritten second");
+    node.done("batch-put -c c pairs");
     node.done("collection create empty");
     // The differences do not fit into the pipe, so the comparison waits for this test.
     let exit_code = |bug: &str, change: Option<&str>| {
         let (mut reader, writer) = io::pipe().unwrap();
         let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
-        command
-            .args(["diff", "default", "empty", "-s", &node.address])
-            .env("PRKDB_PLANTED_BUG", bug);
+        command.args(["diff", "c", "empty", "-s", &node.address]).env("PRKDB_PLANTED_BUG", bug);
         let mut diff = Process::spawn(command.stdout(writer).stderr(Stdio::null()));
         drop(command);
         reader.read_exact(&mut [0]).unwrap();
@@ -204,15 +223,21 @@ fn verdict_depends_on_changes_but_not_on_the_output() {
         diff.wait()
     };
     assert_eq!(exit_code("", None), Some(7));
-    assert_eq!(exit_code("", Some("put late v")), Some(8));
-    assert_eq!(exit_code("", Some("collection alter empty --retention 9d")), Some(8));
-    if cfg!(debug_assertions) {
-        assert_eq!(exit_code("DiffReadsBoundsOnce", Some("put late v")), Some(7));
+    // Each changes one of the end, the start and the definition.
+    for change in [
+        "put -c c late v",
+        "collection truncate c --before 1 --yes",
+        "collection alter empty --retention 9d",
+    ] {
+        assert_eq!(exit_code("", Some(change)), Some(8), "{change}");
     }
-    let limited = node.run("diff default empty --limit 1 -o json");
+    if cfg!(debug_assertions) {
+        assert_eq!(exit_code("DiffReadsBoundsOnce", Some("put -c c late v")), Some(7));
+    }
+    let limited = node.run("diff c empty --limit 1 -o json");
     let document: Value = serde_json::from_slice(&limited.stdout).unwrap();
     assert_eq!((limited.code, document["items"].as_array().unwrap().len()), (7, 1));
-    assert_eq!((&document["keys"]["missing"], &document["equal"]), (&401.into(), &false.into()));
+    assert_eq!((&document["keys"]["missing"], &document["equal"]), (&402.into(), &false.into()));
 }
 
 #[test]
@@ -240,4 +265,10 @@ fn target_is_another_collection_and_has_only_its_own_settings() {
         let run = source.run(&format!("--config client.toml diff default {arguments}"));
         assert!(run.code == code && run.stderr.contains(&message), "{arguments}: {}", run.stderr);
     }
+}
+
+#[test]
+fn target_does_not_get_the_credentials_of_the_source() {
+    let (open, secured) = (Node::start(), Node::secured());
+    secured.must(&format!("diff default --target-server {}", open.address));
 }
