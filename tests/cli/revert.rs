@@ -210,3 +210,29 @@ fn terminal_shows_the_undo_command_and_changes_during_the_prompt_are_kept() {
     assert!(status.contains(", 0)") && printed.contains("2 kept"), "{printed}");
     assert_eq!(keys(&node), "b=3 c=1 ");
 }
+
+#[test]
+#[ignore = "slow"]
+fn reverted_collection_equals_its_untouched_copy_for_each_pair_of_values_and_expiries() {
+    let node = with_collection("");
+    node.done("collection create copy");
+    let states = [None, Some((1, "\"never\"")), Some((2, "\"never\"")), Some((1, "3600000"))];
+    let input = |state_of: fn(usize) -> usize| {
+        let line = |key| match states[state_of(key)] {
+            Some((value, ttl)) => format!(r#"{{"key":"k{key}","value":"{value}","ttl_ms":{ttl}}}"#),
+            None => format!(r#"{{"key":"k{key}","op":"delete"}}"#),
+        };
+        (0..16).map(line).collect::<Vec<_>>().join("\n")
+    };
+    load(&node, &input(|key| key / 4), "--format jsonl");
+    node.done("batch-put -c copy pairs --format jsonl");
+    let wrong = load(&node, &input(|key| key % 4), "--format jsonl");
+    node.done(&format!("revert -c c {wrong} --yes --restart-ttl"));
+    let [reverted, copy] = ["c", "copy"].map(|name| {
+        let rows = node.done(&format!("scan -c {name} -o ndjson"));
+        let rows = rows.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        rows.map(|row| (row["key"].clone(), row["value"].clone(), row["ttl_ms"].is_u64()))
+            .collect::<Vec<_>>()
+    });
+    assert_eq!((reverted.len(), &reverted), (12, &copy));
+}

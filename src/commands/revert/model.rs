@@ -413,6 +413,8 @@ async fn run_seed(seed: u64) -> Verdict<Ending> {
     let [first, second] = [usize::MAX, 0].map(|usual| {
         rng.pick(&[usual, usual, usize::MAX, 20 + usize::try_from(seed % 20).unwrap()])
     });
+    let has_lost_selected =
+        log.records.iter().any(|it| it.is_wrong && it.is_removed && it.operation.is_none());
     let world = World { log: log.into(), is_busy: (rng.below(4) > 0).into(), rng: rng.into() };
     let connections = [(1, first), (2, second), (3, usize::MAX), (4, usize::MAX)].map(
         |(number, left): (u64, _)| Connection {
@@ -426,6 +428,9 @@ async fn run_seed(seed: u64) -> Verdict<Ending> {
         Vec::from(<[Ending; 2]>::from(futures_util::future::join(run(0), run(1)).await));
     world.is_busy.set(false);
     let check = |endings: &[Ending]| -> Verdict {
+        if has_lost_selected && endings.contains(&Ending::Complete) {
+            return Err("a revert is complete, although a selected record was removed".to_owned());
+        }
         let log = world.log.borrow();
         let by_writer =
             connections.iter().map(|it| it.writer).zip(endings.iter().copied()).collect();
