@@ -138,6 +138,12 @@ fn limits_of_a_transaction_apply_to_the_dry_run_too() {
     node.done("batch-put large -c near");
     let small = lines(9, |number| format!("k{number},v"));
     assert_fails(&atomic(&node, &small, "-c near --if-absent"), 7, "key 'k0'");
+    // The conditions need several requests, and only one of them fails.
+    let absent = lines(10_000, |number| format!("m{number},v"));
+    for (before, after) in [("k0,v\n", ""), ("", "n7,v\n")] {
+        let input = format!("{before}{absent}{after}");
+        assert_fails(&atomic(&node, &input, "-c near --if-absent"), 7, "already exists");
+    }
 }
 
 #[test]

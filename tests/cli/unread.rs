@@ -1,6 +1,6 @@
 //! Truncations and retentions that would delete records which a group has not read.
 
-use prkdb_testkit::wait_until;
+use prkdb_client::{Client, ClientOptions, Consumer};
 
 use crate::{fake::Fake, serve::Node, support::lines};
 
@@ -100,14 +100,15 @@ fn keep_unread_truncates_each_partition_at_its_slowest_group() {
     assert!(ranges.code == 7 && ranges.stderr.contains("key ranges"), "{}", ranges.stderr);
 }
 
-#[test]
-fn member_without_a_commit_keeps_all_records() {
+#[tokio::test(flavor = "multi_thread")]
+async fn member_without_a_commit_keeps_all_records() {
     let node = Node::start();
     add_events(&node);
     commit(&node, "billing", &[10, 10]);
-    let _member =
-        node.spawn_script("consume events --group new --exec", "echo x > began; sleep 1000");
-    wait_until("the member runs", || !node.words_in("began").is_empty());
+    // A member commits its starting offsets when it first reads, and this one never does.
+    let client = Client::connect(ClientOptions::at(&node.address).unwrap()).await.unwrap();
+    let _member = Consumer::builder().group("new").topics(["events"]).join(&client).await.unwrap();
+    assert_eq!(node.done("consumer describe new --no-headers"), "");
     let kept = node.run("collection truncate events --keep-unread --yes --before latest");
     assert!(kept.code == 0 && kept.stderr.contains("'new'"), "{}", kept.stderr);
     assert_eq!(starts(&node), "0 0 ");
