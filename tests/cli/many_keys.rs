@@ -76,3 +76,21 @@ fn scan_fails_after_the_earlier_rows_if_its_second_thread_finds_damage() {
     assert!(rows.starts_with(&said.text()));
     assert!((2000..=2700).contains(&said.text().lines().count()));
 }
+
+#[test]
+#[ignore = "slow"]
+fn scan_has_each_row_and_its_partition_while_the_values_grow_and_shrink() {
+    let node = Node::start();
+    node.done("collection create c --partitions 3");
+    let width = |number| [1, 1, 1, 40, 1, 1500][number as usize / 1100 % 6];
+    node.write(
+        "keys.csv",
+        lines(KEYS, |number| format!("{number:05},{}", "v".repeat(width(number)))),
+    );
+    node.done("batch-put -c c keys.csv");
+    let consumed = node.done("consume c --exit-at-end -f %k,%p,%v\\n");
+    let mut expected: Vec<&str> = consumed.lines().collect();
+    expected.sort_unstable();
+    let scanned = node.done("scan -c c --no-headers --columns key,partition,value -o csv");
+    assert!(expected.len() == KEYS as usize && scanned.lines().eq(expected));
+}
