@@ -80,6 +80,31 @@ fn from_warns_if_committed_offsets_override_it() {
 
 #[test]
 #[ignore = "slow"]
+fn new_group_starts_where_a_consumer_without_a_group_does() {
+    let node = Node::start();
+    let record = |day| format!(r#"{{"value":"{day}","timestamp":"2020-01-1{day}T00:00:00Z"}}"#);
+    node.write("days.jsonl", lines(4, record));
+    node.done("produce t days.jsonl --create=1");
+    node.done("collection truncate t --before 1 --yes");
+    let cases = [
+        ("earliest", "123"),
+        ("@2020-01-01", "123"),
+        ("@2020-01-12T00:00:00Z", "23"),
+        ("@2020-02-01", ""),
+        ("3", "3"),
+        ("latest", ""),
+    ];
+    for (number, (from, values)) in cases.into_iter().enumerate() {
+        let joined = format!("--group g{number}");
+        for group in ["", "--group other --no-commit", &joined] {
+            let line = format!("consume t --exit-at-end -f %v --from {from} {group}");
+            assert_eq!(node.done(&line), values, "{line}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn delete_offsets_is_refused_only_for_a_collection_in_use_and_then_deletes_nothing() {
     let node = Node::start();
     node.write("n", lines(3, |number| number.to_string()));

@@ -1,14 +1,30 @@
 """Each client reads across a gap in the offsets once, and waits at the end of a partition that has had no record since."""
 
 import shutil
+import struct
 
 from nodes import run, until
 from readers import NAMES, command, follow
+from test_wire import exchange
+from test_wire import request as framed
 
 
 def write(node, partition, values):
     node.prkdb(f"produce t --partition {partition}", input="".join(f"{value}\n" for value in values))
     return values
+
+
+def fetches_a_batch(node, version, partition, offset):
+    """Returns whether a fetch of a version from 4 to 11 gets a batch."""
+
+    def since(first, *fields):
+        return struct.pack(*fields) * (version >= first)
+
+    body = struct.pack(">iiiib", -1, 0, 0, 1 << 20, 0) + since(7, ">ii", 0, -1) + struct.pack(">ih1sii", 1, 1, b"t", 1, partition)
+    body += since(9, ">i", -1) + struct.pack(">q", offset) + since(5, ">q", -1) + struct.pack(">i", 1 << 20)
+    (answer,) = exchange(node, framed(1, version, 0, body + since(7, ">i", 0) + since(11, ">h", 0)))
+    # The other fields have at most 67 bytes, and the smallest batch adds 61.
+    return len(answer) > 100
 
 
 def test_every_client_gets_each_record_once(node, request):
@@ -21,6 +37,9 @@ def test_every_client_gets_each_record_once(node, request):
     node.prkdb(f"backup restore b --offset-gap --node-id 1 --data-dir {node.nodes[1].dir}")
     node.start(1)
     written += write(node, 0, ["after-the-gap"])
+
+    assert [version for version in range(4, 12) if fetches_a_batch(node, version, 0, 20)] == [*range(4, 12)]
+    assert [version for version in range(4, 12) if fetches_a_batch(node, version, 1, 20)] == [11]
 
     kcat = ["kcat", "-b", node.bootstrap, "-C", "-t", "t", "-e", "-q"]
     assert sorted(run(*kcat).split()) == sorted(written)

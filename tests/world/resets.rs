@@ -130,6 +130,7 @@ async fn work(run: &Run) {
     Box::pin(reports::check_kafka_member(run)).await;
     Box::pin(reports::check_out_of_range(run, &client)).await;
     Box::pin(reports::check_moving_log_start(&client)).await;
+    Box::pin(reports::check_expiring(&client)).await;
     Box::pin(commits::check_several_partitions(run, &client)).await;
 }
 

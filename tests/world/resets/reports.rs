@@ -82,6 +82,7 @@ pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
             let is_refused = is_refused_in(client, TRIMMED, partition, start).await;
             let reported = &described[0].partitions[partition as usize];
             assert_eq!(reported.out_of_range, is_refused, "{reported:?}");
+            assert_eq!(reported.missing_offset, partition == 1, "{reported:?}");
             count += u32::from(is_refused);
             run.count(match (is_refused, partition) {
                 (false, _) => "in_range",
@@ -92,12 +93,14 @@ pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
         let lookup = client.latest().group_starts(TRIMMED, TRIMMED, StartAt::Earliest, false).await;
         assert_eq!(lookup.is_err(), count > 0, "a member's lookup disagrees: {lookup:?}");
     }
-    let sample = format!("prkdb_group_out_of_range{{group=\"{TRIMMED}\"}} {count}\n");
-    assert_soon("the metric of partitions that are out of range is wrong", async || {
+    let samples = [("out_of_range", count), ("missing_offsets", 1)]
+        .map(|(name, count)| format!("prkdb_group_{name}{{group=\"{TRIMMED}\"}} {count}\n"));
+    assert_soon("the metrics of a group disagree with its description", async || {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let groups = client.describe_groups(vec![TRIMMED.to_owned()]).await.unwrap();
         let host = groups[0].group.as_ref().unwrap().coordinator.try_into().unwrap();
-        Hosts::try_client_of(host).await.unwrap().metrics().await.unwrap().contains(&sample)
+        let metrics = Hosts::try_client_of(host).await.unwrap().metrics().await.unwrap();
+        samples.iter().all(|sample| metrics.contains(sample))
     })
     .await;
 }
@@ -133,6 +136,31 @@ pub(super) async fn check_moving_log_start(client: &Client) {
     assert_eq!(refusal.code(), ErrorCode::OffsetsMoved);
     let reply = client.latest().reset_consumer_offset(resets.pop().unwrap()).await.unwrap();
     assert_eq!(reply.offsets[0].new, Some(5));
+}
+
+/// A plan must warn that its offset expires exactly if the oldest record has reached half of the retention.
+pub(super) async fn check_expiring(client: &Client) {
+    const NAME: &str = "expiring";
+    let (key_index, retention_ms) = (wire::KeyIndex::Off.into(), 20_000);
+    let settings =
+        wire::CollectionSettings { partitions: 1, key_index, retention_ms, ..Default::default() };
+    client.create_collection(NAME, settings).await.unwrap();
+    append(client, NAME, 0..1, 10).await;
+    let before = Some(Before::Offset(1));
+    let request = TruncateCollectionRequest { name: NAME.to_owned(), partition: None, before };
+    client.truncate_collection(request).await.unwrap();
+    for is_expiring in [false, true] {
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        let request = wire::PlanOffsetResetRequest {
+            group: NAME.to_owned(),
+            scopes: vec![Scope { collection: NAME.to_owned(), partitions: Vec::new() }],
+            destination: Some(Destination::Offset(1)),
+            allow_new: true,
+            strict: true,
+        };
+        let planned = client.latest().plan_offset_reset(request).await.unwrap().offsets;
+        assert_eq!(planned[0].is_expiring, is_expiring, "{planned:?}");
+    }
 }
 
 /// Commits an offset in partition 0. A Kafka client can commit an offset beyond the end.
