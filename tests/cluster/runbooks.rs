@@ -78,12 +78,16 @@ fn copy_of_a_standby_exits_even_without_a_leader() {
     );
     cluster.start_alone(1, &["--standby"]);
     cluster.kill(&[0]);
-    // A cloned machine can have the original's advertised address in its configuration.
-    for advertised in [2, 1].map(|node| cluster.addresses[node].to_string()) {
-        let log = cluster.home().join(format!("copy-{advertised}.log"));
+    // A cloned machine can have the original's port, and its advertised address.
+    let [original, other] = [1, 2].map(|node| cluster.addresses[node].to_string());
+    let same_port = format!("127.0.0.2:{}", cluster.addresses[1].port());
+    for (listen, advertised) in
+        [(&other, &other), (&other, &original), (&same_port, &same_port), (&same_port, &original)]
+    {
+        let log = cluster.home().join(format!("copy-{listen}-{advertised}.log"));
         let mut serve = prkdb_testkit::serve(env!("CARGO_BIN_EXE_prkdb"), &cluster.home(), &log);
-        serve.args(["--standby", "--http", "none", "--listen", &cluster.addresses[2].to_string()]);
-        cluster.launch(2, serve.args(["--advertise", &advertised, "--data-dir"]).arg(&copy));
+        serve.args(["--standby", "--http", "none", "--listen", listen]);
+        cluster.launch(2, serve.args(["--advertise", advertised, "--data-dir"]).arg(&copy));
         assert_eq!(cluster.ended(2), Some(7));
         assert!(fs::read_to_string(log).unwrap().contains("is a copy of its directory"));
     }

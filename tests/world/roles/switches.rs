@@ -14,7 +14,8 @@ use crate::{
 };
 
 /// What the seeds of CI must reach together.
-pub(crate) const SITUATIONS: [&str; 5] = [
+pub(crate) const SITUATIONS: [&str; 6] = [
+    "standby_among_demoted",
     "interrupted_switch",
     "unfinished_switch",
     "switch_with_a_voter_down",
@@ -83,7 +84,10 @@ impl Operator<'_> {
     /// Runs a switch. After an interruption, the old voters are all standbys or none is, and a repeat finishes the switch.
     pub(super) async fn switch(&self, client: &Client, is_interrupted: bool) {
         let Some((new, old)) = self.draw_switch() else { return };
+        let mut named = old.clone();
         if let Some(other) = self.with_role(true).into_iter().find(|host| *host != new) {
+            // Beside a voter, a standby changes nothing.
+            named.push(other);
             let refusal = client.latest().switch_roles(request(new, &[other])).await.err();
             assert_eq!(
                 refusal.map(|it| it.code()),
@@ -92,7 +96,8 @@ impl Operator<'_> {
             );
         }
         Self::announce(new, &old);
-        let call = || client.latest().switch_roles(request(new, &old));
+        self.run.count_up("standby_among_demoted", (named != old).into());
+        let call = || client.latest().switch_roles(request(new, &named));
         let is_done = self.attempt(is_interrupted.then_some("interrupted_switch"), call()).await;
         if is_interrupted {
             let is_promoted = expected::lasting_role(self.run, new).await == Some(false);

@@ -274,6 +274,26 @@ pub(super) async fn full_follower(run: &Run) {
     run.hosts.client(None).await.put(Put::new("default", "key", "value")).await.unwrap();
 }
 
+/// A full follower may not delete its files for the copy that it needs in one of its shards. The list of members reports that.
+pub(super) async fn follower_without_room(run: &Run) {
+    run.hosts.configure(|_, config| config.repairs = false);
+    let client = start_for_large_values(run).await;
+    let without_room = async || -> Vec<u64> {
+        let members = client.latest().list_members().await.unwrap().members;
+        members.iter().filter(|it| it.lacks_room).map(|it| it.node).collect()
+    };
+    assert!(without_room().await.is_empty());
+    let disk = run.hosts.disk(3);
+    let space = disk.space(&hosts::data_dir()).unwrap();
+    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
+    write_100_megabytes(&client).await;
+    client.drop_collection("large").await.unwrap();
+    await_reason(3, "no_room").await;
+    assert_soon("a node without room is not listed", async || without_room().await == [3]).await;
+    disk.set_capacity(None);
+    assert_soon("a node with room is listed", async || without_room().await.is_empty()).await;
+}
+
 /// Only one of three nodes can be drained, and a refused drain does not cost an election.
 pub(super) async fn second_drain(run: &Run) {
     let client = start_with_shards(run, 1).await;
@@ -417,6 +437,26 @@ pub(super) async fn late_members(run: &Run) {
     put().await.unwrap();
 }
 
+/// A member without a leader reaches a second cluster at its first node's address. It can stop that cluster only before its first write.
+pub(super) async fn forgotten_member(run: &Run, is_in_use: bool) {
+    start_with_joins(run).await;
+    run.hosts.kill(2, None);
+    network::cut([(3, 1)]);
+    run.hosts.wipe(1);
+    sleep(Duration::from_secs(10)).await;
+    let client = client_without_retries(1).await;
+    let put = async || client.put(Put::new("default", "key", "value")).await;
+    if is_in_use {
+        put().await.unwrap();
+    }
+    network::cut([]);
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(put().await.is_ok(), is_in_use, "while the member calls");
+    run.hosts.kill(3, None);
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(put().await.is_ok(), is_in_use, "after the member has stopped");
+}
+
 /// The first node, whose options do not name another node, returns with an empty disk after `member replace`.
 pub(super) async fn replaced_first_node(run: &Run) {
     start_with_joins(run).await;
@@ -435,6 +475,7 @@ pub(super) async fn replaced_first_node(run: &Run) {
         };
         apart.put(Put::new("default", "key", "value")).await.is_ok()
     };
+    client.remove_member(1, true).await.unwrap();
     run.hosts.wipe(1);
     sleep(Duration::from_secs(20)).await;
     assert!(!accepts_put().await, "a second cluster has acknowledged a write");
