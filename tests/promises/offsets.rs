@@ -54,12 +54,14 @@ impl Run {
         })
         .await;
         let committed = self.committed(kind).await;
+        let bounds = self.client.list_offsets(&self.expected.name, Vec::new()).await.unwrap();
         for planned in &plan {
-            assert_eq!(
-                committed.get(&planned.partition).copied(),
-                planned.new,
-                "after the reset {planned:?}"
-            );
+            // Only a reset to the log start follows it, if the retention has moved it since the plan.
+            let start = bounds.iter().find(|it| it.partition == planned.partition);
+            let follows = planned.new == Some(planned.log_start);
+            let last = if follows { start.map(|it| it.log_start) } else { planned.new };
+            let found = committed.get(&planned.partition).copied();
+            assert!((planned.new..=last).contains(&found), "{found:?} after the reset {planned:?}");
         }
         plan
     }
