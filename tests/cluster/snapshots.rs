@@ -114,13 +114,15 @@ async fn a_node_with_a_cleaned_log_becomes_the_first_of_three() {
     check(&cluster, 2, &value);
 }
 
-/// Changes one byte of the first record with this text in a node's logs.
+/// Changes one byte of a record with this text, in a segment that has its index.
 fn damage(data: &Path, text: &[u8]) {
     let shards = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
     let files = shards.filter(|path| path.is_dir()).flat_map(|dir| fs::read_dir(dir).unwrap());
     for path in files.map(|file| file.unwrap().path()) {
         let mut content = fs::read(&path).unwrap();
-        let is_log = path.extension().is_some_and(|extension| extension == "log");
+        // The cleaner reads a segment without an index after the start, and purges the log. No entry is sent then.
+        let is_log = path.extension().is_some_and(|extension| extension == "log")
+            && path.with_extension("index").exists();
         let at = content.windows(text.len()).position(|found| found == text);
         if let Some(at) = at.filter(|_| is_log) {
             *content.get_mut(at).unwrap() ^= 1;
