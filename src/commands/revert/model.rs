@@ -386,13 +386,9 @@ fn check_writes(log: &Log, key: u8, endings: &BTreeMap<Writer, Ending>) -> Verdi
     Ok(is_revived)
 }
 
-async fn run_seed(seed: u64) -> Verdict<Ending> {
-    let mut rng = Rng::new(seed);
-    let mut log = Log { bounds: vec![Bounds::default(); 1 + rng.below(2)], ..Log::default() };
-    for may_be_wrong in [false, true, false] {
-        (0..=rng.below(12)).for_each(|_| log.step(&mut rng, may_be_wrong));
-    }
-    let selection = if rng.below(4) == 0 {
+/// Selects the wrong records, by their time or by their writers.
+fn draw_selection(log: &Log, rng: &mut Rng) -> Selection {
+    if rng.below(4) == 0 {
         Selection { between: Some(WRONG_MS..WRONG_MS + 1), ..Selection::default() }
     } else {
         let writers =
@@ -403,7 +399,16 @@ async fn run_seed(seed: u64) -> Verdict<Ending> {
                 .filter(|_| !log.records.iter().any(|it| it.is_wrong)),
             ..Selection::default()
         }
-    };
+    }
+}
+
+async fn run_seed(seed: u64) -> Verdict<Ending> {
+    let mut rng = Rng::new(seed);
+    let mut log = Log { bounds: vec![Bounds::default(); 1 + rng.below(2)], ..Log::default() };
+    for may_be_wrong in [false, true, false] {
+        (0..=rng.below(12)).for_each(|_| log.step(&mut rng, may_be_wrong));
+    }
+    let selection = draw_selection(&log, &mut rng);
     let allowances = Allowances {
         restart_ttl: rng.below(4) > 0,
         drop_headers: rng.below(4) > 0,
