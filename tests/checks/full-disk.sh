@@ -13,7 +13,7 @@ stop() {
 }
 trap 'stop; ! mountpoint -q "$work/disk" || umount "$work/disk"; rm -rf "$work"' EXIT
 fail() { echo "FAILED: $*" >&2; tail -n 20 "$work/log" >&2; exit 1; }
-prkdb() { "$binary" --timeout 100s "$@"; }
+prkdb() { "$binary" --timeout 100s --connect-timeout 100s "$@"; }
 start() {
   : >"$work/ready"
   "$binary" serve --listen 127.0.0.1:0 --http none --data-dir "$1" --segment-bytes 2MiB >"$work/ready" 2>>"$work/log" &

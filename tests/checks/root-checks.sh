@@ -49,7 +49,7 @@ node=$!
 until_ready "the node did not start"
 PRKDB_SERVER=$(sed -n 's/.*grpc=\([^ ]*\).*/\1/p' "$work/ready")
 export PRKDB_SERVER
-prkdb() { "$binary" "$@"; }
+prkdb() { "$binary" --connect-timeout 100s "$@"; }
 
 http=$(sed -n 's/.*http=\([^ ]*\).*/\1/p' "$work/ready")
 probe() { curl --silent --noproxy '*' --max-time 60 "http://$http$1"; }
