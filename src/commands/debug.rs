@@ -110,7 +110,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 
 async fn set_level(session: &mut Session, args: &LevelArgs) -> Result {
     session.output.begin(LEVELS)?;
-    let nodes = Nodes::find(&session.options).await?;
+    let nodes = Nodes::find(session).await?;
     let chosen: Vec<_> =
         nodes.all().iter().filter(|it| args.node.is_none_or(|id| id == it.id)).collect();
     if let (Some(id), []) = (args.node, chosen.as_slice()) {

@@ -8,6 +8,7 @@ use prkdb_proto::v1::{DiagnoseRequest, RecoverReply, RecoverRequest, recover_rep
 use crate::support::{
     output::{Cell, Column, Kind, Listing},
     session::{self, Session},
+    token_expiry,
 };
 
 const PLAN: Listing = Listing {
@@ -123,6 +124,7 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
     let (options, deadline) = (&session.options, session.deadline());
     let ask = async |options: ClientOptions| {
         let client = Client::connect(options).await?.with_deadline(deadline);
+        token_expiry::warn(session.stderr, &client);
         let plan = client.latest().recover(asks.clone()).await?;
         Ok::<_, ClientError>((client, plan))
     };

@@ -42,7 +42,7 @@ pub(super) async fn run(session: &mut Session, path: &Path) -> Result {
         let failure = Failure::usage("debug bundle: standard output is a terminal");
         return Err(failure.hint("specify a file, or redirect the output").into());
     }
-    let (nodes, now_ms) = (Nodes::find(&session.options).await?, SystemClock.now_ms());
+    let (nodes, now_ms) = (Nodes::find(session).await?, SystemClock.now_ms());
     let mut bundle = Bundle::default();
     let asking = join_all(nodes.all().iter().map(|node| ask(&nodes, node)));
     let (answers, ()) = join(asking, Box::pin(bundle.add_lists(&nodes))).await;

@@ -7,7 +7,10 @@ use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, ErrorCode, late
 use prkdb_documents::{exit, failure::Failure};
 use tokio::time::Instant;
 
-use crate::support::session;
+use crate::support::{
+    session::{self, Session},
+    token_expiry,
+};
 
 /// Time for a node to accept a connection and answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -37,8 +40,8 @@ impl Nodes {
     ///
     /// # Errors
     /// If no server answers: a refusal, or else one of the failures.
-    pub(super) async fn find(options: &ClientOptions) -> Result<Self, Failure> {
-        let options = ClientOptions { timeout: Some(ANSWER_TIME_MAX), ..options.clone() };
+    pub(super) async fn find(session: &Session) -> Result<Self, Failure> {
+        let options = ClientOptions { timeout: Some(ANSWER_TIME_MAX), ..session.options.clone() };
         let mut asking: FuturesUnordered<_> =
             options.servers.iter().map(|server| Reached::ask(&options, server)).collect();
         let (mut others, mut failures) = (Vec::new(), Vec::new());
@@ -58,6 +61,7 @@ impl Nodes {
             let failure = failures.into_iter().min_by_key(is_silence);
             return Err(failure.unwrap_or_else(|| Failure::usage("no server is specified")));
         };
+        token_expiry::warn(session.stderr, &main.client);
         others.retain(|other| other.may_be_with(&main));
         let mut all = main.nodes.clone();
         all.extend(others.iter().flat_map(|other| other.nodes.iter().cloned()));

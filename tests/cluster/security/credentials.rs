@@ -119,7 +119,7 @@ fn a_new_leader_knows_the_last_complete_backup_and_the_silence_of_a_dead_node() 
 #[test]
 fn an_expiring_token_causes_one_warning_and_a_metric_until_it_is_revoked() {
     let cluster = Cluster::secured(1);
-    cluster.user("shop", "writer:*");
+    cluster.user("shop", "admin");
     let young = cluster.ok(ADMIN, "token create --user shop --expires 4d");
     let has_metric = || {
         cluster
@@ -138,12 +138,16 @@ fn an_expiring_token_causes_one_warning_and_a_metric_until_it_is_revoked() {
             said = cluster.run(&holder(&token), "get k -q", "");
             !said.2.is_empty()
         });
-        (said.0 == 0 && has_metric()).then_some((token, said))
+        // These commands make their own connections.
+        let others = ["debug log-level default", "recover --dry-run"]
+            .map(|line| cluster.run(&holder(&token), line, "").2);
+        (said.0 == 0 && has_metric()).then_some((token, said, others))
     });
-    let (token, (_, value, warning)) = seen.unwrap();
+    let (token, (_, value, warning), others) = seen.unwrap();
     assert_eq!((value.trim(), warning.lines().count()), ("v", 1), "{warning}");
     let expected = format!("warning: token {} of 'shop' expires at 20", &token[4..12]);
     assert!(warning.starts_with(&expected), "{warning}");
+    assert!(others.iter().all(|it| it.starts_with(&expected)), "{others:?}");
     assert_eq!(cluster.run(&holder(&young), "get k", "").2, "");
     cluster.ok(ADMIN, &format!("token revoke {}", &token[4..12]));
     assert!(!has_metric());
