@@ -10,9 +10,10 @@ use prkdb_types::command::PartitionPlace;
 
 use super::{
     CommitKey, Group, Member, Roster, check_coordinates,
-    classic::Phase,
+    classic::{Phase, read_by},
     collections_of,
     commits::{catch_up, committed_to, not_found, read, routes_of},
+    is_visible,
     join::sets,
     lag::{lag, vacant},
     missing::is_missing,
@@ -142,9 +143,9 @@ async fn describe(
     let catalog = node.catalog();
     let idle_times = node.coordinator().idle_times(&name, &group.roster);
     let member = |(id, member): (&String, &Member)| v1::GroupMember {
-        collections: member
-            .collections
+        collections: read_by(node, &group.roster, id)
             .iter()
+            .filter(|collection| is_visible(context, **collection))
             .filter_map(|collection| catalog.collections.get(collection))
             .map(|row| row.name.as_str().to_owned())
             .collect(),

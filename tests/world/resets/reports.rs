@@ -43,6 +43,9 @@ pub(super) async fn check_kafka_member(run: &Run) {
         .with_protocols(vec![protocol]);
     let client = run.hosts.client(CALL_TIMEOUT).await;
     Kafka::new(run, RESPONSE_TIME_MAX).ask((None, 3), &request, |it| it.error_code).await.unwrap();
+    // The member has no assignment yet, but `truncate --keep-unread` must already count it.
+    let described = client.latest().describe_groups(vec!["kafka".to_owned()]).await.unwrap();
+    assert_eq!(described[0].members[0].collections, [COLLECTION]);
     let mut request = plan(&client, "kafka", 0).await.unwrap();
     let refusal = client.latest().reset_consumer_offset(request.clone()).await.unwrap_err();
     assert_eq!(refusal.code(), ErrorCode::GroupActive);

@@ -20,6 +20,7 @@ pub(super) use driver::Drivers;
 pub(super) use machine::{GROUP_BYTES_MAX, MEMBERS_MAX};
 pub(crate) use offsets::pending_rows;
 pub use offsets::{Offset, commit, delete_offsets, read};
+pub(super) use state::read_by;
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};
 
 use super::{COLLECTION, check_coordinates, commits::admit, settings, topics};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Caller, Refusal, admit_member, out_of_range};
+use super::{Caller, Refusal, admit_member, out_of_range, read_by};
 use crate::{
     Node,
     context::Context,
@@ -158,8 +158,9 @@ pub async fn delete_offsets(
     let commits: Vec<_> = deleted.iter().map(|key| Change { key: *key, offset: None }).collect();
     let forgotten = group.emptied_by(&commits);
     write_if(context, (name, &[]), Edit { commits, forgotten, ..Edit::default() }, |group| {
-        let mut read = group.roster.members.values().flat_map(|member| &member.collections);
-        let is_read = read.any(|id| keys.iter().any(|key| key.collection == *id));
+        let roster = &group.roster;
+        let mut read = roster.members.keys().flat_map(|id| read_by(&context.node, roster, id));
+        let is_read = read.any(|id| keys.iter().any(|key| key.collection == id));
         match group.version {
             None => Err(commits::not_found(name).into()),
             Some(_) if is_read => Err(Refusal::Subscribed),

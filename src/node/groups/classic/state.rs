@@ -231,6 +231,16 @@ impl ClassicGroup {
     }
 }
 
+/// Returns the collections that a member of any group reads. A classic consumer subscribes to them before they are assigned.
+pub(in crate::groups) fn read_by(node: &Node, roster: &Roster, id: &str) -> BTreeSet<u32> {
+    let consumers = roster.classic.as_ref().filter(|group| group.protocol_type == "consumer");
+    let protocol = consumers.and_then(|group| group.members.get(id)?.protocols.first());
+    let topics = protocol.and_then(|it| read_subscription(&it.metadata)).unwrap_or_default();
+    let subscribed = topics.into_iter().filter_map(|it| Some(node.route(it).ok()?.collection.id));
+    let known = roster.members.get(id).into_iter().flat_map(|member| &member.collections);
+    subscribed.chain(known.copied()).collect()
+}
+
 /// Reads the topics of a `ConsumerProtocolSubscription`, whose versions all begin alike.
 fn read_subscription(mut bytes: &[u8]) -> Option<BTreeSet<&str>> {
     let _version = bytes.try_get_i16().ok()?;
