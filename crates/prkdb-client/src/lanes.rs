@@ -6,6 +6,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     sync::{
         Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -22,9 +23,6 @@ use crate::error::ClientError;
 const SEQUENCE_MASK: u32 = u32::MAX >> 1;
 /// Producer ids are below this: they are sent as a signed number.
 const PRODUCER_MASK: u64 = u64::MAX >> 1;
-
-/// The number of producer ids of a client whose writes are pinned. They differ only in their last byte.
-const PINNED_IDS: u64 = 256;
 
 /// A partition of a collection, by numbers that are never given out twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -55,7 +53,7 @@ struct Lane {
 /// The producer ids and the collection to which all writes of a client are restricted.
 #[derive(Debug)]
 struct Pin {
-    first_id: u64,
+    ids: Range<u64>,
     used_ids: AtomicU64,
     collection: u32,
 }
@@ -78,9 +76,9 @@ impl Lanes {
         })
     }
 
-    /// Restricts all later lanes to the ids from `first_id` on, and their writes to one collection. Only the first call counts.
-    pub(crate) fn pin(&self, first_id: u64, collection: u32) {
-        self.pin.get_or_init(|| Pin { first_id, used_ids: AtomicU64::new(0), collection });
+    /// Restricts all later lanes to these ids, and their writes to one collection. Only the first call counts.
+    pub(crate) fn pin(&self, ids: Range<u64>, collection: u32) {
+        self.pin.get_or_init(|| Pin { ids, used_ids: AtomicU64::new(0), collection });
     }
 
     /// Refuses a write to another collection than the pinned one.
@@ -94,16 +92,14 @@ impl Lanes {
 
     /// Returns a lane with an id that was never used, because the sequences of a retired lane are unknown.
     fn new_lane(&self) -> Result<Lane, ClientError> {
-        let producer_id = match self
-            .pin
-            .get()
-            .map(|it| (it.first_id, it.used_ids.fetch_add(1, Ordering::Relaxed)))
-        {
+        let next = |pin: &Pin| pin.ids.start + pin.used_ids.fetch_add(1, Ordering::Relaxed);
+        let producer_id = match self.pin.get().map(|pin| (&pin.ids, next(pin))) {
             None => draw_producer_id()?,
-            Some((first, used @ ..PINNED_IDS)) => first + used,
-            Some(_) => {
+            Some((ids, id)) if ids.contains(&id) => id,
+            Some((ids, _)) => {
+                let count = ids.end - ids.start;
                 let message =
-                    format!("outages have used up all {PINNED_IDS} producer IDs of this command");
+                    format!("outages have used up all {count} producer IDs of this command");
                 return Err(ClientError::Request { code: ErrorCode::Overloaded, message });
             }
         };
@@ -247,7 +243,7 @@ mod tests {
     #[tokio::test]
     async fn pinned_lanes_never_reuse_an_id_and_write_to_one_collection() {
         let lanes = Lanes::new();
-        lanes.pin(0x100, KEY.collection);
+        lanes.pin(0x100..0x200, KEY.collection);
         for id in 0x100..0x200 {
             let mut lane = lanes.take().await.unwrap();
             assert_eq!(lane.producer(KEY).id, id);

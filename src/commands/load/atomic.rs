@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     checkpoint::Rejected,
+    conditional::pin_writer,
     end::{End, conclude},
     intake::excess,
     job::{Job, Kind},
@@ -30,6 +31,7 @@ use crate::support::{
     output::readable_size,
     runtime::Signals,
     session::{self, Session},
+    writer::Writer,
 };
 
 /// The number of keys that a node reads in one request.
@@ -40,7 +42,8 @@ const SEQUENCE_BYTES: usize = 16;
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 const NOTHING_WRITTEN: &str = "nothing was written";
 const COMMIT_SENT: &str = "the commit was sent, so either all records are stored or none";
-const REPEAT_HINT: &str = "the commit may still be applied; to apply it at most once, repeat the command with the same input and --if-version";
+const REPEAT_HINT: &str = "the commit may still be applied. A repetition applies it at most once only with --if-version for a key that it writes; \
+    exit code 7 can then mean that this attempt was applied";
 
 /// The version that a key must have.
 #[derive(Clone, Debug)]
@@ -178,13 +181,17 @@ impl Changes {
 pub(super) async fn run(session: &mut Session, job: &Job<'_>, conditions: &[Condition]) -> Result {
     let started = Instant::now();
     let mut signals = Signals::new()?;
-    let tally = tokio::select! {
+    let (tally, revertible) = tokio::select! {
         // Ctrl-C also stops the writer of a pipe, which must not look like the end of the input.
         biased;
         code = signals.next() => return Err(interrupted(code, session.is_writing.get()).into()),
-        tally = load(session, job, conditions) => tally?,
+        loaded = load(session, job, conditions) => loaded?,
     };
-    conclude(session, job, &tally, started.elapsed(), End::Finished, Ok(()))
+    let concluded = conclude(session, job, &tally, started.elapsed(), End::Finished, Ok(()));
+    if let Some(writer) = revertible {
+        writer.offer_undo(session, &job.collection);
+    }
+    concluded
 }
 
 fn interrupted(code: u8, is_committing: bool) -> Failure {
@@ -214,16 +221,21 @@ fn with_outcome(stop: Stop, describe: fn(Failure) -> Failure) -> Stop {
     }
 }
 
-async fn load(session: &Session, job: &Job<'_>, conditions: &[Condition]) -> Result<Tally> {
+/// Also returns the writer, if `revert` accepts the collection.
+async fn load(
+    session: &Session,
+    job: &Job<'_>,
+    conditions: &[Condition],
+) -> Result<(Tally, Option<Writer>)> {
     let client = session.client().await.map_err(|stop| with_outcome(stop, not_sent))?;
     let metadata =
         metadata(session, &client, job).await.map_err(|stop| with_outcome(stop, not_sent))?;
     let mut changes = Changes::new(metadata, conditions)?;
-    let tally =
+    let mut tally =
         read(session, job, &mut changes).await.map_err(|stop| with_outcome(stop, not_written))?;
     if changes.values.is_empty() && !job.run.allow_empty {
         // The summary reports the empty input.
-        return Ok(tally);
+        return Ok((tally, None));
     }
     let mut conditions = conditions.to_vec();
     if job.kind == (Kind::Puts { if_absent: true }) {
@@ -234,8 +246,15 @@ async fn load(session: &Session, job: &Job<'_>, conditions: &[Condition]) -> Res
         restore_point.announce(session, &client, &job.collection).await;
     }
     // The timeout does not include the wait for the input.
-    commit(session, &client.with_deadline(session.deadline()), job, &changes, &conditions).await?;
-    Ok(tally)
+    let client = client.with_deadline(session.deadline());
+    // The commit would look up the partitions itself, and a failure could then not report that the commit was never sent.
+    let partitions = client.partitions(&job.collection).await;
+    let partitions = partitions.map_err(|error| not_sent(session::failure(&error)))?;
+    let writer = pin_writer(&client, &partitions)?;
+    commit(session, &client, job, &changes, &conditions).await?;
+    tally.writer = (!job.run.dry_run && !changes.values.is_empty()).then_some(writer);
+    let revertible = tally.revertible_writer(&partitions);
+    Ok((tally, revertible))
 }
 
 /// Reads the whole input, or fails at the first rejected record.
@@ -288,9 +307,6 @@ async fn commit(
     changes: &Changes,
     conditions: &[Condition],
 ) -> Result {
-    // The commit would look up the partitions itself, and a failure could then not report that the commit was never sent.
-    let partitions = client.partitions(&job.collection).await;
-    partitions.map_err(|error| not_sent(session::failure(&error)))?;
     let mut pause = PAUSES.0;
     loop {
         // The size was checked against the limit of the node.

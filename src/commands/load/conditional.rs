@@ -1,11 +1,15 @@
 //! Sends conditional puts: each is a request of its own. Many run at a time, but puts with the same key stay in
 //! order.
 
+use std::sync::Arc;
+
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use prkdb_client::{Acked, BatchAnswer, BatchFailed, Client, Put, Ttl};
+use prkdb_client::{Acked, BatchAnswer, BatchFailed, Client, Partitions, Put, Ttl};
+use prkdb_documents::failure::Result;
 use prkdb_types::{headers::TTL_MS, murmur2};
 
 use super::{lane::Batch, read::Record};
+use crate::support::writer::Writer;
 
 /// Number of lanes for each unit of `--concurrency`. Puts in a lane are sent one after the other.
 const LANES: u32 = 16;
@@ -13,6 +17,8 @@ const LANES: u32 = 16;
 /// Puts in progress.
 pub(crate) struct Puts {
     client: Client,
+    pub(super) writer: Writer,
+    pub(super) partitions: Arc<Partitions>,
     collection: String,
     timestamp_ms: i64,
     lanes: u32,
@@ -28,16 +34,31 @@ fn ttl(record: &Record) -> Option<Ttl> {
     }
 }
 
+/// Makes all conditional writes and transactions of a client one writer, so that `revert` can select them.
+///
+/// # Errors
+/// Exit 13.
+pub(super) fn pin_writer(client: &Client, partitions: &Partitions) -> Result<Writer> {
+    let writer = Writer::draw_for_conditional_load()?;
+    client.pin_writes(writer.producer_ids(), partitions.collection().id);
+    Ok(writer)
+}
+
 impl Puts {
     /// Prepares puts to a collection.
+    ///
+    /// # Errors
+    /// Exit 13.
     pub(crate) fn new(
         client: Client,
         collection: String,
+        partitions: Arc<Partitions>,
         timestamp_ms: i64,
         concurrency: u16,
-    ) -> Self {
+    ) -> Result<Self> {
         let lanes = u32::from(concurrency) * LANES;
-        Self { client, collection, timestamp_ms, lanes, running: FuturesUnordered::new() }
+        let (writer, running) = (pin_writer(&client, &partitions)?, FuturesUnordered::new());
+        Ok(Self { client, writer, partitions, collection, timestamp_ms, lanes, running })
     }
 
     /// Returns the number of lanes.

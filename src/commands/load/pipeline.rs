@@ -23,10 +23,7 @@ use super::{
     source::{Chunk, Source},
     sticky::Sticky,
 };
-use crate::{
-    revert,
-    support::{stderr::Stderr, writer::Writer},
-};
+use crate::support::{stderr::Stderr, writer::Writer};
 
 /// Number of conditional puts that may wait for an earlier put in the same lane.
 pub(super) const PUTS_WAITING: usize = 1024;
@@ -199,12 +196,11 @@ impl<'a> Pipeline<'a> {
 
     /// Returns the writer of the run, if `revert` accepts its collection and its records.
     pub(crate) fn revertible_writer(&self) -> Option<Writer> {
-        let Link::Batches { partitions, .. } = &self.link else { return None };
-        let settings = partitions.collection().settings.unwrap_or_default();
-        let is_accepted = revert::obstacle(settings, partitions.has_client_partitioner()).is_none();
-        self.tally
-            .writer
-            .filter(|_| is_accepted && self.tally.written > 0 && !self.tally.has_keyless)
+        match &self.link {
+            Link::Batches { partitions, .. } => self.tally.revertible_writer(partitions),
+            Link::Puts(puts) => self.tally.revertible_writer(&puts.partitions),
+            Link::Dry => None,
+        }
     }
 
     /// Returns the id of the producer.

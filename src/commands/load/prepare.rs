@@ -60,15 +60,16 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     limit(&mut options, &limits);
     options.has_default_ttl = (metadata.collections.iter())
         .any(|collection| collection.settings.is_some_and(|settings| settings.ttl_ms > 0));
+    let failed = |error| session::failure(&error);
+    let partitions = client.partitions(&job.collection).await.map_err(failed)?;
     if let Kind::Puts { if_absent: true } = job.kind {
         options.cut = Cut { records: 1, bytes: usize::MAX };
         let unlimited = client.with_deadline(None);
         let now_ms = session.options.clock.now_ms();
-        let puts = Puts::new(unlimited, job.collection.clone(), now_ms, job.sending.window);
+        let puts =
+            Puts::new(unlimited, job.collection.clone(), partitions, now_ms, job.sending.window)?;
         return Ok(Prepared { link: Link::Puts(puts), options, state: None });
     }
-    let failed = |error| session::failure(&error);
-    let partitions = client.partitions(&job.collection).await.map_err(failed)?;
     let (partitions, count) = as_at_the_checkpoint(job, partitions)?;
     check_partition(job, partitions.count())?;
     let settings = partitions.collection().settings.unwrap_or_default();

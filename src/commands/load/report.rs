@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prkdb_client::Partitions;
 use prkdb_documents::failure::Result;
 use serde_json::Value;
 
@@ -9,9 +10,12 @@ use super::{
     job::{Job, Kind},
     read::Record,
 };
-use crate::support::{
-    output::{Object, Output, readable_size},
-    writer::Writer,
+use crate::{
+    revert,
+    support::{
+        output::{Object, Output, readable_size},
+        writer::Writer,
+    },
 };
 
 /// Counts of a run.
@@ -31,7 +35,7 @@ pub struct Tally {
     pub bytes: u64,
     /// Partitions with new records, and the first and last offset there.
     pub partitions: Vec<(u32, u64, u64)>,
-    /// The writer of the batches, once one was sent.
+    /// The writer of the records, once one was sent.
     pub writer: Option<Writer>,
     /// A stored record has no key, so the run cannot be reverted.
     pub has_keyless: bool,
@@ -40,6 +44,13 @@ pub struct Tally {
 }
 
 impl Tally {
+    /// Returns the writer of the run, if `revert` accepts its collection and its records.
+    pub(super) fn revertible_writer(&self, partitions: &Partitions) -> Option<Writer> {
+        let settings = partitions.collection().settings.unwrap_or_default();
+        let is_accepted = revert::obstacle(settings, partitions.has_client_partitioner()).is_none();
+        self.writer.filter(|_| is_accepted && self.written > 0 && !self.has_keyless)
+    }
+
     /// Prints the counts.
     ///
     /// # Errors

@@ -61,6 +61,7 @@ impl Pipeline<'_> {
         let Some(lane) = self.lanes.get_mut(lane).filter(may_send) else { return };
         if let Some(batch) = lane.waiting.pop_front() {
             puts.start(number, &batch);
+            self.tally.writer = Some(puts.writer);
             lane.in_flight.push_back(batch);
         }
     }

@@ -220,7 +220,7 @@ impl Run<'_> {
                 counts.of(Action::Delete),
                 self.collection
             ))?;
-            store.client.pin_writes(self.writer.id(), plan.state.collection.id);
+            store.client.pin_writes(self.writer.producer_ids(), plan.state.collection.id);
             let announce = &|| self.writer.print_undo(session, self.collection);
             let (writer, written) = (self.writer, &self.written);
             Execution { store, plan: &mut plan, writer, kept: &mut review.kept, written, announce }

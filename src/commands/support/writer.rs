@@ -1,31 +1,57 @@
 //! Writers: the producer IDs by which `revert` selects the records of a load.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{session::Session, stderr::stderr_is_terminal};
 
-/// The first three bytes of the producer IDs of a revert.
-const REVERT_MARK: u64 = 0x7e_7e7e;
-const MARK_SHIFT: u32 = 40;
-/// The part of such an ID that distinguishes the lanes of one revert.
-const LANE_MASK: u64 = 0xff;
+/// The producer IDs of a command that writes through several lanes: a mark, a random number for the run, and the lane.
+#[derive(Clone, Copy)]
+struct Family {
+    mark: u64,
+    /// The position of the mark.
+    shift: u32,
+    lanes: u64,
+}
+
+const REVERTS: Family = Family { mark: 0x7e_7e7e, shift: 40, lanes: 1 << 8 };
+/// Loads are frequent, so their mark is short. A random ID that happens to have it is still a writer of its own.
+const CONDITIONAL_LOADS: Family = Family { mark: 0x7d, shift: 56, lanes: 1 << 16 };
+
+impl Family {
+    fn has(self, producer_id: u64) -> bool {
+        producer_id >> self.shift == self.mark
+    }
+
+    fn writer(self, random: u64) -> Writer {
+        Writer::of(self.mark << self.shift | random & ((1 << self.shift) - 1))
+    }
+}
+
+/// Returns the number of producer IDs of the writer that has this one.
+fn lanes_of(producer_id: u64) -> u64 {
+    let family = [REVERTS, CONDITIONAL_LOADS].into_iter().find(|it| it.has(producer_id));
+    family.map_or(1, |it| it.lanes)
+}
+
+fn draw() -> Result<u64> {
+    Ok(getrandom::u64().map_err(|error| Failure::io("generate random numbers", &error.into()))?)
+}
 
 /// One run of a command, or one producer of another client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Writer(u64);
 
 impl Writer {
-    /// Returns the writer of a producer ID. All lanes of a revert are one writer.
+    /// Returns the writer of a producer ID. All lanes of a command are one writer.
     pub(crate) fn of(producer_id: u64) -> Self {
-        let writer = Self(producer_id);
-        if writer.is_revert() { Self(producer_id & !LANE_MASK) } else { writer }
+        Self(producer_id - producer_id % lanes_of(producer_id))
     }
 
     /// Returns the writer of a revert that has drawn this number.
     pub(crate) fn of_revert(random: u64) -> Self {
-        Self::of(REVERT_MARK << MARK_SHIFT | random & ((1 << MARK_SHIFT) - 1))
+        REVERTS.writer(random)
     }
 
     /// Draws the writer of a new revert.
@@ -33,9 +59,15 @@ impl Writer {
     /// # Errors
     /// Exit 13.
     pub(crate) fn draw_for_revert() -> Result<Self> {
-        let failed =
-            |error: getrandom::Error| Failure::io("generate random numbers", &error.into());
-        Ok(Self::of_revert(getrandom::u64().map_err(failed)?))
+        draw().map(Self::of_revert)
+    }
+
+    /// Draws the writer of a load with `--if-absent` or `--atomic`.
+    ///
+    /// # Errors
+    /// Exit 13.
+    pub(crate) fn draw_for_conditional_load() -> Result<Self> {
+        draw().map(|random| CONDITIONAL_LOADS.writer(random))
     }
 
     /// Parses the form that commands print.
@@ -47,12 +79,11 @@ impl Writer {
     }
 
     pub(crate) fn is_revert(self) -> bool {
-        self.0 >> MARK_SHIFT == REVERT_MARK
+        REVERTS.has(self.0)
     }
 
-    /// Returns the producer ID, or the first one of a revert.
-    pub(crate) fn id(self) -> u64 {
-        self.0
+    pub(crate) fn producer_ids(self) -> Range<u64> {
+        self.0..self.0.saturating_add(lanes_of(self.0))
     }
 
     /// Like [`Self::print_undo`], but only on a terminal, so that the output of existing scripts stays the same.
@@ -96,9 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_lanes_of_a_revert_are_one_writer() {
+    fn only_the_lanes_of_a_command_are_one_writer() {
         assert_eq!(Writer::parse("7e7e7e51c2d40a3f"), Ok(Writer::of_revert(0x51_c2d4_0a00)));
         assert_ne!(Writer::parse("4f1c09aa6b2dd6f0"), Writer::parse("4f1c09aa6b2dd6f1"));
+        let load = Writer::draw_for_conditional_load().unwrap();
+        let ids = load.producer_ids();
+        assert_eq!([ids.start, ids.end - 1].map(Writer::of), [load; 2]);
+        assert!(Writer::of(ids.end) != load && !load.is_revert());
         assert_eq!(Writer::of(7).to_string(), "0000000000000007");
         assert!(Writer::parse("7").is_err());
     }
