@@ -96,8 +96,48 @@ fn mistakes_are_refused_before_the_first_write() {
     }
     node.done("collection alter c --retention 1GiB");
     refuses(&node, &format!("{writer} --yes --partial"), 7, "retention by size");
-    assert_eq!(json(&node, "batch-put pairs --if-absent")["writer"], Value::Null);
     assert_eq!(node.run("get -c c z --history").code, 3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_kind_of_load_is_one_writer() {
+    let node = with_collection("--colocate");
+    load(&node, "a,1\n", "");
+    for options in ["", "--if-absent", "--atomic", "--atomic --if-absent"] {
+        let wrong = load(&node, &lines(300, |key| format!("k{key},2")), options);
+        let newest = node.done("revert -c c --list --limit 1 --columns writer,puts --no-headers");
+        assert_eq!(newest, format!("{wrong}\t300\n"), "{options}");
+        node.done(&format!("revert -c c {wrong} --yes"));
+        assert_eq!(keys(&node), "a=1 ", "{options}");
+    }
+    assert_eq!(json(&node, "batch-put -c c pairs --atomic --dry-run")["writer"], Value::Null);
+}
+
+#[test]
+#[ignore = "slow"]
+fn plan_warns_of_a_default_time_to_live_that_may_be_newer_than_the_values() {
+    let node = with_collection("");
+    load(&node, "a,1\n", "");
+    node.done("collection alter c --ttl 1h");
+    let wrong = load(&node, "a,2\n", "");
+    refuses(&node, &format!("{wrong} --yes"), 7, "collection alter c --ttl none");
+    refuses(&node, &format!("{wrong} --restart-ttl"), 9, "even if they had none");
+    node.done("collection alter c --ttl none");
+    node.done(&format!("revert -c c {wrong} --yes"));
+    assert_eq!(
+        (keys(&node).as_str(), &json(&node, "get -c c a")["ttl_ms"]),
+        ("a=1 ", &Value::Null)
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn plan_lists_the_interrupted_run_whose_values_stay() {
+    let node = with_collection("");
+    let interrupted = load(&node, "a,2\n", "");
+    let wrong = load(&node, "a,2\nb,2\n", "");
+    refuses(&node, &wrong, 9, &format!("unchanged: 1 value of writer {interrupted}"));
 }
 
 #[test]

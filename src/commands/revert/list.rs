@@ -79,6 +79,12 @@ pub(super) async fn run(session: &mut Session, collection: &str) -> Result {
     let mut writers: Vec<_> = writers.into_iter().filter(|(_, it)| it.key.is_some()).collect();
     writers.sort_unstable_by_key(|(writer, it)| (Reverse(it.recency), *writer));
     let limit = session.output.options.limit.unwrap_or(DEFAULT_LIMIT);
+    let older = (writers.len() as u64).saturating_sub(limit);
+    if older > 0 && session.output.options.limit.is_none() {
+        session.stderr.notice(&format!(
+            "older writers that are not listed: {older}; raise --limit to see them"
+        ));
+    }
     writers.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
     let rows = writers.into_iter().map(|(writer, it)| {
         vec![

@@ -2,6 +2,7 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
+use chrono::{DateTime, Datelike as _, SecondsFormat};
 use prkdb_documents::failure::Failure;
 use prkdb_types::shell::quoted;
 
@@ -31,9 +32,11 @@ fn counted(count: u64, noun: &str) -> String {
 /// Prints what a user should check before confirming a plan.
 pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
     let stderr = session.stderr;
-    for (label, noun, writers) in
-        [("selected", "record", &review.selected), ("source", "value", &review.sources)]
-    {
+    for (label, noun, writers) in [
+        ("selected", "record", &review.selected),
+        ("source", "value", &review.sources),
+        ("unchanged", "value", &review.unchanged),
+    ] {
         for (writer, records) in &writers.listed {
             let [first, last] =
                 [records.first_ms, records.last_ms].map(|ms| time_text(session, ms));
@@ -61,10 +64,18 @@ pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
         ));
     }
     let is_altered = plan.state.collection.version > FIRST_VERSION;
-    if is_altered && review.has_default_lifetime && plan.state.settings().ttl_ms == 0 {
-        stderr.warning(
-            "the collection was altered, renamed or split; if it once had a default time to live, the restored values no longer expire",
-        );
+    if is_altered && review.has_default_lifetime {
+        let effect = if plan.state.settings().ttl_ms == 0 {
+            "if it once had a default time to live, the restored values no longer expire".to_owned()
+        } else {
+            let alter = format!("collection alter {} --ttl none", plan.state.collection.name);
+            format!(
+                "restored values get its present default time to live, even if they had none or a longer one; \
+                 to keep them, remove the default until the revert has ended ({})",
+                session.settings.command(alter)
+            )
+        };
+        stderr.warning(&format!("the collection was altered, renamed or split; {effect}"));
     }
 }
 
@@ -119,7 +130,7 @@ pub(super) fn reasons(plan: &Plan, counts: &Counts) -> String {
     let of_keys = [
         (Action::Repeated, "a later record repeats the wrong value of"),
         (Action::Unknown, "the log does not prove the earlier value of"),
-        (Action::Expiring, "a time to live applies to the earlier value of"),
+        (Action::Expiring, "a time to live would apply to the restored value of"),
         (Action::Headers, "headers belong to the earlier value of"),
     ];
     let of_keys = of_keys.into_iter().filter(|(action, _)| counts.of(*action) > 0);
@@ -141,7 +152,7 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
     let has = |action| counts.of(action) > 0;
     let mut ways = Vec::new();
     if has(Action::Expiring) {
-        ways.push("--restart-ttl restores values with their full time to live".to_owned());
+        ways.push("--restart-ttl restores values with their full time to live, or with the collection's default".to_owned());
     }
     if has(Action::Headers) {
         ways.push("--drop-headers restores values without their headers".to_owned());
@@ -171,17 +182,30 @@ fn for_repeated(session: &Session, plan: &Plan, review: &Review) -> String {
     let mut selection = plan.selection.clone();
     let repeaters: Option<Vec<Writer>> = review.repeaters.listed.keys().copied().collect();
     let is_listable = review.repeaters.others == 0 && selection.between.is_none();
-    if let Some(repeaters) = repeaters.filter(|_| is_listable) {
+    let others = if let Some(repeaters) = repeaters.filter(|_| is_listable) {
         selection.writers.extend(repeaters);
+        "their writers"
     } else {
         let all = || review.selected.listed.values().chain(review.repeaters.listed.values());
         let from = all().map(|it| it.first_ms).min().unwrap_or_default();
         let to = all().map(|it| it.last_ms).max().unwrap_or_default().saturating_add(1);
         selection.writers.clear();
         selection.between = Some(from..to);
-    }
+        "that period"
+    };
     let command = command(session, &plan.state.collection.name, &selection, plan.allowances);
-    format!("to revert the repeating records too, review this plan: {command} --dry-run")
+    format!(
+        "if the repeating records are wrong too, review this plan, which also reverts all other records of {others}: {command} --dry-run"
+    )
+}
+
+/// Returns a time as an argument. A small number would be read as seconds.
+fn time_argument(ms: i64) -> String {
+    let time = DateTime::from_timestamp_millis(ms).filter(|it| (0..=9999).contains(&it.year()));
+    time.map_or_else(
+        || format!("@{ms}"),
+        |it| format!("@{}", it.to_rfc3339_opts(SecondsFormat::Millis, true)),
+    )
 }
 
 /// Returns the command for a selection. Its times are absolute, so that it selects the same records when it runs later.
@@ -193,7 +217,10 @@ pub(super) fn command(
 ) -> String {
     let mut words: Vec<_> = selection.writers.iter().map(Writer::to_string).collect();
     words.extend(
-        selection.between.as_ref().map(|it| format!("--between @{} @{}", it.start, it.end)),
+        selection
+            .between
+            .as_ref()
+            .map(|it| format!("--between {} {}", time_argument(it.start), time_argument(it.end))),
     );
     if !selection.prefix.is_empty() {
         words.push(format!("--prefix={}", quoted(OsStr::from_bytes(&selection.prefix))));

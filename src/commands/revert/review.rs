@@ -68,12 +68,14 @@ pub(super) struct Review {
     pub(super) selected: Writers,
     /// The writers of the values that are restored.
     pub(super) sources: Writers,
+    /// The writers of the earlier values that a selected record has only written again.
+    pub(super) unchanged: Writers,
     /// The writers of the unselected records after the first selected record of a `repeated` key.
     pub(super) repeaters: Writers,
     pub(super) kept: KeptKeys,
     /// The number of restored keys that a selected record has deleted.
     pub(super) undeleted: u64,
-    /// A restored value does not state its time to live, so a former default may have applied to it.
+    /// An earlier value does not state its time to live, so the default of its time applied to it.
     pub(super) has_default_lifetime: bool,
 }
 
@@ -103,6 +105,21 @@ impl Review {
             {
                 review.repeaters.add(entry);
             }
+            if key
+                .history
+                .earlier
+                .is_some_and(|it| it.offset == entry.offset && it.value != NO_VALUE)
+            {
+                let is_written_again =
+                    plan.action(key) == Action::Unchanged && key.history.needs_scan();
+                if is_written_again {
+                    review.unchanged.add(entry);
+                }
+                let is_needed = is_written_again
+                    || matches!(plan.action(key), Action::Restore | Action::Expiring);
+                review.has_default_lifetime |=
+                    is_needed && Lifetime::from(entry.ttl) == Lifetime::Default;
+            }
             let Some(action) = plan.action_at(index, entry) else { return Ok(()) };
             is_seen.get_mut(index).into_iter().for_each(|it| *it = true);
             if action == Action::Kept {
@@ -111,7 +128,6 @@ impl Review {
                 review.sources.add(entry);
                 let is_deleted = key.history.newest.is_some_and(|it| it.value == NO_VALUE);
                 review.undeleted += u64::from(is_deleted);
-                review.has_default_lifetime |= Lifetime::from(entry.ttl) == Lifetime::Default;
             }
             row(entry, action)
         };
