@@ -174,6 +174,8 @@ async fn mode(
 fn refuse_unless_keyed(entry: &Entry<'_>) -> Result {
     let what = if entry.key.is_empty() {
         "no key"
+    } else if entry.key.len() > prkdb_types::limits::MAX_KEY_CEILING {
+        "a key that is too long for the key index"
     } else if entry.headers.iter().any(|(name, _)| !name.starts_with("prkdb.")) {
         "a header"
     } else {
