@@ -229,6 +229,8 @@ pub enum Bug {
     TwinsAccepted,
     /// A switch to a standby does not check the remaining voters.
     SwitchWithoutQuorum,
+    /// A vote is taken although the remaining voters have not acknowledged the last entry.
+    DemotesUnconfirmed,
     /// A node with a full disk does not transfer a leadership to another such node.
     FullNodesKeepShards,
     /// A stale backup takes the node's own replicas however old they are, and a start waits for partitions that have left.

@@ -177,6 +177,7 @@ planted! {
     planted_copy_of_a_member_is_caught: RUNBOOKS, "TwinsAccepted", "", ["a copy runs"];
     planted_full_nodes_that_keep_their_shards_are_caught: RUNBOOKS, "FullNodesKeepShards", "", ["does not become a voter"];
     planted_switch_without_a_quorum_is_caught: SWITCHES, "SwitchWithoutQuorum", "", ["a switch leaves no quorum"];
+    planted_unconfirmed_demotion_is_caught: SWITCHES, "DemotesUnconfirmed", "", ["the old voters have lost their quorum"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

@@ -58,6 +58,7 @@ enum Command {
     Place,
     Switch,
     SwitchBesideFault,
+    SwitchToFailingStandby,
 }
 
 /// Keeps every fourth seed at feature level 8, unless the run has an injected bug. Returns whether this seed stays there.
@@ -276,6 +277,7 @@ impl<'a> Operator<'a> {
             Command::Place => self.place(client).await,
             Command::Switch => Box::pin(self.switch(client, is_interrupted)).await,
             Command::SwitchBesideFault => Box::pin(self.switch_beside_fault(client)).await,
+            Command::SwitchToFailingStandby => Box::pin(self.switch_to_failing(client)).await,
         }
     }
 

@@ -14,7 +14,8 @@ use crate::{
 };
 
 /// What the seeds of CI must reach together.
-pub(crate) const SITUATIONS: [&str; 6] = [
+pub(crate) const SITUATIONS: [&str; 7] = [
+    "failing_standby",
     "standby_among_demoted",
     "interrupted_switch",
     "unfinished_switch",
@@ -49,6 +50,15 @@ pub(crate) async fn live(run: &Run) {
             }
             operator.step(Command::Switch, !chance::one_in(4)).await;
         }
+        for _ in 0..5 {
+            let command = match [false, true].map(|it| operator.with_role(it).len()) {
+                [_, 0] => Command::AddStandby,
+                [..3, _] => Command::Promote,
+                _ => break,
+            };
+            operator.step(command, false).await;
+        }
+        operator.step(Command::SwitchToFailingStandby, false).await;
         operator.check_writes().await;
         let client = run.hosts.client(None).await;
         let written = client.put(Put::new("default", "last", "1")).await.unwrap();
@@ -145,6 +155,31 @@ impl Operator<'_> {
         client.latest().switch_roles(request(new, &old)).await.unwrap();
         self.run.count("switch_with_a_voter_down");
         self.finish_switch(client, new, &old, Some(down)).await;
+    }
+
+    /// The new voter fails when the old ones are marked. They must keep a quorum until it returns.
+    pub(super) async fn switch_to_failing(&self, client: &Client) {
+        let old = self.with_role(false);
+        let Some((new, _)) = self.draw_switch().filter(|_| old.len() >= 3) else { return };
+        Self::announce(new, &old);
+        let mut tail = log::Tail::new();
+        let failing = async {
+            tail.next(&["nodes are demoted to standbys"]).await;
+            self.run.hosts.kill(new, None);
+        };
+        let switching = async { client.latest().switch_roles(request(new, &old)).await.unwrap() };
+        tokio::join!(failing, switching);
+        sleep(Duration::from_secs(5)).await;
+        let probe = self.run.hosts.client(Some(Duration::from_secs(5))).await;
+        assert_soon("the old voters have lost their quorum", async || {
+            let name = format!("without-{new}");
+            probe.ensure_collection(&name, 1).await.is_ok()
+                && probe.put(Put::new(name, "key", "1")).await.is_ok()
+        })
+        .await;
+        self.run.count("failing_standby");
+        self.run.hosts.start(new, false);
+        self.finish_switch(client, new, &old, None).await;
     }
 
     /// Waits as the command does. Then every node loses power, and the cluster must accept writes without the demoted nodes.

@@ -5,7 +5,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ChangeMembers;
+use prkdb_storage::bug::bug;
 use tokio::{
     sync::MutexGuard,
     time::{Instant, timeout_at},
@@ -172,7 +174,23 @@ impl Group {
 }
 
 impl Changing<'_> {
-    /// Applies a change. A replica gets a vote or takes the place of another only if it [catches up](Group::catches_up).
+    /// Returns whether a quorum of the voters besides this one catches up. A response from a moment ago does not prove that.
+    async fn has_quorum_without(&self, id: u64) -> bool {
+        let rest = self.replicas.iter().filter(|it| it.is_voter && it.id != id);
+        let mut checks: FuturesUnordered<_> = rest
+            .map(async |it| it.id == self.group.replica() || self.group.catches_up(it).await)
+            .collect();
+        let mut missing = checks.len() / 2 + 1;
+        while missing > 0
+            && let Some(has_caught_up) = checks.next().await
+        {
+            missing -= usize::from(has_caught_up);
+        }
+        missing == 0
+    }
+
+    /// Applies a change. A replica gets a vote or takes the place of another only if it [catches up](Group::catches_up), and is
+    /// demoted only if a quorum of the others does.
     ///
     /// Cancel safety: the next guard, at this or another leader, finishes a change of voters.
     pub(crate) async fn apply(&self, change: Change) -> Result<(), ChangeError> {
@@ -181,6 +199,12 @@ impl Changing<'_> {
             if !group.catches_up(successor).await {
                 return Err(ChangeError::Behind(successor.member.node_id));
             }
+        }
+        if let Change::Demote(id) = change
+            && !bug!(DemotesUnconfirmed)
+            && !self.has_quorum_without(id).await
+        {
+            return Err(ChangeError::TimedOut);
         }
         let node = |id: &u64| Some(self.replicas.iter().find(|it| it.id == *id)?.member.node_id);
         match &change {
