@@ -161,6 +161,13 @@ impl Peers {
         self.read(node, serving).is_some_and(|replica| replica.is_blocked)
     }
 
+    /// Returns whether a node responds, and has reported that a replica runs on it.
+    pub(crate) fn runs(&self, node: u64, shard: u32, replica: u64) -> bool {
+        let matches = |it: &ReplicaReport| it.shard == shard && it.replica == replica;
+        !self.is_down(node)
+            && self.report(node).is_some_and(|said| said.replicas.iter().any(matches))
+    }
+
     /// Returns whether a node has reported that it does not have a replica.
     pub(crate) fn has_lost(&self, node: u64, shard: u32, replica: u64) -> bool {
         let matches = |it: &ReplicaReport| it.shard == shard && it.replica == replica;

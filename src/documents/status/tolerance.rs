@@ -62,6 +62,10 @@ pub fn check_safe_to_stop(
             let message = format!("shard {number} may need {names}: {}", reason.message);
             return Err(refused(message).hint("fix that problem first: prkdb status"));
         }
+        if shard.is_changing && !needed.is_empty() {
+            let message = format!("shard {number} may need {names}: its voters are changing");
+            return Err(refused(message).hint("wait until the change has ended: prkdb shard list"));
+        }
         let left = available(shard, nodes);
         if left >= quorum(shard) {
             continue;
@@ -129,6 +133,13 @@ mod tests {
         let refusal = check_safe_to_stop(&[shard(3, 0b100)], &[], &[2, 101]).unwrap_err();
         let expected = "shard 1 needs node 2: without it, 1 of 3 voters are available, which is not a quorum; node 3 does not respond";
         assert_eq!((refusal.message().as_str(), refusal.exit()), (expected, 7));
+    }
+
+    #[test]
+    fn no_voter_is_safe_to_stop_while_the_voters_change() {
+        let shards = [wire::ShardVoters { is_changing: true, ..shard(4, 0) }];
+        assert!(check_safe_to_stop(&shards, &[], &[4]).is_err());
+        assert!(check_safe_to_stop(&shards, &[], &[101]).is_ok(), "a standby does not vote");
     }
 
     #[test]

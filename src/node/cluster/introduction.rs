@@ -81,6 +81,7 @@ impl Cluster<'_> {
             is_apart: self.is_apart(),
             process: self.process_number(),
             archive: Some(crate::archive::options(self.node)),
+            stalled: self.stalled_voters(),
         }
     }
 

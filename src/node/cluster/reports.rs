@@ -3,6 +3,7 @@
 use std::{future::ready, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use tokio::task::JoinSet;
 
@@ -118,6 +119,15 @@ impl Cluster<'_> {
                 }
             });
         reports.collect()
+    }
+
+    /// Returns the voters that do not count for a quorum of the shards that this node leads.
+    pub(super) fn stalled_voters(self) -> Vec<v1::StalledVoter> {
+        let of_shards = self.node.shards().local().flat_map(|handle| {
+            let (shard, nodes) = (handle.number, lock(&handle.stalls).unavailable());
+            nodes.into_iter().map(move |node| v1::StalledVoter { shard, node })
+        });
+        of_shards.collect()
     }
 
     /// Returns the shards that this node leads, as far as other nodes may lack them.

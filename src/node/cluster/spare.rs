@@ -37,6 +37,8 @@ enum Fault {
     Empty,
     Full,
     Behind,
+    /// It responds, but does not store entries, as with a disk that hangs.
+    Stalled,
     /// The node is about to be stopped.
     Drained,
 }
@@ -48,6 +50,7 @@ impl Fault {
             Self::Empty => "has not rebuilt its replica",
             Self::Full => "has a full disk",
             Self::Behind => "is far behind",
+            Self::Stalled => "does not accept entries",
             Self::Drained => "is drained",
         }
     }
@@ -79,7 +82,7 @@ impl Votes {
                 Fault::Silent | Fault::Empty => true,
                 // Full voters still confirm a change of members, and the shard has no fewer voters with space afterwards.
                 Fault::Full => absence != Absence::Removal || !self.has(node, Fault::Full),
-                Fault::Behind | Fault::Drained => absence == Absence::Stop,
+                Fault::Behind | Fault::Stalled | Fault::Drained => absence == Absence::Stop,
             };
             matters.then(|| format!("; node {voter} {}", fault.words()))
         });
@@ -170,7 +173,10 @@ impl Cluster<'_> {
             Some(v1::ClusterShard { shard, replicas, ..Default::default() })
         })?;
         let voters = view.replicas.iter().filter(|replica| replica.is_voter);
-        let voters = voters.map(|it| (it.node, fault_of(survey.of(it.node), &view, it.replica)));
+        let voters = voters.map(|it| {
+            let stalled = survey.is_stalled(shard, it.node).then_some(Fault::Stalled);
+            (it.node, fault_of(survey.of(it.node), &view, it.replica).or(stalled))
+        });
         Some(Votes { shard, is_placed: row.is_some(), voters: voters.collect() })
     }
 
@@ -184,15 +190,18 @@ impl Cluster<'_> {
     }
 
     pub(super) fn shard_voters(self, survey: &Survey<'_>) -> Vec<v1::ShardVoters> {
+        let layout = self.node.shards().layout().unwrap_or_default();
         let shards = self.node.shards().numbers().filter_map(|shard| {
             let Votes { voters, .. } = self.votes(survey, shard)?;
+            let is_pending = voters.keys().any(|node| self.is_standby(*node))
+                || layout.rows.get(&shard).is_some_and(|row| row.nodes.iter().ne(voters.keys()));
             let voters = voters.into_iter().map(|(node, fault)| v1::ShardVoter {
                 node,
                 fault: fault.map_or("", Fault::words).to_owned(),
             });
             // After the voters: those of a change that is not applied yet must not look final.
-            let is_changing =
-                self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
+            let is_changing = is_pending
+                || self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
             Some(v1::ShardVoters { shard, voters: voters.collect(), is_changing })
         });
         shards.collect()

@@ -69,6 +69,11 @@ impl Survey<'_> {
         claims.filter(|led| led.shard == shard).max_by_key(|led| led.term)
     }
 
+    /// Returns whether the leader of a shard reports that a voter does not accept its entries.
+    pub(super) fn is_stalled(&self, shard: u32, node: u64) -> bool {
+        self.nodes.iter().any(|leader| leader.stalled.contains(&v1::StalledVoter { shard, node }))
+    }
+
     /// Returns the refusal that sends a client to another node, if that node proves that it leads a shard.
     pub async fn redirect_to_leader(&self, shard: u32) -> Option<Failure> {
         let (cluster, node) = (self.cluster, self.cluster.node);

@@ -160,7 +160,8 @@ impl ShardHandle {
             let applied = self.shard.revision();
             let is_blocked = blockage.check(is_full, applied, self.group.last_index());
             self.is_blocked.store(is_blocked && !self.shard.lacks_files(), Ordering::Relaxed);
-            lock(&self.stalls).check(&followers, applied);
+            let runs = |it: &Replica| node.peers().runs(it.member.node_id, self.number, it.id);
+            lock(&self.stalls).check(&followers, applied, runs);
             // A report may be older than the replica.
             let vanished = node.cluster().vanished_leader(&self);
             if vanished.is_none() {

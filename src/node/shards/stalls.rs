@@ -6,7 +6,9 @@ use crate::raft::Replica;
 
 /// A voter is stalled after this many consecutive checks: 30 seconds. A pause of the leader counts as one check.
 const CHECKS_MAX: u32 = 120;
-/// A voter that has been silent for longer is reported as down instead.
+/// After this many checks, five seconds, it already does not count for stopping another voter.
+const AVAILABLE_CHECKS_MAX: u32 = 20;
+/// A voter that has been silent for longer is reported as down instead, unless its node says that it runs.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The voters of a shard that lacked applied entries at the last check, by the id of the replica.
@@ -23,11 +25,18 @@ struct Stall {
 
 impl Stalls {
     /// Records a check of the `followers` of a leader that has applied the entries up to `applied`.
-    pub(super) fn check(&mut self, followers: &[Replica], applied: u64) {
+    pub(super) fn check(
+        &mut self,
+        followers: &[Replica],
+        applied: u64,
+        runs: impl Fn(&Replica) -> bool,
+    ) {
         let before = std::mem::take(&mut self.0);
         for replica in followers.iter().filter(|it| it.is_voter && !it.is_getting_snapshot) {
             let (node, matched) = (replica.member.node_id, replica.matched);
-            if matched < Some(applied) && replica.silence.is_some_and(|it| it <= SILENCE_MAX) {
+            // A replica does not answer its leader while a sync hangs.
+            let responds = || replica.silence.is_some_and(|it| it <= SILENCE_MAX) || runs(replica);
+            if matched < Some(applied) && responds() {
                 let same = before.get(&replica.id).filter(|it| it.matched == matched);
                 let checks = same.map_or(1, |it| it.checks.saturating_add(1));
                 self.0.insert(replica.id, Stall { node, matched, checks });
@@ -37,7 +46,16 @@ impl Stalls {
 
     /// Returns the nodes whose voters are stalled.
     pub(crate) fn nodes(&self) -> Vec<u64> {
-        self.0.values().filter(|it| it.checks >= CHECKS_MAX).map(|it| it.node).collect()
+        self.since(CHECKS_MAX)
+    }
+
+    /// Returns the nodes whose voters could not replace another voter now.
+    pub(crate) fn unavailable(&self) -> Vec<u64> {
+        self.since(AVAILABLE_CHECKS_MAX)
+    }
+
+    fn since(&self, checks: u32) -> Vec<u64> {
+        self.0.values().filter(|it| it.checks >= checks).map(|it| it.node).collect()
     }
 }
 
@@ -52,9 +70,21 @@ mod tests {
         let mut stalls = Stalls::default();
         for _ in 0..checks {
             change(&mut voters[0]);
-            stalls.check(&voters, 5000);
+            stalls.check(&voters, 5000, |_| false);
         }
         !stalls.nodes().is_empty()
+    }
+
+    #[test]
+    fn a_silent_voter_whose_node_runs_is_first_unavailable_and_then_stalled() {
+        let (matched, silence) = (Some(10), Some(2 * SILENCE_MAX));
+        let voters = [Replica { is_voter: true, matched, silence, ..Replica::default() }];
+        let mut stalls = Stalls::default();
+        for checks in 1..=CHECKS_MAX {
+            stalls.check(&voters, 11, |_| true);
+            assert_eq!(stalls.unavailable().is_empty(), checks < AVAILABLE_CHECKS_MAX);
+            assert_eq!(stalls.nodes().is_empty(), checks < CHECKS_MAX);
+        }
     }
 
     #[test]

@@ -294,6 +294,26 @@ pub(super) async fn follower_without_room(run: &Run) {
     assert_soon("a node with room is listed", async || without_room().await.is_empty()).await;
 }
 
+/// A follower responds to probes while its sync hangs. No other node may stop meanwhile.
+pub(super) async fn hanging_disk(run: &Run) {
+    let client = start_for_large_values(run).await;
+    let unavailable = async || -> Vec<u64> {
+        let shards = client.latest().list_voters().await.unwrap();
+        let voters = shards.iter().flat_map(|shard| &shard.voters);
+        voters.filter(|it| !it.fault.is_empty()).map(|it| it.node).collect()
+    };
+    let disk = run.hosts.disk(3);
+    disk.before_each_sync(|| scheduler::pause(Duration::from_secs(50)));
+    client.put(Put::new("large", "key", "value")).await.unwrap();
+    assert_soon("a voter with a hanging disk counts", async || unavailable().await.contains(&3))
+        .await;
+    disk.before_each_sync(|| ());
+    let refusal = client_without_retries(2).await.drain(false).await.unwrap_err();
+    assert_eq!(refusal.code(), ErrorCode::MemberRefused);
+    await_reason(1, "under_replicated").await;
+    assert_soon("a voter does not count again", async || unavailable().await.is_empty()).await;
+}
+
 /// Only one of three nodes can be drained, and a refused drain does not cost an election.
 pub(super) async fn second_drain(run: &Run) {
     let client = start_with_shards(run, 1).await;
