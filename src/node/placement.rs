@@ -141,6 +141,13 @@ impl Node {
         replicas.filter_map(|(node, is_voter)| is_voter.then_some(node)).collect()
     }
 
+    /// Returns the running nodes that vote in a shard only until its current change ends. That change needs a quorum of the others.
+    pub fn leaving_voters(&self, shard: u32) -> BTreeSet<u64> {
+        let replicas = self.shards().get(shard).map(|handle| handle.replicas()).unwrap_or_default();
+        let leaving = replicas.iter().filter(|it| it.is_leaving).map(|it| it.member.node_id);
+        leaving.filter(|id| !self.peers().is_down(*id)).collect()
+    }
+
     /// Returns the nodes of a shard, and whether each votes.
     fn replicas_of_shard(&self, shard: u32) -> Vec<(u64, bool)> {
         if let Some(handle) = self.shards().get(shard) {

@@ -32,8 +32,10 @@ pub(super) async fn run(
     let (client, old) = (session.client().await?, node_list(&demoted));
     let members = client.latest().list_members().await.map_err(|it| session::failure(&it))?.members;
     let before = members.iter().filter(|it| it.is_voter).count();
-    let stays =
-        |it: &&ClusterMember| (it.is_voter || it.node == node) && !demoted.contains(&it.node);
+    let stays = |it: &&ClusterMember| {
+        let gets_free_vote = !it.is_standby && !it.is_unavailable;
+        (it.is_voter || gets_free_vote || it.node == node) && !demoted.contains(&it.node)
+    };
     let after = members.iter().filter(stays).count();
     if (1..before).contains(&after) {
         let message =
@@ -78,7 +80,8 @@ async fn await_demotion(client: &Client, node: u64, demoted: &[u64]) -> Result {
         };
         let message = format!("node {node} votes, but {old} may still vote too: {reason}");
         Failure::of(error.code(), message).hint(format!(
-            "if node {node} runs, run the command again; otherwise, promote each old voter, the last one with --demote {node}"
+            "run the command again when node {node} runs. If it is lost, promote each old voter, the last one with --demote {node}; \
+             without a quorum, run: prkdb recover --lost {node} --dry-run"
         ))
     };
     while !client.latest().have_no_vote(demoted).await.map_err(unfinished)? {

@@ -477,7 +477,7 @@ impl<'a> Cluster<'a> {
             return Err(refused(format!(
                 "the cluster already has the maximum of {VOTERS_MAX} voters"
             ))
-            .with_hint("remove one of them first: prkdb member remove ID"));
+            .with_hint("remove one of them first with prkdb member remove ID, or make it a standby with prkdb member promote VOTER --demote ID"));
         }
         self.check_promotion(node_id, &known).await?;
         let mut after: BTreeSet<u64> = before.iter().copied().collect();

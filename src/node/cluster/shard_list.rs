@@ -37,7 +37,11 @@ impl Cluster<'_> {
             Some(row) => row.nodes.iter().map(|node| (*node, 0)).collect(),
             None => {
                 let voters = self.shard_view(shard).replicas.into_iter().filter(|it| it.is_voter);
-                voters.map(|it| (it.node, it.replica)).collect()
+                let leaving = self.node.leaving_voters(shard);
+                voters
+                    .filter(|it| !leaving.contains(&it.node))
+                    .map(|it| (it.node, it.replica))
+                    .collect()
             }
         };
         let mut voters = Voters::default();

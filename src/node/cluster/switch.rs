@@ -31,6 +31,24 @@ fn older_release(reason: &str) -> Failure {
     Failure::new(ErrorCode::Unsupported, message).with_hint("finish the upgrade first")
 }
 
+/// Refuses if a remaining voter does not reach another voter that is running. The leader itself may reach both.
+fn check_links(
+    survey: &Survey<'_>,
+    rest: &BTreeSet<u64>,
+    old: &BTreeSet<u64>,
+) -> Result<(), Failure> {
+    let is_needed =
+        |id: &&u64| (rest.contains(id) || old.contains(id)) && survey.of(**id).is_some();
+    for report in rest.iter().filter_map(|id| survey.of(*id)) {
+        if let Some(other) = report.links.iter().flat_map(|links| &links.down).find(is_needed) {
+            let message = format!("node {} does not reach node {other}", report.node_id);
+            return Err(refused(message)
+                .with_hint("fix the network between them, and run the command again"));
+        }
+    }
+    Ok(())
+}
+
 impl Cluster<'_> {
     /// Promotes a node, and marks others as standbys. It returns before these have lost their votes.
     ///
@@ -117,7 +135,7 @@ impl Cluster<'_> {
         if self.node.shards().is_placed() {
             let message = "cannot switch to a standby, because the shards are placed".to_owned();
             return Err(refused(message).with_hint(format!(
-                "run prkdb member promote {new} and prkdb rebalance, and then remove the old nodes"
+                "run prkdb member promote {new}, add a node for each further old one, run prkdb rebalance, and then remove the old nodes"
             )));
         }
         let survey = self.survey().await;
@@ -134,6 +152,7 @@ impl Cluster<'_> {
             return Err(older_release("the cluster still has a lower feature level"));
         }
         self.check_successor(report, old)?;
+        check_links(&survey, rest, old)?;
         self.check_remaining(&survey, new, rest)
     }
 
@@ -146,6 +165,11 @@ impl Cluster<'_> {
         let new = report.node_id;
         let mut shards = self.node.shards().numbers();
         shards.try_for_each(|shard| check_report(report, shard)).map_err(|it| it.refusal(new))?;
+        if report.disk_total_bytes > 0 && report.disk_free_bytes < self.node.config().segment_bytes
+        {
+            let message = format!("node {new} does not have the disk space for another segment");
+            return Err(refused(message).with_hint(format!("free disk space on node {new}")));
+        }
         let has_more = |id: &u64| {
             self.introduction_of(*id)
                 .is_some_and(|it| kafka_listeners(&it) > kafka_listeners(report))
