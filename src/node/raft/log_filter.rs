@@ -2,6 +2,8 @@
 
 /// The library logs each of its own steps at `info`, and each attempt to reach a node that is down at `warn`.
 const LIBRARY: &str = "openraft";
+/// Its errors, without the refused changes of members, which their callers repeat or report.
+const LIBRARY_ERRORS: &str = "openraft=error,openraft::raft::api::management=off";
 /// The client of buckets logs each repeat of a request at `info`.
 const BUCKETS: &str = "object_store=warn";
 
@@ -9,10 +11,10 @@ const BUCKETS: &str = "object_store=warn";
 /// them.
 pub fn log_filter(level: Option<&str>) -> String {
     match level.map(str::trim) {
-        None | Some("info") => format!("info,{LIBRARY}=error,{BUCKETS}"),
-        Some(detailed @ ("debug" | "trace")) => format!("info,prkdb={detailed},{LIBRARY}=error"),
+        None | Some("info") => format!("info,{LIBRARY_ERRORS},{BUCKETS}"),
+        Some(detailed @ ("debug" | "trace")) => format!("info,prkdb={detailed},{LIBRARY_ERRORS}"),
         Some(other) if other.contains(LIBRARY) => with_crate_names(other),
-        Some(other) => format!("{},{LIBRARY}=error", with_crate_names(other)),
+        Some(other) => format!("{},{LIBRARY_ERRORS}", with_crate_names(other)),
     }
 }
 
@@ -51,7 +53,7 @@ mod tests {
             ),
             (Some("debug,openraft=debug"), "debug,openraft=debug"),
         ] {
-            assert_eq!(log_filter(level), filter);
+            assert_eq!(log_filter(level), filter.replace("openraft=error", LIBRARY_ERRORS));
         }
     }
 }
