@@ -132,6 +132,7 @@ drop_frees 48
 echo "another program filled the disk, a collection was dropped: $(free) MiB are free, writes go on"
 
 "$(dirname "$0")/full-disk.sh" "$binary"
+"$(dirname "$0")/audit-disk.sh" "$binary"
 "$(dirname "$0")/maps_check.py" "$binary"
 "$(dirname "$0")/cut_check.py"
 

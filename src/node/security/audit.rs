@@ -271,7 +271,12 @@ fn append(path: &Path, text: &str, bytes_max: u64) -> io::Result<()> {
             fs::rename(numbered(number - 1), numbered(number))?;
         }
     }
-    File::options().create(true).append(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+    let mut file = File::options().create(true).append(true).mode(0o600).open(path)?;
+    let length = file.metadata()?.len();
+    file.write_all(text.as_bytes()).inspect_err(|_| {
+        // The next line would continue a partial one. A pipe cannot be truncated.
+        let _truncated = file.set_len(length);
+    })
 }
 
 #[cfg(test)]
