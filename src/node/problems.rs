@@ -57,7 +57,7 @@ pub const PROBLEMS: &[Problem] = &[
     critical("leaderless_shard", "Wait for the election. If no leader is elected, `prkdb status` lists the affected collections and what to do."),
     critical("recovering", "A [recovery](../guide/recover.md) was interrupted: run its command again."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
-    critical("another_cluster", "A node of another cluster has the address of a member, or an address of `--server`: stop it."),
+    critical("another_cluster", "A node of another cluster has the address of a member, or an address of `--server`. Correct that option, or stop the node."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
     Problem {
         code: "disk_full",
@@ -135,6 +135,13 @@ pub fn of_claimed_address(node: &Node) -> Option<v1::Reason> {
     let message = "this node has bootstrapped a second cluster, and refuses clients".to_owned();
     (node.phase() == crate::core::Phase::Serving)
         .then(|| node.reason(Critical, "another_cluster", None, message, &refusal.message))
+}
+
+/// Returns why a starting node cannot catch up with a shard, if it cannot store the entries.
+pub(crate) fn of_full_start(handle: &ShardHandle) -> Option<String> {
+    let hint =
+        if handle.shard.lacks_files() { crate::budget::FILES_HINT } else { space::FREE_SPACE };
+    lacks_room(handle).map(|message| format!("{message}; {hint}"))
 }
 
 /// Returns the problems that a node finds with itself. `space` has the free and the total bytes of its disk.

@@ -31,7 +31,8 @@ pub(super) async fn of_other_clusters(
             hex::encode(&one.cluster_id),
             hex::encode(&other.cluster_id)
         ),
-        hint: "stop the node of the wrong cluster before clients write there; then start it with an empty directory and --join"
+        hint: "remove the wrong address from --server, PRKDB_SERVER or the profile. Only if that node should be a member, stop it, \
+            move its data directory away, and start it with --join"
             .to_owned(),
         ..Default::default()
     })

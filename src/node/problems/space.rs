@@ -10,6 +10,7 @@ use crate::Node;
 
 /// Collections in the hint.
 const NAMES_MAX: usize = 3;
+pub(super) const FREE_SPACE: &str = "free space on the disk of the data directory";
 
 /// Returns how to free the disk of this node.
 pub(super) fn hint(node: &Node, may_see: MaySee<'_>) -> String {
@@ -20,7 +21,10 @@ pub(super) fn hint(node: &Node, may_see: MaySee<'_>) -> String {
 
 /// Returns about how many bytes a collection has in the shards of this node.
 fn bytes_here(node: &Node, row: &CollectionEntry) -> u64 {
-    let handles = row.all_shards().into_iter().filter_map(|shard| node.shards().get(shard));
+    // A deletion does not reach a replica that waits for a new copy.
+    let shards =
+        row.all_shards().into_iter().filter(|shard| node.cluster().repairs.of(*shard).is_none());
+    let handles = shards.filter_map(|shard| node.shards().get(shard));
     let in_shards = handles.map(|handle| {
         let places = row.all_places().filter(|place| place.shard == handle.number);
         let partitions = places.flat_map(|place| [place.partition, annex_of(place.partition)]);
@@ -41,14 +45,13 @@ fn describe(node: &Node, mut sizes: Vec<(&CollectionEntry, u64)>) -> String {
             let command = format!("prkdb collection drop {}", shell::name_with(name, ""));
             format!("{name} has {mib} MiB and a key index, so only dropping it frees space now: {command}")
         } else {
-            let arguments = shell::name_with(name, "--before TIME");
+            let arguments = shell::name_with(name, "--before @TIME");
             format!("{name} has {mib} MiB: prkdb collection truncate {arguments}")
         }
     });
-    let (hint, remedies) =
-        ("free space on the disk of the data directory", remedies.collect::<Vec<_>>());
+    let remedies: Vec<_> = remedies.collect();
     if remedies.is_empty() {
-        return hint.to_owned();
+        return FREE_SPACE.to_owned();
     }
-    format!("{hint}, or delete records. {}", remedies.join("; "))
+    format!("{FREE_SPACE}, or delete records. {}", remedies.join("; "))
 }

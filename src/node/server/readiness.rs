@@ -52,6 +52,9 @@ async fn lag(node: &Node, number: u32) -> Option<String> {
         return is_rebuilt.then(|| format!("catching up with shard {number}: it is being rebuilt"));
     };
     let reason = handle.group.read_barrier().await.err()?;
+    if let Some(reason) = problems::of_full_start(&handle) {
+        return Some(reason);
+    }
     // At its start a node believes in the last leader that it knew, which may be gone.
     Some(match node.leader_of_shard(number) {
         Some(_) => format!("catching up with shard {number}: {reason}"),
