@@ -8,7 +8,7 @@ use prkdb_client::{
     },
     wire::KeyIndex,
 };
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::failure::{Failure, Outcome, Result};
 use prkdb_types::shell::quoted;
 
 use super::unread::{self, Cut};
@@ -153,6 +153,9 @@ async fn plan_keeping_unread(
         Failure::unsuitable(message)
     };
     let partitions = client.partitions(&args.name).await.map_err(failed)?;
+    let cuts = unread::cuts(client, &args.name, args.partition, position).await;
+    let readers = unread::readers(client, &args.name).await;
+    // After the list, which omits groups if the role was revoked before it.
     let user = client.who_am_i().await.map_err(failed)?;
     if !user.roles.iter().any(|role| role == "admin" || role == "monitor") {
         let message = format!(
@@ -169,9 +172,7 @@ async fn plan_keeping_unread(
         let hint = "check the groups with prkdb consumer lag, and omit --keep-unread";
         return Err(refusal(why).hint(hint).into());
     }
-    let mut cuts =
-        unread::cuts(client, &args.name, args.partition, position).await.map_err(failed)?;
-    let readers = unread::readers(client, &args.name).await.map_err(failed)?;
+    let (mut cuts, readers) = (cuts.map_err(failed)?, readers.map_err(failed)?);
     if readers.is_empty() {
         let why = "no consumer group has an offset in it, or a member that reads it";
         let hint =
@@ -260,7 +261,10 @@ async fn truncate_each(
                     "the partitions before partition {} are truncated, and the command can be repeated",
                     cut.partition
                 );
-                return Err(session::failure(&error).after(progress).into());
+                return Err(session::failure(&error)
+                    .after(progress)
+                    .outcome(Outcome::Unknown)
+                    .into());
             }
         }
     }

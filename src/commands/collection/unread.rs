@@ -161,12 +161,23 @@ pub(super) async fn warn_before_truncation(
     partition: Option<u32>,
     before: At,
 ) {
-    let mut has_ranges = false;
+    let (mut has_ranges, mut parent) = (false, None);
     let planned = async |client: &Client| {
         has_ranges = client.partitions(collection).await?.has_ranges();
+        if let Some(number) = partition.filter(|_| has_ranges) {
+            let described = client.latest().describe_collection(collection).await?;
+            let ranges = described.collection.unwrap_or_default().ranges;
+            parent = ranges.get(number as usize).and_then(|range| range.parent);
+        }
         cuts(client, collection, partition, before).await
     };
     let groups = look_up(stderr, client, collection, planned).await;
+    if let Some(parent) = parent {
+        stderr.warning(&format!(
+            "the truncation can also remove older records from {collection}/{parent} and its ancestors; \
+             check with prkdb consumer lag that the groups have read them"
+        ));
+    }
     let advice = if has_ranges { "" } else { "; to keep them, add --keep-unread" };
     for (group, parts) in groups.iter().take(LISTED_MAX) {
         let [first, others @ ..] = parts.as_slice() else { continue };
