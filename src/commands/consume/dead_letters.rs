@@ -117,10 +117,14 @@ impl<'a> DeadLetters<'a> {
 /// The usual hint for a missing collection would create one with a key index.
 fn failure(error: &ClientError, name: &str) -> Failure {
     let failure = session::failure(error);
-    if error.code() != ErrorCode::CollectionNotFound {
-        return failure;
+    match error.code() {
+        ErrorCode::CollectionNotFound => {
+            failure.hint(format!("prkdb collection create {} --no-index", quoted(name.as_ref())))
+        }
+        ErrorCode::MessageTooLarge => failure
+            .hint("raise prkdb serve --max-message, or skip the record with prkdb reset-offset"),
+        _ => failure,
     }
-    failure.hint(format!("prkdb collection create {} --no-index", quoted(name.as_ref())))
 }
 
 impl Stream {
