@@ -70,8 +70,10 @@ fn ctrl_c_stops_a_bash_script() {
         (&format!("lock l -- {BINARY} watch --initial"), "started"),
         ("delete --prefix s", "begin with 's'?"),
     ] {
-        let mut bash = Command::new("bash");
-        bash.args(["-c", &format!("{BINARY} {line}; echo next step")]).env_clear();
+        // Tests that were started in the background ignore SIGINT, and bash would inherit that.
+        let mut bash = Command::new("env");
+        bash.args(["--default-signal=INT", "bash", "-c"]);
+        bash.arg(format!("{BINARY} {line}; echo next step")).env_clear();
         bash.env("PRKDB_SERVER", &node.address).env("HOME", node.home.dir.path());
         let limit = TIME_LIMIT.as_secs() * 1000;
         let mut session = spawn_command(bash, Some(limit)).unwrap();
