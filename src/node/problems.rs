@@ -173,6 +173,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         }
         reasons.extend(members::full_quorum(node, &handle));
         reasons.extend(members::blocked_quorum(node, &handle));
+        reasons.extend(members::stalled_leader(node, &handle));
         let stalled = lock(&handle.stalls).nodes();
         for other in stalled {
             let message = format!(

@@ -103,6 +103,8 @@ scenarios! {
     forgotten_member_does_not_stop_a_cluster_in_use: 39, 3, members::forgotten_member, true;
     follower_without_room_for_one_shard_is_listed: 40, 3, members::follower_without_room;
     voter_with_a_hanging_disk_does_not_count_for_a_stop: 107, 3, members::hanging_disk;
+    leader_with_a_hanging_disk_transfers_its_shards: 108, 3, members::hanging_disk_of_leader;
+    leader_with_a_hanging_disk_and_no_successor_is_reported: 109, 2, members::hanging_disk_of_needed_leader;
     a_replaced_first_node_does_not_bootstrap_a_second_cluster: 32, 3, members::replaced_first_node;
     the_id_of_a_removed_node_is_not_assigned_to_another_address: 28, 3, members::former_ids;
     a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;

@@ -155,13 +155,12 @@ impl ShardHandle {
             if std::mem::replace(&mut was_full, is_full) != is_full {
                 node.wake.all();
             }
-            let mut followers = if self.leads_group() { self.replicas() } else { Vec::new() };
-            followers.retain(|it| node.is_other(&it.member));
             let applied = self.shard.revision();
             let is_blocked = blockage.check(is_full, applied, self.group.last_index());
             self.is_blocked.store(is_blocked && !self.shard.lacks_files(), Ordering::Relaxed);
-            let runs = |it: &Replica| node.peers().runs(it.member.node_id, self.number, it.id);
-            lock(&self.stalls).check(&followers, applied, runs);
+            if self.check_stalls(&node, applied, is_full) {
+                node.wake.all();
+            }
             // A report may be older than the replica.
             let vanished = node.cluster().vanished_leader(&self);
             if vanished.is_none() {
@@ -178,6 +177,21 @@ impl ShardHandle {
                 self.append_notifier().changed();
             }
         }
+    }
+
+    /// Records the progress of the voters. Returns whether this replica should give up its leadership.
+    fn check_stalls(&self, node: &Node, applied: u64, is_full: bool) -> bool {
+        let replicas = if self.leads_group() { self.replicas() } else { Vec::new() };
+        let (followers, own): (Vec<_>, Vec<_>) =
+            replicas.into_iter().partition(|it| node.is_other(&it.member));
+        // A full disk has its own report and transfer.
+        let leader = own.iter().find(|it| it.id == self.group.replica() && !is_full);
+        let appended = self.group.last_index();
+        let runs = |it: &Replica| node.peers().runs(it.member.node_id, self.number, it.id);
+        let mut stalls = lock(&self.stalls);
+        stalls.check(&followers, applied, runs);
+        stalls.check_leader(leader, &followers, appended);
+        stalls.is_leader_overtaken()
     }
 
     /// Wakes the node's tasks when the shard's leader or members change, or the catalogue. Runs until the shard stops.

@@ -1,4 +1,4 @@
-//! Finds the voters that answer their leader, but take none of the entries that they lack.
+//! Finds the voters that run, but store none of the entries that they lack. The leader may be one of them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,9 +11,16 @@ const AVAILABLE_CHECKS_MAX: u32 = 20;
 /// A voter that has been silent for longer is reported as down instead, unless its node says that it runs.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The voters of a shard that lacked applied entries at the last check, by the id of the replica.
+/// The voters of a shard that lacked entries at the last check of its leader.
 #[derive(Debug, Default)]
-pub(crate) struct Stalls(BTreeMap<u64, Stall>);
+pub(crate) struct Stalls {
+    /// The followers that lacked applied entries, by the id of the replica.
+    followers: BTreeMap<u64, Stall>,
+    /// The leader, if it had not synced all its entries.
+    leader: Option<Stall>,
+    /// The followers that had more entries than the leader had synced were a quorum.
+    is_quorum_ahead: bool,
+}
 
 #[derive(Debug)]
 struct Stall {
@@ -21,6 +28,14 @@ struct Stall {
     matched: Option<u64>,
     /// The consecutive checks that have found it at `matched`.
     checks: u32,
+}
+
+impl Stall {
+    fn of(replica: &Replica, before: Option<&Self>) -> Self {
+        let same = before.filter(|it| it.matched == replica.matched);
+        let checks = same.map_or(1, |it| it.checks.saturating_add(1));
+        Self { node: replica.member.node_id, matched: replica.matched, checks }
+    }
 }
 
 impl Stalls {
@@ -31,31 +46,53 @@ impl Stalls {
         applied: u64,
         runs: impl Fn(&Replica) -> bool,
     ) {
-        let before = std::mem::take(&mut self.0);
+        let before = std::mem::take(&mut self.followers);
         for replica in followers.iter().filter(|it| it.is_voter && !it.is_getting_snapshot) {
-            let (node, matched) = (replica.member.node_id, replica.matched);
             // A replica does not answer its leader while a sync hangs.
             let responds = || replica.silence.is_some_and(|it| it <= SILENCE_MAX) || runs(replica);
-            if matched < Some(applied) && responds() {
-                let same = before.get(&replica.id).filter(|it| it.matched == matched);
-                let checks = same.map_or(1, |it| it.checks.saturating_add(1));
-                self.0.insert(replica.id, Stall { node, matched, checks });
+            if replica.matched < Some(applied) && responds() {
+                self.followers.insert(replica.id, Stall::of(replica, before.get(&replica.id)));
             }
         }
     }
 
-    /// Returns the nodes whose voters are stalled.
+    /// Records a check of a `leader` that has appended the entries up to `appended`.
+    pub(super) fn check_leader(
+        &mut self,
+        leader: Option<&Replica>,
+        followers: &[Replica],
+        appended: u64,
+    ) {
+        let leader = leader.filter(|it| it.matched < Some(appended));
+        self.leader = leader.map(|it| Stall::of(it, self.leader.as_ref()));
+        let others = || followers.iter().filter(|it| it.is_voter);
+        let voters = others().count() + 1;
+        self.is_quorum_ahead = leader.is_some_and(|leader| {
+            others().filter(|it| it.matched > leader.matched).count() > voters / 2
+        });
+    }
+
+    /// Returns whether the leader holds up writes that the other voters could commit without it.
+    pub(crate) fn is_leader_overtaken(&self) -> bool {
+        self.is_quorum_ahead
+            && self.leader.as_ref().is_some_and(|it| it.checks >= AVAILABLE_CHECKS_MAX)
+    }
+
+    /// Returns whether the leader itself is stalled.
+    pub(crate) fn is_leader_stalled(&self) -> bool {
+        self.leader.as_ref().is_some_and(|it| it.checks >= CHECKS_MAX)
+    }
+
+    /// Returns the nodes whose followers are stalled.
     pub(crate) fn nodes(&self) -> Vec<u64> {
-        self.since(CHECKS_MAX)
+        let stalled = self.followers.values().filter(|it| it.checks >= CHECKS_MAX);
+        stalled.map(|it| it.node).collect()
     }
 
     /// Returns the nodes whose voters could not replace another voter now.
     pub(crate) fn unavailable(&self) -> Vec<u64> {
-        self.since(AVAILABLE_CHECKS_MAX)
-    }
-
-    fn since(&self, checks: u32) -> Vec<u64> {
-        self.0.values().filter(|it| it.checks >= checks).map(|it| it.node).collect()
+        let all = self.followers.values().chain(&self.leader);
+        all.filter(|it| it.checks >= AVAILABLE_CHECKS_MAX).map(|it| it.node).collect()
     }
 }
 
@@ -85,6 +122,24 @@ mod tests {
             assert_eq!(stalls.unavailable().is_empty(), checks < AVAILABLE_CHECKS_MAX);
             assert_eq!(stalls.nodes().is_empty(), checks < CHECKS_MAX);
         }
+    }
+
+    #[test]
+    fn a_leader_is_overtaken_only_if_it_stands_still_behind_a_quorum() {
+        let voter = |index| Replica { is_voter: true, matched: Some(index), ..Replica::default() };
+        let is_overtaken = |checks, step, followers: &[u64]| {
+            let followers: Vec<_> = followers.iter().copied().map(voter).collect();
+            let mut stalls = Stalls::default();
+            for check in 0..checks {
+                stalls.check_leader(Some(&voter(10 + u64::from(check) * step)), &followers, 99);
+            }
+            stalls.is_leader_overtaken()
+        };
+        assert!(is_overtaken(AVAILABLE_CHECKS_MAX, 0, &[11, 99]));
+        assert!(!is_overtaken(AVAILABLE_CHECKS_MAX - 1, 0, &[11, 99]));
+        assert!(!is_overtaken(AVAILABLE_CHECKS_MAX, 1, &[99, 99]));
+        assert!(!is_overtaken(AVAILABLE_CHECKS_MAX, 0, &[10, 99]));
+        assert!(!is_overtaken(AVAILABLE_CHECKS_MAX, 0, &[99]));
     }
 
     #[test]

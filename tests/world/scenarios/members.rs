@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use prkdb::storage::disk::Disk as _;
 use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put, latest::wire};
-use tokio::time::sleep;
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
 use super::{rebalance, start_with_shards};
 use crate::{
@@ -312,6 +315,47 @@ pub(super) async fn hanging_disk(run: &Run) {
     assert_eq!(refusal.code(), ErrorCode::MemberRefused);
     await_reason(1, "under_replicated").await;
     assert_soon("a voter does not count again", async || unavailable().await.is_empty()).await;
+}
+
+/// Makes the next syncs of node 1, which leads, hang for a minute, and starts a put that needs one.
+async fn put_at_hanging_leader(run: &Run) -> (Client, JoinHandle<bool>) {
+    let client = start_for_large_values(run).await;
+    run.hosts.disk(1).before_each_sync(|| scheduler::pause(Duration::from_mins(1)));
+    let writer = client.clone();
+    let put = async move { writer.put(Put::new("large", "key", "value")).await.is_ok() };
+    (client, tokio::spawn(put))
+}
+
+/// The leader still sends heartbeats while its sync hangs, so no election replaces it.
+pub(super) async fn hanging_disk_of_leader(run: &Run) {
+    let (client, _put) = put_at_hanging_leader(run).await;
+    let puts = async || {
+        let put = client.put(Put::new("large", "later", "value"));
+        timeout(Duration::from_secs(5), put).await.is_ok_and(|it| it.is_ok())
+    };
+    assert_soon("a leader with a hanging disk keeps its shard", puts).await;
+    let is_stalled = async || {
+        let shards = client.latest().list_voters().await.unwrap_or_default();
+        shards.iter().flat_map(|it| &it.voters).any(|it| it.node == 1 && !it.fault.is_empty())
+    };
+    assert_soon("a former leader with a hanging disk counts", is_stalled).await;
+    run.hosts.disk(1).before_each_sync(|| ());
+    sleep(Duration::from_mins(1)).await;
+    assert_soon("a voter does not count again", async || !is_stalled().await).await;
+}
+
+/// Two voters need the leader's disk, so a transfer would not help.
+pub(super) async fn hanging_disk_of_needed_leader(run: &Run) {
+    let (client, _put) = put_at_hanging_leader(run).await;
+    let is_reported = async || {
+        let reasons = operator::reasons_of(1).await.unwrap_or_default();
+        reasons.iter().any(|it| it.code == "no_quorum" && it.message.contains("disk"))
+    };
+    assert_soon("a leader with a hanging disk is healthy", is_reported).await;
+    run.hosts.disk(1).before_each_sync(|| ());
+    sleep(Duration::from_mins(1)).await;
+    assert_soon("a working disk is reported", async || !is_reported().await).await;
+    client.put(Put::new("large", "later", "value")).await.unwrap();
 }
 
 /// Only one of three nodes can be drained, and a refused drain does not cost an election.

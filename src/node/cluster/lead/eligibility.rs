@@ -3,6 +3,7 @@
 //! A leader stops serving when it begins a transfer. If the target declines or cannot write, the shard has no leader
 //! until the next election. Every transfer is therefore checked here first.
 
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 
@@ -26,6 +27,8 @@ pub(in crate::cluster) enum Ineligible {
     DiskFull,
     #[error("its replica is damaged")]
     Damaged,
+    #[error("it does not accept entries")]
+    Stalled,
     #[error("it has not caught up")]
     Behind,
 }
@@ -100,6 +103,9 @@ pub(in crate::cluster) fn check(
     match check_last_report(node, id, handle.number) {
         Err(Ineligible::DiskFull) if may_gather_when_full(node, handle, id) => {}
         checked => checked?,
+    }
+    if !node.cluster().has_full_disk(id) && lock(&handle.stalls).unavailable().contains(&id) {
+        return Err(Ineligible::Stalled);
     }
     if handle.is_near(target) { Ok(()) } else { Err(Ineligible::Behind) }
 }

@@ -37,8 +37,8 @@ const CHECKS_WITHOUT_LEADER: u32 = 3;
 /// How long a stop waits for others to take over, and the polling interval.
 const LEAVING_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause between handovers of a node with a full disk: the other disks may be full too.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
+/// Pause between handovers of a node whose disk is full or hangs: the other disks may be no better.
+const BAD_DISK_PAUSE: Duration = Duration::from_secs(10);
 /// Time limit of a transfer that an operator requests, and the polling interval.
 const TRANSFER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,7 +58,7 @@ struct Returns {
     /// Shards that an operator gave to another node since: they move at once.
     ordered: BTreeSet<u32>,
     asked: BTreeMap<u32, Instant>,
-    /// When this node last gave its leaderships up for a full disk.
+    /// When this node last gave its leaderships up because of its disk.
     left_at: Option<Instant>,
 }
 
@@ -102,15 +102,16 @@ pub(crate) fn keep_leaderships(tasks: &mut Tasks) {
 }
 
 /// Transfers shards that this node leads to their intended leaders: the preferred leader, or else the node that leads the
-/// metadata shard. A node whose disk is full leads no shard if others can, and neither does one with a broken link, or
-/// with a replica under repair.
+/// metadata shard. A node whose disk is full or hangs leads no shard if others can, and neither does one with a broken
+/// link, or with a replica under repair.
 async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     ask_peers_for_time(node).await;
-    let is_full = node.shards().local().any(|handle| handle.shard.disk_is_full());
+    let cannot_write = (node.shards().local())
+        .any(|handle| handle.shard.disk_is_full() || lock(&handle.stalls).is_leader_overtaken());
     let has_successor = |it: Arc<ShardHandle>| it.leads_group() && next_leader(node, &it).is_some();
-    if is_full
+    if cannot_write
         && node.shards().local().any(has_successor)
-        && returns.left_at.is_none_or(|at| at.elapsed() > FULL_DISK_PAUSE)
+        && returns.left_at.is_none_or(|at| at.elapsed() > BAD_DISK_PAUSE)
     {
         leave(node).await;
         returns.left_at = Some(Instant::now());
@@ -124,7 +125,7 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
         .filter(|leader| !node.cluster().is_worse_connected(leader.node_id));
     // No wake-up tells of the clock of a peer, the age of a broken link, or the progress of a repair.
     let has_peers = node.config().has_other_peers() || !node.other_replicas().is_empty();
-    let mut has_work = is_full
+    let mut has_work = cannot_write
         || (node.clock_ahead_ms().is_none() && has_peers)
         || !node.cluster().down().is_empty()
         || node.cluster().repairs.is_any_open();
