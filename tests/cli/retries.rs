@@ -148,3 +148,28 @@ fn loads_continue_after_a_restart_of_a_single_node() {
         assert_eq!(stored(&node, "c").len(), 2, "{load}");
     }
 }
+
+/// Each put made its own attempt to connect, one after the other, so the load took minutes to give up.
+#[test]
+#[ignore = "slow"]
+fn concurrent_puts_share_their_attempts_to_reach_a_frozen_node() {
+    const PUTS: u32 = 200;
+    const CONNECTIONS_MAX: usize = 12;
+    let node = Node::start();
+    node.done("collection create c --partitions 1");
+    let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+    let (output, mut input) = std::io::pipe().unwrap();
+    command.args("batch-put -c c --if-absent --timeout 2s -vv -s".split(' ')).arg(&node.address);
+    let mut process = Process::spawn(command.stdin(output).stderr(Stdio::piped()));
+    writeln!(input, "a,first").unwrap();
+    wait_until("the line is stored", || stored(&node, "c").len() == 1);
+    node.signal("STOP");
+    input.write_all(lines(PUTS, |key| format!("k{key},v")).as_bytes()).unwrap();
+    drop(input);
+    let log = process.take_stderr().lines().map(Result::unwrap);
+    let connections =
+        log.filter(|line| line.contains("connecting to")).take(CONNECTIONS_MAX).count();
+    node.signal("CONT");
+    assert!(connections < CONNECTIONS_MAX);
+    assert_eq!(process.wait(), Some(5));
+}

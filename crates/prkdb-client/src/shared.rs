@@ -219,11 +219,16 @@ impl Shared {
         collection: &str,
         effect: Effect,
     ) -> Result<Arc<Partitions>, Fault> {
-        let _turn = self.routes.turn().await;
+        // Never connect during the turn: each caller would wait for its own failure, one after the other.
+        let mut link = self.pool.home().await?;
+        let turn = self.routes.turn().await;
         if let Some(known) = self.routes.known(collection) {
             return Ok(known);
         }
-        let link = self.pool.home().await?;
+        if !link.is_usable() {
+            drop(turn);
+            link = self.pool.home().await?;
+        }
         let request = v1::MetadataRequest { collections: vec![collection.to_owned()] };
         let mut request = Request::new(request);
         if effect != Effect::None {
