@@ -72,6 +72,30 @@ fn expire_does_not_touch_a_newer_value_after_a_lost_response() {
     assert!(said.code != 0 && said.stderr.contains("response was lost"), "{}", said.stderr);
 }
 
+#[test]
+fn atomic_load_names_its_writer_after_a_lost_response() {
+    let node = Node::start();
+    node.done("put a 1");
+    node.write("input", "a,2\n");
+    let refused = node.run("batch-put --atomic input --if-absent -o json");
+    assert!(refused.code == 7 && !refused.stderr.contains("writer"), "{}", refused.stderr);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let relayed = listener.local_addr().unwrap();
+    let line = format!("batch-put --atomic input -o json --timeout 5s -s {relayed}");
+    let (home, address) = (&node.home, node.address.as_str());
+    let said = thread::scope(|scope| {
+        let load = scope.spawn(|| home.run(&line));
+        relay(&listener, address, || home.run(&format!("get a -s {address}")).text() == "2\n");
+        load.join().unwrap()
+    });
+    assert_eq!(said.code, 5, "{}", said.stderr);
+    let document: serde_json::Value =
+        serde_json::from_str(said.stderr.lines().last().unwrap()).unwrap();
+    let writer = document["error"]["details"]["writer"].as_str().unwrap();
+    node.done(&format!("revert {writer} --yes"));
+    assert_eq!(node.done("get a"), "1\n");
+}
+
 /// A stopped load could not be resumed once the node had forgotten its producer, and a killed one stored records twice.
 #[test]
 #[ignore = "slow"]

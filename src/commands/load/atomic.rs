@@ -1,6 +1,6 @@
 //! `batch-put --atomic`: reads the whole input, and writes it in one transaction if all conditions hold.
 
-use std::{collections::BTreeMap, ffi::OsStr, sync::atomic::Ordering, time::Duration};
+use std::{cell::Cell, collections::BTreeMap, ffi::OsStr, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use prkdb_client::{
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::support::{
     input::{self, Encoding},
-    output::readable_size,
+    output::{Object, readable_size},
     runtime::Signals,
     session::{self, Session},
     writer::Writer,
@@ -181,12 +181,15 @@ impl Changes {
 pub(super) async fn run(session: &mut Session, job: &Job<'_>, conditions: &[Condition]) -> Result {
     let started = Instant::now();
     let mut signals = Signals::new()?;
-    let (tally, revertible) = tokio::select! {
+    let sent = Cell::new(None);
+    let loaded = tokio::select! {
         // Ctrl-C also stops the writer of a pipe, which must not look like the end of the input.
         biased;
-        code = signals.next() => return Err(interrupted(code, session.is_writing.get()).into()),
-        loaded = load(session, job, conditions) => loaded?,
+        code = signals.next() => Err(interrupted(code, session.is_writing.get()).into()),
+        loaded = load(session, job, conditions, &sent) => loaded,
     };
+    let (tally, revertible) =
+        loaded.map_err(|stop| with_outcome(stop, |failure| with_writer(failure, sent.get())))?;
     let concluded = conclude(session, job, &tally, started.elapsed(), End::Finished, Ok(()));
     if let Some(writer) = revertible {
         writer.offer_undo(session, &job.collection);
@@ -203,6 +206,14 @@ fn interrupted(code: u8, is_committing: bool) -> Failure {
     }
 }
 
+/// Adds the writer, so that a script can revert a commit whose outcome is unknown.
+fn with_writer(failure: Failure, writer: Option<Writer>) -> Failure {
+    let Some(writer) = writer else { return failure };
+    let mut details = Object::default();
+    details.add("writer", writer);
+    failure.details(details.into())
+}
+
 fn not_sent(failure: Failure) -> Failure {
     failure
         .after(format!("the commit was not sent, so {NOTHING_WRITTEN}"))
@@ -214,18 +225,19 @@ fn not_written(failure: Failure) -> Failure {
 }
 
 /// Adds to an error what has become of the records.
-fn with_outcome(stop: Stop, describe: fn(Failure) -> Failure) -> Stop {
+fn with_outcome(stop: Stop, describe: impl FnOnce(Failure) -> Failure) -> Stop {
     match stop {
         Stop::Failed(failure) => describe(*failure).into(),
         quiet @ Stop::Quiet(_) => quiet,
     }
 }
 
-/// Also returns the writer, if `revert` accepts the collection.
+/// Also returns the writer, if `revert` accepts the collection. It stores the writer in `sent` when it sends a commit.
 async fn load(
     session: &Session,
     job: &Job<'_>,
     conditions: &[Condition],
+    sent: &Cell<Option<Writer>>,
 ) -> Result<(Tally, Option<Writer>)> {
     let client = session.client().await.map_err(|stop| with_outcome(stop, not_sent))?;
     let metadata =
@@ -251,8 +263,8 @@ async fn load(
     let partitions = client.partitions(&job.collection).await;
     let partitions = partitions.map_err(|error| not_sent(session::failure(&error)))?;
     let writer = pin_writer(&client, &partitions)?;
-    commit(session, &client, job, &changes, &conditions).await?;
-    tally.writer = (!job.run.dry_run && !changes.values.is_empty()).then_some(writer);
+    commit(session, &client, job, &changes, &conditions, || sent.set(Some(writer))).await?;
+    tally.writer = sent.get();
     let revertible = tally.revertible_writer(&partitions);
     Ok((tally, revertible))
 }
@@ -306,6 +318,7 @@ async fn commit(
     job: &Job<'_>,
     changes: &Changes,
     conditions: &[Condition],
+    before_send: impl Fn(),
 ) -> Result {
     let mut pause = PAUSES.0;
     loop {
@@ -315,6 +328,7 @@ async fn commit(
         let mut transaction = client.begin_with(options);
         match stage(&mut transaction, &job.collection, changes, conditions).await {
             Ok(None) if !job.run.dry_run && !changes.values.is_empty() => {
+                before_send();
                 match session.writing(Box::pin(transaction.commit())).await {
                     Ok(_) => return Ok(()),
                     Err(error) if error.is_conflict() => {}
