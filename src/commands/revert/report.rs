@@ -71,7 +71,8 @@ pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
             let alter = format!("collection alter {} --ttl none", plan.state.collection.name);
             format!(
                 "restored values get its present default time to live, even if they had none or a longer one; \
-                 to keep them, remove the default until the revert has ended ({})",
+                 only if they were written without a default, remove it until the revert has ended ({}); \
+                 no value that is written meanwhile gets the default",
                 session.settings.command(alter)
             )
         };
@@ -169,7 +170,7 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
     }
     ways.push("--partial reverts only the other keys".to_owned());
     if has(Action::Repeated) {
-        ways.push(for_repeated(session, plan, review));
+        ways.extend(for_repeated(session, plan, review));
     }
     let mut details = Object::default();
     details.add("writer", serde_json::Value::Null);
@@ -178,7 +179,8 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
     Failure::revert_refused(message).hint(ways.join("; ")).details(details.into())
 }
 
-fn for_repeated(session: &Session, plan: &Plan, review: &Review) -> String {
+/// Returns a plan that includes the repeating records, unless it would be refused.
+fn for_repeated(session: &Session, plan: &Plan, review: &Review) -> Option<String> {
     let mut selection = plan.selection.clone();
     let repeaters: Option<Vec<Writer>> = review.repeaters.listed.keys().copied().collect();
     let is_listable = review.repeaters.others == 0 && selection.between.is_none();
@@ -189,14 +191,17 @@ fn for_repeated(session: &Session, plan: &Plan, review: &Review) -> String {
         let all = || review.selected.listed.values().chain(review.repeaters.listed.values());
         let from = all().map(|it| it.first_ms).min().unwrap_or_default();
         let to = all().map(|it| it.last_ms).max().unwrap_or_default().saturating_add(1);
+        if from < plan.state.collection.created_ms {
+            return None;
+        }
         selection.writers.clear();
         selection.between = Some(from..to);
         "that period"
     };
     let command = command(session, &plan.state.collection.name, &selection, plan.allowances);
-    format!(
+    Some(format!(
         "if the repeating records are wrong too, review this plan, which also reverts all other records of {others}: {command} --dry-run"
-    )
+    ))
 }
 
 /// Returns a time as an argument. A small number would be read as seconds.

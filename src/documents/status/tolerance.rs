@@ -64,7 +64,7 @@ pub fn check_safe_to_stop(
         }
         if shard.is_changing && !needed.is_empty() {
             let message = format!("shard {number} may need {names}: its voters are changing");
-            return Err(refused(message).hint("wait until the change has ended: prkdb shard list"));
+            return Err(refused(message).hint("start the nodes that are down, and wait until the change has ended: prkdb shard list"));
         }
         let left = available(shard, nodes);
         if left >= quorum(shard) {

@@ -103,6 +103,9 @@ impl Votes {
     /// Returns what to do so that the shard can do without a node.
     fn hint(&self, node: u64) -> String {
         let other = |fault| self.voters.keys().find(|it| **it != node && self.has(**it, fault));
+        if let Some(stalled) = other(Fault::Stalled).filter(|_| other(Fault::Full).is_none()) {
+            return format!("check the disk and the log of node {stalled}: prkdb status");
+        }
         match (other(Fault::Full), other(Fault::Drained)) {
             (Some(full), _) => format!("free disk space on node {full}: prkdb status"),
             (None, Some(drained)) if other(Fault::Silent).is_none() => {

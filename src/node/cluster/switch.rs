@@ -42,8 +42,8 @@ fn check_links(
     for report in rest.iter().filter_map(|id| survey.of(*id)) {
         if let Some(other) = report.links.iter().flat_map(|links| &links.down).find(is_needed) {
             let message = format!("node {} does not reach node {other}", report.node_id);
-            return Err(refused(message)
-                .with_hint("fix the network between them, and run the command again"));
+            let hint = "if one of them has just started, run the command again; otherwise fix the network between them";
+            return Err(refused(message).with_hint(hint));
         }
     }
     Ok(())
