@@ -352,13 +352,25 @@ tests:
         values: 0x13 1 1
       - series: prkdb_group_skips_total{job="prkdb",instance="b"}
         values: 0x15
-    promql_expr_test:
-      - expr: count by (group) (ALERTS{alertname="PrkdbGroupMissesOffset",alertstate="firing"})
+    alert_rule_test:
+      - alertname: PrkdbGroupMissesOffset
         eval_time: 15m
-        exp_samples: [{labels: '{group="hangs"}', value: 1}]
-      - expr: count by (instance) (ALERTS{alertname="PrkdbGroupSkippedRecords",alertstate="firing"})
+        exp_alerts:
+          - exp_labels: {job: prkdb, severity: warning, group: hangs}
+            exp_annotations:
+              summary: Group hangs of prkdb has no offset in a partition with new records
+              description: Check whether its consumers hang. Before they restart, reset that partition, or they may skip its records.
+              runbook: prkdb consumer lag
+              guide: docs/guide/runbooks.md#a-group-lags
+      - alertname: PrkdbGroupSkippedRecords
         eval_time: 15m
-        exp_samples: [{labels: '{instance="a"}', value: 1}]
+        exp_alerts:
+          - exp_labels: {job: prkdb, severity: warning, instance: a}
+            exp_annotations:
+              summary: A Kafka consumer of prkdb may have skipped records that were removed before it had committed them
+              description: The log of a has the group and the offsets. Raise the retention, or add consumers.
+              runbook: prkdb consumer lag
+              guide: docs/guide/runbooks.md#a-group-lags
 
   - name: a group stays out of range across an election, until it is reset
     interval: 1m

@@ -116,6 +116,8 @@ def check_expressions(rig: Rig) -> None:
     def empty() -> list[str]:
         rig.run("put greeting hello")
         rig.run("get greeting")
+        # A token has a series only in the last quarter of its lifetime.
+        rig.run("token create --user prometheus --expires 30s")
         return [expression for expression in expressions if not rig.has_values(expression)]
 
     wait_until_none(empty)
