@@ -192,6 +192,11 @@ fn interrupted_switches_to_a_standby_lose_nothing_and_can_be_finished() {
 }
 
 #[test]
+fn switch_succeeds_right_after_a_restart_of_the_standby() {
+    simulate(SWITCHES, 2_686_008_639, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }

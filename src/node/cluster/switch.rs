@@ -2,11 +2,12 @@
 //!
 //! The command only changes the roles in shard 0. The reconciler then takes the votes, and transfers the leaderships.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
+use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use super::{
@@ -20,7 +21,12 @@ use crate::{
     catalog::levels::LEVEL_OF_FORMER_MEMBERS,
     outcome::Failure,
     raft::{Change, Member, Replica},
+    timeouts::PeerTimeout,
 };
+
+/// How long a switch waits for the next probes of a node that counts as down, and the polling interval.
+const PROBES_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(3);
+const PROBES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn kafka_listeners(report: &v1::Introduction) -> usize {
     usize::from(!report.kafka_address.is_empty()) + report.further_kafka_addresses.len()
@@ -42,8 +48,8 @@ fn check_links(
     for report in rest.iter().filter_map(|id| survey.of(*id)) {
         if let Some(other) = report.links.iter().flat_map(|links| &links.down).find(is_needed) {
             let message = format!("node {} does not reach node {other}", report.node_id);
-            let hint = "if one of them has just started, run the command again; otherwise fix the network between them";
-            return Err(refused(message).with_hint(hint));
+            return Err(refused(message)
+                .with_hint("fix the network between them, and run the command again"));
         }
     }
     Ok(())
@@ -138,7 +144,13 @@ impl Cluster<'_> {
                 "run prkdb member promote {new}, add a node for each further old one, run prkdb rebalance, and then remove the old nodes"
             )));
         }
-        let survey = self.survey().await;
+        let mut survey = self.survey().await;
+        // A node that has just restarted counts as down until its next probe.
+        let deadline = Instant::now() + self.node.timeouts().of(PROBES_TIME_MAX);
+        while check_links(&survey, rest, old).is_err() && Instant::now() < deadline {
+            sleep(PROBES_POLL_INTERVAL).await;
+            survey = self.survey().await;
+        }
         let Some(report) = survey.of(new) else {
             let message = format!("node {new} does not respond");
             return Err(Failure::new(ErrorCode::NodeUnreachable, message)
