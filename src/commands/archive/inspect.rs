@@ -7,10 +7,10 @@ use prkdb_types::ErrorCode;
 use super::{
     Source, choice::check_clocks, failure, folders, mention_other_clusters, moment, of_server,
 };
-use crate::load::progress::Progress;
 use crate::support::{
     moment::{Moment, time_text, understood, zone_of},
     output::{Cell, Column, Kind, Listing},
+    progress::Progress,
     session::Session,
     warnings::Warned,
 };

@@ -22,7 +22,6 @@ use super::{
     choice::{self, Wanted},
     failure, moment,
 };
-use crate::load::progress::Progress;
 use crate::{
     backup::{
         collection,
@@ -32,6 +31,7 @@ use crate::{
     support::{
         moment::{Moment, time_text},
         output::{Object, readable_size},
+        progress::Progress,
         session::Session,
         warnings::Warned,
     },

@@ -22,10 +22,10 @@ use super::{
     inspect::{checked_in, open},
     records::Records,
 };
-use crate::load::progress::Progress;
 use crate::support::{
     input,
     output::{Object, readable_size},
+    progress::Progress,
     session::Session,
 };
 use prkdb_documents::failure::{Failure, Result};

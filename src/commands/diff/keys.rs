@@ -7,11 +7,8 @@ use prkdb_client::{ErrorCode, Row, Scan, ScanStream};
 use prkdb_documents::failure::{Failure, Result};
 use tokio::time::Instant;
 
-use super::{
-    report::{Difference, Report},
-    side::Side,
-};
-use crate::{load::progress::Progress, support::session::Session};
+use super::report::{Difference, Report};
+use crate::support::{progress::Progress, session::Session, side::Side};
 
 /// Two values expire at the same time if their remaining times differ by at most this much.
 const TTL_TOLERANCE: Duration = Duration::from_mins(1);

@@ -6,8 +6,6 @@
 mod keys;
 mod records;
 mod report;
-mod side;
-mod target;
 
 use std::path::PathBuf;
 
@@ -18,13 +16,15 @@ use prkdb_documents::{
 };
 use prkdb_types::ErrorCode;
 
-use self::{report::Report, side::Side};
+use self::report::Report;
 use crate::support::{
     complete,
     log::{Entry, Reader, State},
     output::Output,
+    remote::Remote,
     runtime::block_on_with_output,
     session::Session,
+    side::Side,
 };
 
 const EXAMPLES: &str = "\
@@ -85,7 +85,13 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     if session.output.options.sort.is_some() {
         return Err(Failure::usage("diff --sort: differences are printed as they are found").into());
     }
-    let remote = target::options(session, args)?;
+    let remote = Remote {
+        role: "target",
+        profile: args.target_profile.as_deref(),
+        servers: args.target_server.as_deref(),
+        token_file: args.target_token_file.as_deref(),
+    }
+    .options(session)?;
     if args.target.is_none() && remote.is_none() {
         let hint = "pass a second collection, --target-profile or --target-server";
         return Err(Failure::usage("diff: the target is missing").hint(hint).into());

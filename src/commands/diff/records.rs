@@ -4,16 +4,12 @@ use prkdb_client::{ConsumedRecord, Consumer};
 use prkdb_documents::failure::Result;
 use prkdb_types::headers::{OPERATION, TTL_MS};
 
-use super::{
-    report::{Difference, Report},
+use super::report::{Difference, Report};
+use crate::support::{
+    log::{self, State},
+    progress::Progress,
+    session::Session,
     side::Side,
-};
-use crate::{
-    load::progress::Progress,
-    support::{
-        log::{self, State},
-        session::Session,
-    },
 };
 
 /// The records of one partition of one side.

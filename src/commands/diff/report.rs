@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use prkdb_documents::failure::{Result, Stop};
 
-use super::{Mode, side::Side};
+use super::Mode;
 use crate::support::{
     log::State,
     output::{Cell, Column, Kind, Listing, Object, Output, Rows},
     session::Session,
+    side::Side,
 };
 
 /// The exit code for a difference.

@@ -16,7 +16,6 @@ use super::{
     link::Link,
     pipeline::{Options, Pipeline, Stamps},
     prepare::{limit, open_writer},
-    progress::Progress,
     read::{InputPosition, Item, Record},
     source::{Chunk, Source},
 };
@@ -24,6 +23,7 @@ use crate::{
     delete::midway,
     support::{
         output::Object,
+        progress::Progress,
         runtime::{Signals, runtime},
         session::{self, Session},
         writer::Writer,

@@ -47,7 +47,6 @@ mod fingerprint;
 #[doc(hidden)]
 pub mod fuzz;
 mod offsets;
-pub(crate) mod progress;
 mod rejects;
 mod report;
 

@@ -15,7 +15,6 @@ use super::{
     lane::{Cut, Lane},
     link::{Link, next_answer},
     offsets::Offsets,
-    progress::Progress,
     read::InputPosition,
     rejects::Rejects,
     report::Tally,
@@ -23,7 +22,7 @@ use super::{
     source::{Chunk, Source},
     sticky::Sticky,
 };
-use crate::support::{stderr::Stderr, writer::Writer};
+use crate::support::{progress::Progress, stderr::Stderr, writer::Writer};
 
 /// Number of conditional puts that may wait for an earlier put in the same lane.
 pub(super) const PUTS_WAITING: usize = 1024;

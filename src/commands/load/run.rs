@@ -16,7 +16,6 @@ use super::{
     parsing::Parsing,
     pipeline::Pipeline,
     prepare::{Prepared, limit, open_writer, options, prepare, purpose},
-    progress::Progress,
     read::InputPosition,
     rejects::{self, Rejects},
     report::Tally,
@@ -24,6 +23,7 @@ use super::{
     source::Source,
 };
 use crate::support::{
+    progress::Progress,
     runtime::{Signals, runtime},
     session::{self, Session},
     writer::Writer,

@@ -16,10 +16,10 @@ use prkdb_types::{
 pub(crate) use self::holes::Holes;
 use super::{
     output::Cell,
+    progress::Progress,
     session::{Session, failure},
     writer::Writer,
 };
-use crate::load::progress::Progress;
 
 /// The offsets that a partition has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! One of the two collections of a comparison. Every error of its cluster says which side has failed.
+//! One of the two collections of a command that may use two clusters. Every error says which side has failed.
 
 use std::{cell::Cell, fmt};
 
@@ -6,14 +6,14 @@ use prkdb_client::{Client, ClientError, ClientOptions};
 use prkdb_documents::failure::{Result, Stop};
 use tokio::sync::OnceCell;
 
-use crate::support::{
+use super::{
     log::State,
     session::{Session, failure},
 };
 
-pub(super) struct Side<'a> {
+pub(crate) struct Side<'a> {
     role: &'static str,
-    pub(super) name: &'a str,
+    pub(crate) name: &'a str,
     options: ClientOptions,
     /// It is not in the cluster that the usual settings select.
     is_remote: bool,
@@ -22,7 +22,7 @@ pub(super) struct Side<'a> {
 }
 
 impl<'a> Side<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         role: &'static str,
         name: &'a str,
         options: ClientOptions,
@@ -39,22 +39,22 @@ impl<'a> Side<'a> {
     }
 
     /// Connects at the first call. The caller passes an error to [`Self::blame`].
-    pub(super) async fn client(&self, session: &Session) -> Result<&Client> {
+    pub(crate) async fn client(&self, session: &Session) -> Result<&Client> {
         self.client.get_or_try_init(|| Box::pin(session.client_of(&self.options))).await
     }
 
-    pub(super) async fn state(&self, session: &Session) -> Result<State> {
+    pub(crate) async fn state(&self, session: &Session) -> Result<State> {
         let state =
             async { Box::pin(State::of(session, self.client(session).await?, self.name)).await };
         state.await.map_err(|stop| self.blame(stop))
     }
 
-    pub(super) fn failure(&self, error: &ClientError) -> Stop {
+    pub(crate) fn failure(&self, error: &ClientError) -> Stop {
         self.blame(failure(error).into())
     }
 
     /// Adds this side to an error.
-    pub(super) fn blame(&self, stop: Stop) -> Stop {
+    pub(crate) fn blame(&self, stop: Stop) -> Stop {
         let Stop::Failed(failure) = stop else { return stop };
         self.has_failed.set(true);
         let mut failure = failure.context(self);
@@ -71,15 +71,15 @@ impl<'a> Side<'a> {
         failure.into()
     }
 
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.has_failed.get()
     }
 
-    pub(super) fn into_options(self) -> ClientOptions {
+    pub(crate) fn into_options(self) -> ClientOptions {
         self.options
     }
 
-    pub(super) fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.options.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 }
