@@ -12,7 +12,7 @@ use prkdb_node::{
     scrub,
     security::Action,
 };
-use prkdb_storage::{Bounds, Fetch, bug::bug, sequencer::GAP_MIN};
+use prkdb_storage::{Bounds, Fetch, bug::bug, sequencer::is_gap};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -279,7 +279,7 @@ impl Cursor<'_> {
                 scrub::unreadable(at, shard.offset_behind(partition, from), &error)
             };
             if let Some((first, is_aborted)) = skipped.filter(|_| from >= end) {
-                let is_gap = from - shard.start_of_hidden(partition, from) >= GAP_MIN;
+                let is_gap = is_gap(shard.start_of_hidden(partition, from)..from);
                 if is_gap && call.version < PASSES_GAPS {
                     self.end_before_gap(first, bounds);
                     return Ok(true);

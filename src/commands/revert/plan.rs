@@ -427,7 +427,7 @@ impl Plan {
 
     /// Returns whether the offsets have jumped, after a restore or a recovery.
     pub(super) fn has_gap(&self) -> bool {
-        self.ends.iter().any(|end| *end >= prkdb_storage::sequencer::JUMP_OFFSET_MIN)
+        self.ends.iter().copied().any(prkdb_storage::sequencer::is_after_jump)
     }
 
     /// Returns whether the revert would leave a wrong value, or cannot tell.

@@ -10,7 +10,7 @@ use prkdb_types::{
     Batch, BatchError, DecompressLimit, ErrorCode, ShardCommand, command::ShardChange,
 };
 
-use super::{Sequencer, Transaction, Verdict, refused};
+use super::{Sequencer, Transaction, Verdict, is_after_jump, refused};
 use crate::{
     bug::bug,
     kv::{
@@ -25,13 +25,6 @@ use crate::{
 
 /// The most bytes of a step. It may exceed the limit of an entry, since its batch may have filled one by itself.
 const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
-
-/// The unit of a gap that does not come from the clock: a million records per second for more than a day.
-pub const RECOVERY_GAP: u64 = 100_000_000_000;
-/// The smallest run of aborted offsets that counts as a gap. Two rewinds that are a second apart leave this many.
-pub const GAP_MIN: u64 = 1_000_000;
-/// The smallest target of a jump. Older versions cannot read a jump, so skipping to such an offset needs feature level 9.
-pub const JUMP_OFFSET_MIN: u64 = 10_000_000_000_000;
 
 /// A step of a split or a move. Partitions are named by their number in frames.
 #[derive(Clone, Debug)]
@@ -143,7 +136,7 @@ impl Frames {
 
     /// Leaves the offsets up to one without records.
     fn skip_to(&mut self, offset: u64, is_aborted: bool) -> Result<(), Verdict> {
-        if offset >= JUMP_OFFSET_MIN && offset.saturating_sub(self.next_offset) > u32::MAX.into() {
+        if is_after_jump(offset) && offset.saturating_sub(self.next_offset) > u32::MAX.into() {
             if offset > JUMP_OFFSET_MAX {
                 let message = format!(
                     "cannot skip to offset {offset}, limit {JUMP_OFFSET_MAX} (jump-offset)"

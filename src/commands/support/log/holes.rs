@@ -1,6 +1,6 @@
 //! Finds the holes of a log: ranges of offsets without records, where earlier values of a key may have been.
 
-use prkdb_storage::sequencer::{GAP_MIN, JUMP_OFFSET_MIN};
+use prkdb_storage::sequencer::is_jump;
 
 use super::State;
 
@@ -60,7 +60,7 @@ impl Holes {
             return;
         };
         let start = std::mem::replace(&mut it.next, end);
-        let is_gap = start >= it.log_start && end - start >= GAP_MIN && end >= JUMP_OFFSET_MIN;
+        let is_gap = start >= it.log_start && is_jump(start..end);
         if is_gap && self.ignores_gaps || prkdb_storage::bug!(RevertIgnoresHoles) {
             return;
         }
@@ -92,6 +92,7 @@ impl Holes {
 #[cfg(test)]
 mod tests {
     use prkdb_client::latest::wire::PartitionRange;
+    use prkdb_storage::sequencer::JUMP_OFFSET_MIN;
 
     use super::*;
     use crate::support::log::Bounds;
