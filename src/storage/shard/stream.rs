@@ -125,13 +125,10 @@ impl Shard {
             } else {
                 (asked, bounds.high_watermark)
             };
-            let mut frames = stream.frames_from(partition, from, bytes_max);
-            frames.frames.truncate(
-                frames.frames.partition_point(|frame| from < to && frame.base_offset < to),
-            );
+            let frames = stream.frames_in(partition, from..to, bytes_max);
             let ahead = match frames.frames.last() {
                 Some(last) if frames.is_sparse() => {
-                    stream.frames_from(partition, last.next_offset(), bytes_max)
+                    stream.frames_in(partition, last.next_offset()..to, bytes_max)
                 }
                 _ => Frames::default(),
             };

@@ -8,6 +8,7 @@ mod saved;
 use std::{
     cell::Cell,
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -230,17 +231,29 @@ impl StreamIndex {
     /// Returns the frames from the one with `offset` on, as many as have about `bytes_max` bytes, but at
     /// least one if there is one; all of one segment.
     pub(crate) fn frames_from(&self, partition: u32, offset: u64, bytes_max: usize) -> Frames {
-        let Some(known) = self.partitions.get(&partition) else { return Frames::default() };
+        self.frames_in(partition, offset..u64::MAX, bytes_max)
+    }
+
+    /// As [`StreamIndex::frames_from`], but only the frames that begin before the end of `offsets`.
+    pub(crate) fn frames_in(
+        &self,
+        partition: u32,
+        offsets: Range<u64>,
+        bytes_max: usize,
+    ) -> Frames {
+        let known = self.partitions.get(&partition).filter(|_| !offsets.is_empty());
+        let Some(known) = known else { return Frames::default() };
+        let Range { start: offset, end } = offsets;
         let mut at = known.segments.partition_point(|(_, first)| *first <= offset);
         at = at.saturating_sub(1);
         // Two at most: after a gap the offset may be in the next segment.
-        for (segment, _) in known.segments.iter().skip(at) {
+        for (segment, _) in known.segments.iter().skip(at).take_while(|(_, first)| *first < end) {
             let frames = self.view(*segment, partition, |view| {
                 let mut bytes = 0;
                 let fits = |frame: &FrameRef| {
                     let is_first = bytes == 0;
                     bytes += usize::try_from(frame.bytes).unwrap_or(usize::MAX);
-                    is_first || bytes <= bytes_max
+                    frame.base_offset < end && (is_first || bytes <= bytes_max)
                 };
                 view.starting_at(offset).take_while(fits).collect::<Vec<_>>()
             });
