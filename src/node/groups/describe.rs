@@ -17,7 +17,7 @@ use super::{
     join::sets,
     lag::{lag, vacant},
     missing::is_missing,
-    start::Start,
+    start::{Standing, Start},
     store, visible_part,
 };
 use crate::{
@@ -244,15 +244,13 @@ async fn describe_without_offset(
 ) {
     let has_begun = partitions.iter().any(|described| described.committed.is_some());
     let places = route.collection.partitions.iter();
-    let unset_ms = |place: &PartitionPlace| {
+    let unplaced = |(place, described): (&PartitionPlace, _)| {
         let key = CommitKey { collection: route.collection.id, partition: place.number };
-        group.commits.get(&key).and_then(|it| it.note.is_unset.then_some(it.committed_ms))
+        Some((*place, Standing::of(group, key).without_offset_since_ms()?, described))
     };
-    let unplaced: Vec<_> = places
-        .zip(partitions)
-        .filter(|(place, it)| it.lag.is_none() || unset_ms(place).is_some())
-        .collect();
-    let requests = unplaced.iter().map(|(place, described)| {
+    let unplaced: Vec<(_, _, &mut v1::GroupPartition)> =
+        places.zip(partitions).filter_map(unplaced).collect();
+    let requests = unplaced.iter().map(|(place, _, described)| {
         let item = figures_request::Item {
             partition: place.partition,
             count_from: Some(described.log_start),
@@ -262,10 +260,9 @@ async fn describe_without_offset(
         (place.shard, item)
     });
     let found = figures::look_up(node, requests.collect(), &mut 0).await;
-    for (place, described) in unplaced {
+    for (place, since_ms, described) in unplaced {
         let Some(item) = found.get(&place.partition) else { continue };
-        described.missing_offset =
-            is_missing(unset_ms(place).unwrap_or(group.created_ms), item.newest_ms);
+        described.missing_offset = is_missing(since_ms, item.newest_ms);
         described.is_empty = item.log_start.saturating_add(item.vacant) >= item.log_end + item.held;
     }
 }

@@ -8,12 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1::figures_request;
 use prkdb_types::command::PartitionPlace;
-use prost::Message as _;
 
-use super::{
-    COLLECTION, CommitKey,
-    rows::{self, CommitRow, GroupRow},
-};
+use super::{start::standings, store};
 use crate::{Node, forward::figures};
 
 /// Returns whether a partition without an offset has received records that its group should have read. Older records do
@@ -59,46 +55,14 @@ pub(super) async fn ask_for_remote_newest(node: &Node) -> BTreeMap<u32, i64> {
     found.into_iter().filter_map(|(partition, item)| Some((partition, item.newest_ms?))).collect()
 }
 
-/// Returns the candidates of the groups that this node coordinates. Unreadable rows are skipped.
+/// Returns the candidates of the groups that this node coordinates.
 fn candidates(node: &Node) -> Vec<Candidate> {
-    let Ok(route) = node.route(COLLECTION) else { return Vec::new() };
     let (catalog, mut candidates) = (node.catalog(), Vec::new());
-    let handles = route.shards().into_iter().filter_map(|number| node.shard(number).ok());
-    for handle in handles.filter(|handle| handle.is_leading()) {
-        let snapshot = handle.shard.snapshot();
-        let mut committed = BTreeMap::<String, BTreeSet<CommitKey>>::new();
-        for (key, _) in rows::all_commits(&snapshot, route.collection.id) {
-            let Some((group, key)) = rows::group_and_commit(&key) else { continue };
-            committed.entry(group).or_default().insert(key);
-        }
-        let mut values = snapshot.values();
-        for (group, keys) in committed {
-            let leaf = snapshot.leaf(route.collection.id, &rows::group_key(&group));
-            let found = leaf.and_then(|leaf| values.read(leaf).ok());
-            let Some(row) = found.and_then(|it| GroupRow::decode(it.value).ok()) else { continue };
-            let ids: BTreeSet<u32> = keys.iter().map(|key| key.collection).collect();
-            let collections = ids.iter().filter_map(|id| catalog.collections.get(id));
-            for collection in collections.filter(|collection| !collection.is_dropped) {
-                // The group reads an added partition from its first offset, so it has a lag there.
-                let first_added = row.partitions_at_start.get(&collection.id).unwrap_or(&u32::MAX);
-                for &place in &collection.partitions {
-                    let key = CommitKey { collection: collection.id, partition: place.number };
-                    let since_ms = match (place.number >= *first_added, keys.contains(&key)) {
-                        (false, false) => Some(row.created_ms),
-                        (true, true) => snapshot
-                            .leaf(route.collection.id, &rows::commit_key(&group, key))
-                            .and_then(|leaf| CommitRow::decode(values.read(leaf).ok()?.value).ok())
-                            .and_then(|commit| commit.is_unset.then_some(commit.committed_ms)),
-                        _ => None,
-                    };
-                    candidates.extend(since_ms.map(|since_ms| Candidate {
-                        group: group.clone(),
-                        since_ms,
-                        place,
-                    }));
-                }
-            }
-        }
+    for (name, group) in store::coordinated(node) {
+        candidates.extend(standings(&group, &catalog).filter_map(|(_, place, standing)| {
+            let since_ms = standing.without_offset_since_ms()?;
+            Some(Candidate { group: name.clone(), since_ms, place })
+        }));
     }
     candidates
 }

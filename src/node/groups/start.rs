@@ -1,11 +1,79 @@
 //! Decides where a group continues in a partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use prkdb_storage::{Bounds, kv::catalog::CollectionEntry};
+use prkdb_storage::{
+    Bounds,
+    kv::catalog::{Catalog, CollectionEntry},
+};
+use prkdb_types::command::PartitionPlace;
 
 use super::{CommitKey, Group};
 use crate::{Node, forward::figures::resolve_all, outcome::Failure, read::Position, router::Route};
+
+/// What the rows of a group store about its position in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// The group has committed this offset.
+    Committed(u64),
+    /// A Kafka client has committed "earliest", when the partition began at this offset.
+    Earliest(u64),
+    /// A Kafka client has committed "no offset" at a time, when the partition ended at `offset`.
+    Unset { offset: u64, since_ms: i64 },
+    /// The partition was added after the group began to read the collection, so the group reads all of it.
+    Added,
+    /// The group has had no offset since it was created, so the reader's own settings decide.
+    None { since_ms: i64 },
+}
+
+impl Standing {
+    /// Returns the standing of a group whose offsets were all read.
+    pub(super) fn of(group: &Group, key: CommitKey) -> Self {
+        match group.commits.get(&key) {
+            Some(commit) if commit.note.is_unset => {
+                Self::Unset { offset: commit.offset, since_ms: commit.committed_ms }
+            }
+            Some(commit) if commit.note.is_earliest => Self::Earliest(commit.offset),
+            Some(commit) => Self::Committed(commit.offset),
+            None if group.is_added(key) => Self::Added,
+            None => Self::None { since_ms: group.created_ms },
+        }
+    }
+
+    /// Returns where the group's lag begins; `None` if it has no lag.
+    pub(super) fn start(self, row: &CollectionEntry, partition: u32) -> Option<Start> {
+        match self {
+            Self::Committed(offset) | Self::Earliest(offset) | Self::Unset { offset, .. } => {
+                Some(Start::Offset(offset))
+            }
+            Self::Added => Start::of(row, partition, None, true),
+            Self::None { .. } => None,
+        }
+    }
+
+    /// Returns since when a Kafka consumer would apply `auto.offset.reset`; `None` if the group has a position.
+    pub(super) fn without_offset_since_ms(self) -> Option<i64> {
+        match self {
+            Self::Unset { since_ms, .. } | Self::None { since_ms } => Some(since_ms),
+            Self::Committed(_) | Self::Earliest(_) | Self::Added => None,
+        }
+    }
+}
+
+/// Returns a group's standing in each partition of the collections in which it has an offset.
+pub(super) fn standings<'c>(
+    group: &Group,
+    catalog: &'c Catalog,
+) -> impl Iterator<Item = (&'c CollectionEntry, PartitionPlace, Standing)> {
+    let ids: BTreeSet<u32> = group.commits.keys().map(|key| key.collection).collect();
+    let rows = ids.into_iter().filter_map(|id| catalog.collections.get(&id));
+    rows.filter(|row| !row.is_dropped).flat_map(move |row| {
+        row.partitions.iter().map(move |place| {
+            let key = CommitKey { collection: row.id, partition: place.number };
+            (row, *place, Standing::of(group, key))
+        })
+    })
+}
 
 /// Where a reader continues in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +99,7 @@ impl Start {
 
     /// As [`Start::of`], for a group whose offsets were all read.
     pub(super) fn of_group(group: &Group, row: &CollectionEntry, partition: u32) -> Option<Self> {
-        let key = CommitKey { collection: row.id, partition };
-        Self::of(row, partition, group.committed(key), group.is_added(key))
+        Standing::of(group, CommitKey { collection: row.id, partition }).start(row, partition)
     }
 
     /// Returns the offset in a partition with these bounds.
