@@ -32,7 +32,7 @@ need_crates() {
   cargo fetch --locked --quiet --manifest-path "$project/edge/Cargo.toml"
 }
 
-need_python() { pip_packages 'ruff==0.17.*' 'mypy==2.5.*'; }
+need_python() { pip_packages 'ruff==0.17.*' 'mypy==2.5.*' 'tree-sitter==0.27.*' 'tree-sitter-rust==0.24.*'; }
 
 need_root() { debian curl e2fsprogs util-linux mount strace; }
 
