@@ -1,8 +1,12 @@
 //! What a node tells systemd, and what it reads again.
 
-use std::{fs, os::unix::net::UnixDatagram, process::Command};
+use std::{
+    fs,
+    os::unix::{fs::MetadataExt as _, net::UnixDatagram},
+    process::Command,
+};
 
-use prkdb_testkit::{Process, TIME_LIMIT};
+use prkdb_testkit::{Process, TIME_LIMIT, wait_until};
 
 use crate::{generated::root, serve::Node, support::Home};
 
@@ -100,4 +104,42 @@ fn a_changed_log_level_holds_after_a_hangup_and_a_wrong_file_changes_nothing() {
     let waiting =
         log.lines().find(|line| line.contains("settings take effect only after a restart"));
     assert!(waiting.is_some_and(|line| line.contains("max_connections, max_value")), "{log}");
+}
+
+// Every line used to have the priority `info`, so `journalctl -p err` showed nothing.
+#[test]
+fn warnings_and_errors_have_a_priority_only_if_stderr_is_the_journal() {
+    let home = Home::new();
+    let (dir, log) = (home.dir.path(), home.dir.path().join("node.log"));
+    let lines_with = |inode_distance: u64, options: &[&str]| {
+        fs::write(&log, "").unwrap();
+        let stream = fs::metadata(&log).unwrap();
+        let mut command = Node::command(dir, options);
+        let named = format!("{}:{}", stream.dev(), stream.ino() + inode_distance);
+        let mut process = Process::spawn(command.env("JOURNAL_STREAM", named));
+        process.wait();
+        fs::read_to_string(&log).unwrap()
+    };
+    let refused = ["--tls-key", "key"];
+    assert!(lines_with(0, &refused).starts_with("<3>prkdb: --tls-key needs"));
+    assert!(lines_with(1, &refused).starts_with("prkdb: --tls-key needs"));
+
+    fs::write(dir.join("server.toml"), "").unwrap();
+    let stream = fs::metadata(&log).unwrap();
+    let mut command = Node::command(dir, &["--config", "server.toml"]);
+    command.env("JOURNAL_STREAM", format!("{}:{}", stream.dev(), stream.ino()));
+    let mut node = Process::spawn(&mut command);
+    node.ready();
+    for (file, prefix, text) in [
+        ("shards = 2", "<4>", "only after a restart"),
+        ("shards = ", "<3>", "not reloaded"),
+        ("", " INFO", "configuration reloaded"),
+    ] {
+        fs::write(dir.join("server.toml"), file).unwrap();
+        node.signal("-HUP");
+        wait_until(text, || {
+            let lines = fs::read_to_string(&log).unwrap();
+            lines.lines().any(|line| line.starts_with(prefix) && line.contains(text))
+        });
+    }
 }

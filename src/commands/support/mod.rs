@@ -10,6 +10,7 @@ pub mod global;
 pub mod input;
 pub(crate) mod interrupt;
 pub(crate) mod job;
+pub mod journal;
 pub(crate) mod log;
 pub(crate) mod logging;
 pub(crate) mod moment;

@@ -10,7 +10,12 @@ use std::{
 use anstyle::{AnsiColor, Style};
 use prkdb_documents::failure::Failure;
 
-use crate::support::{global::ColorChoice, output::one_line, settings::Selection};
+use crate::support::{
+    global::ColorChoice,
+    journal::{Priority, with_priority},
+    output::one_line,
+    settings::Selection,
+};
 
 /// The number of warnings that are kept for [`take_warnings`].
 const KEPT_WARNINGS_MAX: usize = 32;
@@ -55,11 +60,11 @@ impl Stderr {
 
     /// Prints the error that ended a command.
     pub fn failure(&self, failure: &Failure) {
-        self.line("prkdb:", AnsiColor::Red, &failure.message());
+        self.line("prkdb:", Some(Priority::Error), &failure.message());
         if let Some(hint) = failure.hint_text()
             && !self.is_quiet
         {
-            self.line("hint:", AnsiColor::Cyan, &hint);
+            self.line("hint:", None, &hint);
         }
         if self.is_json
             && let Ok(mut json) = serde_json::to_vec(&failure.to_json())
@@ -71,7 +76,7 @@ impl Stderr {
 
     /// Prints the error of one item, while the command continues.
     pub fn item_failed(&self, message: &str) {
-        self.line("prkdb:", AnsiColor::Red, &one_line(message));
+        self.line("prkdb:", Some(Priority::Error), &one_line(message));
     }
 
     /// Prints a warning, also with `--quiet`.
@@ -81,13 +86,13 @@ impl Stderr {
             kept.push(message.to_owned());
         }
         drop(kept);
-        self.line("warning:", AnsiColor::Yellow, &one_line(&with_selection(message)));
+        self.line("warning:", Some(Priority::Warning), &one_line(&with_selection(message)));
     }
 
     /// Prints a hint.
     pub fn hint(&self, message: &str) {
         if !self.is_quiet {
-            self.line("hint:", AnsiColor::Cyan, &one_line(&with_selection(message)));
+            self.line("hint:", None, &one_line(&with_selection(message)));
         }
     }
 
@@ -103,14 +108,19 @@ impl Stderr {
         write(text.as_bytes());
     }
 
-    fn line(self, label: &str, color: AnsiColor, message: &str) {
+    fn line(self, label: &str, priority: Option<Priority>, message: &str) {
         let line = if self.is_coloured {
+            let color = match priority {
+                Some(Priority::Error) => AnsiColor::Red,
+                Some(Priority::Warning) => AnsiColor::Yellow,
+                None => AnsiColor::Cyan,
+            };
             let style = Style::new().bold().fg_color(Some(color.into()));
             format!("{style}{label}{style:#} {message}\n")
         } else {
             format!("{label} {message}\n")
         };
-        write(line.as_bytes());
+        write(&with_priority(line.as_bytes(), priority));
     }
 }
 

@@ -1,9 +1,16 @@
 //! Sets up the log of a node: on stderr, and its last lines in memory.
 
-use std::{io::IsTerminal as _, sync::Arc};
+use std::{
+    io::{self, IsTerminal as _},
+    sync::Arc,
+};
 
-use prkdb_commands::serve::LogFormat;
+use prkdb_commands::{
+    serve::LogFormat,
+    support::journal::{Priority, with_priority},
+};
 use prkdb_documents::failure::{Failure, Result};
+use tracing::{Level, Metadata};
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _};
 
 use super::recent::Recent;
@@ -18,13 +25,13 @@ pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
 pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter> {
     let builder = fmt()
         .with_env_filter(server_filter(level)?)
-        .with_writer(std::io::stderr)
+        .with_writer(EventWriter(None))
         .with_ansi(false)
         // Errors of the logger itself also go to stderr: if that is closed, they would end the node by a panic.
         .log_internal_errors(false);
     let is_journal = std::env::var_os("JOURNAL_STREAM").is_some();
     let is_text = match format {
-        LogFormat::Auto => is_journal || std::io::stderr().is_terminal(),
+        LogFormat::Auto => is_journal || io::stderr().is_terminal(),
         LogFormat::Text => true,
         LogFormat::Json => false,
     };
@@ -49,6 +56,36 @@ pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter>
         (true, true) => install!(builder.without_time()),
         (false, _) => install!(builder.json()),
     })
+}
+
+/// Writes an event to stderr, with its priority for the journal. The logger passes each event in one write.
+#[derive(Clone, Copy)]
+struct EventWriter(Option<Priority>);
+
+impl fmt::MakeWriter<'_> for EventWriter {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        *self
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        Self(match *event.level() {
+            Level::ERROR => Some(Priority::Error),
+            Level::WARN => Some(Priority::Warning),
+            _ => None,
+        })
+    }
+}
+
+impl io::Write for EventWriter {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(&with_priority(event, self.0)).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn server_filter(level: Option<&str>) -> Result<EnvFilter> {
