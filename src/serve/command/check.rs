@@ -30,7 +30,8 @@ pub(super) fn run(node: &Config, global: &Global) -> Result {
         Checked::New => ("new", format!("{dir}: no data yet\n"), Vec::new()),
         Checked::InUse(holder) => {
             let pid = holder.pid.unwrap_or_default();
-            tracing::warn!(pid, "the data directory is in use: its logs were not checked");
+            // This is normal before a reload.
+            tracing::info!(pid, "the data directory is in use: its logs were not checked");
             ("in_use", String::new(), Vec::new())
         }
         Checked::Read(logs) => ("checked", logs.iter().map(lines).collect(), logs),
