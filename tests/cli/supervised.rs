@@ -3,12 +3,16 @@
 use std::{
     fs,
     os::unix::{fs::MetadataExt as _, net::UnixDatagram},
-    process::Command,
+    process::{Command, Stdio},
 };
 
 use prkdb_testkit::{Process, TIME_LIMIT, wait_until};
 
-use crate::{generated::root, serve::Node, support::Home};
+use crate::{
+    generated::root,
+    serve::Node,
+    support::{Home, NOBODY},
+};
 
 /// What a node says that serves.
 const SERVING: &str = "READY=1\nSTATUS=serving\n";
@@ -140,6 +144,40 @@ fn warnings_and_errors_have_a_priority_only_if_stderr_is_the_journal() {
         wait_until(text, || {
             let lines = fs::read_to_string(&log).unwrap();
             lines.lines().any(|line| line.starts_with(prefix) && line.contains(text))
+        });
+    }
+}
+
+// The status used to be "reading the logs" for as long as the node waited.
+#[test]
+fn status_of_a_starting_node_has_the_reason_why_it_waits() {
+    let home = Home::new();
+    let (dir, mut bytes) = (home.dir.path(), [0; 512]);
+    let socket = UnixDatagram::bind(dir.join("notify")).unwrap();
+    socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+    let mut command = Node::command(dir, &["--node-id", "1", "--peers", &format!("2={NOBODY}")]);
+    let _node = Process::spawn(command.env("NOTIFY_SOCKET", dir.join("notify")));
+    wait_until("the status names the absent node", || {
+        let length = socket.recv(&mut bytes).unwrap();
+        String::from_utf8_lossy(&bytes[..length]).contains("\nSTATUS=waiting for node 2")
+    });
+}
+
+#[test]
+fn ready_node_notifies_the_watchdog() {
+    let home = Home::new();
+    let (dir, mut bytes) = (home.dir.path(), [0; 512]);
+    let socket = UnixDatagram::bind(dir.join("notify")).unwrap();
+    socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+    let script = "WATCHDOG_PID=$$ exec \"$0\" serve --listen 127.0.0.1:0 --http none --data-dir d";
+    let mut command = prkdb_testkit::command("/bin/sh", dir);
+    command.args(["-c", script, env!("CARGO_BIN_EXE_prkdb")]).env("WATCHDOG_USEC", "100000");
+    command.env("NOTIFY_SOCKET", dir.join("notify")).stdout(Stdio::null()).stderr(Stdio::null());
+    let _node = Process::spawn(&mut command);
+    for expected in ["READY=1", "WATCHDOG=1", "WATCHDOG=1"] {
+        wait_until(expected, || {
+            let length = socket.recv(&mut bytes).unwrap();
+            bytes[..length].starts_with(expected.as_bytes())
         });
     }
 }

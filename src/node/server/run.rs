@@ -59,6 +59,7 @@ pub struct Stopped {
 /// Callbacks for the events in a node's life, and the machine that it runs on.
 pub struct Process<'a> {
     on_ready: Box<dyn FnOnce(&Ready) -> io::Result<()> + Send + 'a>,
+    on_waiting: fn(&str),
     on_stopping: fn(),
     on_reload: Reload,
     machine: Machine,
@@ -75,6 +76,7 @@ impl<'a> Process<'a> {
     pub fn new(on_ready: impl FnOnce(&Ready) -> io::Result<()> + Send + 'a) -> Self {
         Self {
             on_ready: Box::new(on_ready),
+            on_waiting: |_| {},
             on_stopping: || {},
             on_reload: Box::new(|| None),
             machine: Machine::default(),
@@ -85,6 +87,12 @@ impl<'a> Process<'a> {
     #[must_use]
     pub fn on_machine(self, machine: Machine) -> Self {
         Self { machine, ..self }
+    }
+
+    /// Sets the callback for each new reason why the starting node is not ready.
+    #[must_use]
+    pub fn on_waiting(self, on_waiting: fn(&str)) -> Self {
+        Self { on_waiting, ..self }
     }
 
     /// Sets the callback for the start of the shutdown.
@@ -151,7 +159,7 @@ async fn live(
     process: Process<'_>,
     listeners: Listeners,
 ) -> Result<Stopped, NodeError> {
-    let Process { on_ready, on_stopping, on_reload, machine } = process;
+    let Process { on_ready, on_waiting, on_stopping, on_reload, machine } = process;
     let mut signals = Signals::listen()?;
     let (dump, hangup) = (listen(SignalKind::user_defined1())?, listen(SignalKind::hangup())?);
     check_key(machine.disk.as_ref(), &config)?;
@@ -161,7 +169,9 @@ async fn live(
     let (grpc, http) = (sockets.grpc.1, sockets.http.as_ref().map(|(_, at)| *at));
     let all_kafka: Vec<SocketAddr> = sockets.kafka.iter().map(|(_, at)| *at).collect();
     let kafka = all_kafka.first().copied();
-    let node = Arc::new(Node::new(config, advertised, machine));
+    let mut node = Node::new(config, advertised, machine);
+    node.on_waiting = on_waiting;
+    let node = Arc::new(node);
     node.security().load(Some(node.config().security.clone()))?;
     let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));
     let _quotas = AbortOnDropHandle::new(tokio::spawn(crate::quotas::keep(Arc::clone(&node))));

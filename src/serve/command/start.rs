@@ -64,6 +64,7 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
         supervisor::ready();
         Ok(())
     })
+    .on_waiting(supervisor::waiting)
     .on_stopping(supervisor::stopping)
     .on_reload(move || reload(&flags, (file.as_deref(), &started_with), &refilter, &in_effect));
     let stopped =

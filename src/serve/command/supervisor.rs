@@ -3,13 +3,14 @@
 use std::{
     io,
     sync::{
-        atomic::{AtomicBool, Ordering},
+        Mutex, MutexGuard, PoisonError,
         mpsc::{self, RecvTimeoutError},
     },
     thread,
     time::Duration,
 };
 
+use prkdb_documents::escape::one_line;
 use sd_notify::{NotifyState, notify, watchdog_enabled};
 
 /// Interval of notifications while a node starts.
@@ -17,8 +18,35 @@ const SIGN_EVERY: Duration = Duration::from_secs(10);
 /// Start timeout that each notification asks for: reading a long log can take longer than the default.
 const PATIENCE_US: u32 = 30_000_000;
 
-/// The node has notified systemd that it is ready.
-static IS_READY: AtomicBool = AtomicBool::new(false);
+/// How far the node has started.
+enum Progress {
+    ReadingLogs,
+    /// It is not ready for this reason.
+    Waiting(String),
+    Ready,
+}
+
+/// It is locked while a status is sent, so that an earlier status cannot replace a later one.
+static PROGRESS: Mutex<Progress> = Mutex::new(Progress::ReadingLogs);
+
+fn progress() -> MutexGuard<'static, Progress> {
+    PROGRESS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn is_ready() -> bool {
+    matches!(*progress(), Progress::Ready)
+}
+
+/// Sends the status of a starting node, and requests more time. Returns false if the node is ready.
+fn report_start(progress: &Progress) -> bool {
+    let status = match progress {
+        Progress::ReadingLogs => "reading the logs",
+        Progress::Waiting(reason) => reason,
+        Progress::Ready => return false,
+    };
+    notify_systemd(&[NotifyState::ExtendTimeoutUsec(PATIENCE_US), NotifyState::Status(status)]);
+    true
+}
 
 /// Notifies systemd regularly until it is dropped: that the node is starting, and later for the watchdog.
 pub(super) struct SignsOfLife {
@@ -34,6 +62,7 @@ impl SignsOfLife {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return Ok(None);
         }
+        report_start(&progress());
         let (stop, stopped) = mpsc::channel();
         thread::Builder::new().name("supervisor".to_owned()).spawn(move || give(&stopped))?;
         Ok(Some(Self { _stop: stop }))
@@ -42,30 +71,31 @@ impl SignsOfLife {
 
 fn give(stopped: &mpsc::Receiver<()>) {
     let watched = watchdog_enabled();
-    loop {
-        let pause = match (IS_READY.load(Ordering::Acquire), watched) {
-            (false, _) => {
-                let status = NotifyState::Status("reading the logs");
-                notify_systemd(&[NotifyState::ExtendTimeoutUsec(PATIENCE_US), status]);
-                SIGN_EVERY
-            }
-            (true, Some(limit)) => {
-                notify_systemd(&[NotifyState::Watchdog]);
-                limit / 2
-            }
-            (true, None) => return,
-        };
-        // The watchdog's time starts when the node is ready, which may happen during this pause.
-        let pause = watched.map_or(pause, |limit| pause.min(limit / 2));
-        if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+    // The watchdog's time starts when the node is ready, which may happen during a pause.
+    let pause = watched.map_or(SIGN_EVERY, |limit| SIGN_EVERY.min(limit / 2));
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        if report_start(&progress()) {
+            continue;
+        }
+        if watched.is_none() {
             return;
         }
+        notify_systemd(&[NotifyState::Watchdog]);
+    }
+}
+
+/// Reports why the node is not ready yet, for `systemctl status`.
+pub(super) fn waiting(reason: &str) {
+    let mut progress = progress();
+    if !matches!(*progress, Progress::Ready) {
+        *progress = Progress::Waiting(one_line(reason));
+        report_start(&progress);
     }
 }
 
 /// Reports that the node serves.
 pub(super) fn ready() {
-    IS_READY.store(true, Ordering::Release);
+    *progress() = Progress::Ready;
     notify_systemd(&[NotifyState::Ready, NotifyState::Status("serving")]);
 }
 
@@ -76,7 +106,7 @@ pub(super) fn stopping() {
 
 /// Reports that the configuration is being reloaded; [`reloaded`] must follow. Ignored until the node is ready.
 pub(super) fn reloading() {
-    if !IS_READY.load(Ordering::Acquire) {
+    if !is_ready() {
         return;
     }
     match NotifyState::monotonic_usec_now() {
@@ -87,7 +117,7 @@ pub(super) fn reloading() {
 
 /// Reports that the configuration was reloaded.
 pub(super) fn reloaded() {
-    if IS_READY.load(Ordering::Acquire) {
+    if is_ready() {
         ready();
     }
 }
