@@ -9,7 +9,9 @@ FROM debian:bookworm-slim
 COPY --from=build /source/target/dist/prkdb /usr/local/bin/prkdb
 # The base image trusts no authority, and an archive in a bucket needs HTTPS.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-RUN groupadd --gid 10001 prkdb \
+COPY packaging/healthcheck.sh /usr/local/bin/prkdb-healthcheck
+RUN chmod 755 /usr/local/bin/prkdb-healthcheck \
+    && groupadd --gid 10001 prkdb \
     && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /data --shell /usr/sbin/nologin prkdb \
     && install -d -m 700 -o 10001 -g 10001 /data
 # On these addresses a node needs a cluster key, or PRKDB_ALLOW_INSECURE=true.
@@ -20,6 +22,6 @@ USER 10001:10001
 VOLUME /data
 EXPOSE 9090 9091
 STOPSIGNAL SIGTERM
-HEALTHCHECK --start-period=5m CMD ["prkdb", "health"]
+HEALTHCHECK --start-period=5m CMD ["prkdb-healthcheck"]
 ENTRYPOINT ["prkdb"]
 CMD ["serve"]

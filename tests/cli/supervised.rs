@@ -11,7 +11,7 @@ use prkdb_testkit::{Process, TIME_LIMIT, wait_until};
 use crate::{
     generated::root,
     serve::Node,
-    support::{Home, NOBODY},
+    support::{Home, NOBODY, said},
 };
 
 /// What a node says that serves.
@@ -179,5 +179,27 @@ fn ready_node_notifies_the_watchdog() {
             let length = socket.recv(&mut bytes).unwrap();
             bytes[..length].starts_with(expected.as_bytes())
         });
+    }
+}
+
+// The image's PRKDB_DATA_DIR used to override a mounted file silently, so the next container started empty.
+#[test]
+fn variable_that_overrides_the_file_with_another_value_causes_a_warning() {
+    let home = Home::new();
+    let file = "data_dir = 'd'\nallow-insecure = false\nkafka_partitions = 2\n";
+    fs::write(home.dir.path().join("server.toml"), file).unwrap();
+    for (variable, value, option, is_warned) in [
+        ("PRKDB_DATA_DIR", "other", None, true),
+        ("PRKDB_ALLOW_INSECURE", "true", None, true),
+        ("PRKDB_DATA_DIR", "d/", None, false),
+        ("PRKDB_DATA_DIR", "other", Some("--data-dir=third"), false),
+        ("PRKDB_ALLOW_INSECURE", "false", None, false),
+        ("PRKDB_NODE_ID", "4", Some("--data-dir=third"), false),
+    ] {
+        let args = ["serve", "--config", "server.toml", "--check"].into_iter().chain(option);
+        let checked = said(home.command(args).env(variable, value));
+        assert_eq!(checked.code, 0, "{}", checked.stderr);
+        let warnings: Vec<_> = checked.stderr.lines().map(|it| it.contains(variable)).collect();
+        assert_eq!(warnings, vec![true; is_warned.into()], "{variable}: {}", checked.stderr);
     }
 }

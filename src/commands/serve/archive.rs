@@ -8,10 +8,10 @@ use prkdb_documents::values;
 use crate::support::warnings::Warned;
 
 /// The value of `--archive`; `None` for the word `none`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct ArchiveUrl(pub Option<Location>);
 
-#[derive(Clone, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 pub struct ArchiveArgs {
     /// URL of the archive for continuous backup: s3://BUCKET/PREFIX or file:///DIR. Must be the same on all nodes;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::access::credentials::CLUSTER_KEY;
 
 /// The files that secure a node.
-#[derive(Clone, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 pub struct SecurityArgs {
     /// Key file from 'prkdb auth init'; enables TLS and requires clients to authenticate
     #[arg(long, value_name = "FILE", env = CLUSTER_KEY, hide_env_values = true)]

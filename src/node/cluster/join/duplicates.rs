@@ -1,5 +1,7 @@
 //! Keeps one member at each address, and finds the members whose address another member has taken.
 
+use std::net::SocketAddr;
+
 use prkdb_proto::v1;
 
 use crate::cluster::Cluster;
@@ -36,8 +38,16 @@ pub(in crate::cluster) fn replacement_hint(members: &[v1::Member], id: u64) -> S
 /// Returns why a node cannot join at the address of a member, and the hint.
 pub(in crate::cluster) fn taken_address(member: &v1::Member) -> (String, String) {
     let (id, address) = (member.node_id, &member.address);
+    let is_loopback = address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+    // Every container of the image advertises the same loopback address by default.
+    let separate = if is_loopback {
+        "if the nodes run in separate containers or machines, set --advertise (PRKDB_ADVERTISE) of every node to an \
+         address that the other nodes can reach. On one machine: "
+    } else {
+        ""
+    };
     let hint = format!(
-        "to replace the disk of node {id}, start this node with --node-id {id} and an empty data directory; otherwise \
+        "{separate}to replace the disk of node {id}, start this node with --node-id {id} and an empty data directory; otherwise \
          use another address, or first run: {}",
         removal_command(member)
     );
@@ -67,5 +77,18 @@ impl Cluster<'_> {
             Some((member.clone(), holder(&members, &member.address, member.node_id)?.node_id))
         });
         displaced.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hint_for_a_taken_address_mentions_advertise_only_for_loopback() {
+        for (address, is_mentioned) in [("127.0.0.1:9090", true), ("10.0.0.1:9090", false)] {
+            let member = v1::Member { address: address.to_owned(), ..v1::Member::default() };
+            assert_eq!(taken_address(&member).1.contains("PRKDB_ADVERTISE"), is_mentioned);
+        }
     }
 }
