@@ -29,6 +29,7 @@ use crate::{
     status,
     support::{
         output::{Cell, Column, Kind, Listing, readable_size},
+        owner::{self, Mismatch},
         runtime::runtime,
         session::{self, Session},
     },
@@ -323,6 +324,9 @@ fn permissions(dir: &Path, metadata: &fs::Metadata) -> Check {
     if mode & 0o700 != 0o700 {
         return Check::new(NAME, Status::Fail, found)
             .hint(format!("chmod 700 {}", quoted(dir.as_os_str())));
+    }
+    if let Some(Mismatch { found, hint }) = owner::files_of_root(dir) {
+        return Check::new(NAME, Status::Warn, found).hint(hint);
     }
     if mode & 0o077 != 0 {
         return Check::new(NAME, Status::Warn, format!("{found}: open to others")).hint(format!(

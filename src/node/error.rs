@@ -148,6 +148,19 @@ impl NodeError {
         }
     }
 
+    /// Returns the path that the node is not permitted to use, if that is the error.
+    pub fn denied(&self) -> Option<&Path> {
+        match self {
+            Self::Security(prkdb_tls::FileError::Read(path, source))
+            | Self::Directory(DirError::Io { path, source, .. })
+            | Self::Shard { source: StorageError::Io { path, source, .. }, .. }
+            | Self::Io { path, source, .. } => {
+                (source.kind() == io::ErrorKind::PermissionDenied).then_some(path.as_path())
+            }
+            _ => None,
+        }
+    }
+
     /// Returns a remedy for the operator; empty if there is none.
     pub fn hint(&self) -> Cow<'_, str> {
         Cow::Borrowed(match self {

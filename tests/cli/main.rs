@@ -48,6 +48,7 @@ mod misreads;
 mod monitoring;
 mod offsets;
 mod output;
+mod owners;
 mod pipes;
 mod printed;
 mod produce;

@@ -96,6 +96,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     directory::check_unused(dir, args.dry_run)?;
     let chosen = choose(session, &args.source, wanted).await?;
     directory::explain_options(session, "point", args.offset_gap, args.new_name.as_deref());
+    crate::support::owner::warn_of_new_files(session.stderr, dir);
     let mut new = None;
     if !args.dry_run {
         let node = NewNode { node_id: args.node_id, has_gap: args.offset_gap };

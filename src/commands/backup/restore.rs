@@ -112,10 +112,11 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
             .done(&document, &format!("restored collection {target}, {records} records"));
     }
     directory::explain_options(session, "backup", args.offset_gap, args.new_name.as_deref());
-    let (archive, contents, new) =
-        restored(session, args, args.data_dir.as_deref().unwrap_or(Path::new(""))).await?;
+    let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
+    let (archive, contents, new) = restored(session, args, dir).await?;
     let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
     announce(session, ("backup", archive.about.created_ms), &contents);
+    crate::support::owner::warn_of_new_files(session.stderr, dir);
     report(session, args, &archive, new, bytes)
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod log;
 pub(crate) mod logging;
 pub(crate) mod moment;
 pub mod output;
+pub mod owner;
 pub mod panic;
 pub(crate) mod progress;
 pub(crate) mod remote;

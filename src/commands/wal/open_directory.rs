@@ -3,7 +3,6 @@
 use std::{
     fs,
     ops::ControlFlow,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,9 +17,8 @@ use prkdb_storage::{
     },
 };
 use prkdb_types::ErrorCode;
-use rustix::process::geteuid;
 
-use crate::support::session::Session;
+use crate::support::{owner, session::Session};
 
 /// Options of subcommands that read.
 #[derive(Debug, clap::Args)]
@@ -79,14 +77,7 @@ impl OpenDirectory {
     /// As [`OpenDirectory::read`].
     pub(super) fn change(session: &Session, path: &Path) -> Result<Self> {
         let disk = FilePool::alone(Arc::new(RealDisk));
-        if let Some(owner) = fs::metadata(path).ok().map(|metadata| metadata.uid())
-            && owner != geteuid().as_raw()
-        {
-            let path = path.display();
-            session.stderr.warning(&format!(
-                "{path} belongs to user {owner}, but new files would not: run the command as that user"
-            ));
-        }
+        owner::warn_of_new_files(session.stderr, path);
         let dir = OfflineDir::open(disk.as_ref(), path, Use::Change);
         Ok(Self { dir: dir.map_err(|error| opening(&error, "stop the node"))?, disk })
     }

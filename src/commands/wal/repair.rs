@@ -52,6 +52,9 @@ pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
     } else {
         OpenDirectory::copy(&args.data_dir)?
     };
+    if let Some(to) = &args.to {
+        crate::support::owner::warn_of_new_files(session.stderr, to);
+    }
     let mut logs = Vec::new();
     let shards = place.shards(None)?;
     if let Some(missing) = missing(&place, &shards).into_iter().next() {

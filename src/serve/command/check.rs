@@ -5,6 +5,7 @@ use std::path::Path;
 use prkdb_commands::support::{
     global::Global,
     output::{Format, Object, Output, OutputOptions, readable_size},
+    owner,
 };
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_node::{
@@ -21,12 +22,16 @@ use super::config;
 /// # Errors
 /// Errors of a start; 12 if a log is damaged.
 pub(super) fn run(node: &Config, global: &Global) -> Result {
-    check_key(&RealDisk, node).map_err(|error| config::failure(&error))?;
+    let failed = |error| config::failure_in(&node.data_dir, &error);
+    if let Some(mismatch) = owner::files_of_root(&node.data_dir) {
+        tracing::warn!("{mismatch}");
+    }
+    check_key(&RealDisk, node).map_err(failed)?;
     if let Some(warning) = missing_key(&RealDisk, node) {
         tracing::warn!("{warning}");
     }
     let dir = node.data_dir.display();
-    let (state, text, logs) = match check(node).map_err(|error| config::failure(&error))? {
+    let (state, text, logs) = match check(node).map_err(failed)? {
         Checked::New => ("new", format!("{dir}: no data yet\n"), Vec::new()),
         Checked::InUse(holder) => {
             let pid = holder.pid.unwrap_or_default();

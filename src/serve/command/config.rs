@@ -3,9 +3,12 @@
 //! Some defaults depend on other options (the port of HTTP, the limit of messages) or on the machine. The node itself
 //! checks the values.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _},
+    path::Path,
+};
 
-use prkdb_commands::{collection::PartitionerArg, serve::Args};
+use prkdb_commands::{collection::PartitionerArg, serve::Args, support};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, without_numbers},
@@ -154,6 +157,14 @@ fn http(args: &Args, listen: SocketAddr) -> Result<HttpListen> {
         })?,
     };
     Ok(HttpListen::At(SocketAddr::new(host, port)))
+}
+
+/// As [`failure`], for an error from the files of a node that has this data directory.
+pub(super) fn failure_in(data_dir: &Path, error: &NodeError) -> Failure {
+    match error.denied().and_then(|path| support::owner::denied(path, data_dir)) {
+        Some(hint) => failure(error).hint(hint),
+        None => failure(error),
+    }
 }
 
 /// Turns an error of a node into that of a command.

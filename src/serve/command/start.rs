@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, path::Path};
 
 use prkdb_commands::{
     serve::Args,
-    support::{global::Global, panic, stderr::Stderr},
+    support::{global::Global, owner, panic, stderr::Stderr},
 };
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_node::{Process, security::SecurityConfig};
+use rustix::process::geteuid;
 
 use super::{
     announce::{Facts, announce},
@@ -41,6 +42,10 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
         return check::run(&config, global);
     }
     log_warnings(&args);
+    let data_dir = config.data_dir.clone();
+    if let Some(mismatch) = owner::new_files(&data_dir).filter(|_| geteuid().is_root()) {
+        tracing::warn!("{mismatch}");
+    }
     if args.exit_with_stdin {
         exit_with_stdin()?;
     }
@@ -71,7 +76,7 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
         crate::serve::run_with_api(config, process, move |port| Some(prkdb_http::start(api, port)));
     // These files say that the node is ready, so remove them before the process ends.
     drop(announced);
-    stopped.map(|_| ()).map_err(|error| config::failure(&error).into())
+    stopped.map(|_| ()).map_err(|error| config::failure_in(&data_dir, &error).into())
 }
 
 /// Ends the process when the command that has started this temporary node is gone.
