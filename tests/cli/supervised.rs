@@ -203,3 +203,26 @@ fn variable_that_overrides_the_file_with_another_value_causes_a_warning() {
         assert_eq!(warnings, vec![true; is_warned.into()], "{variable}: {}", checked.stderr);
     }
 }
+
+#[test]
+fn audit_log_that_cannot_be_written_is_reported_before_a_line_is_lost() {
+    const ERROR: &str = "the audit log cannot be written";
+    let home = Home::new();
+    assert_eq!(home.run("auth init").code, 0);
+    for (path, is_reported) in
+        [("missing/a", true), ("a", false), ("d/a", false), ("/dev/null", false)]
+    {
+        let checked = home.run(&format!(
+            "serve --check --data-dir d --cluster-key cluster.key --audit-log {path}"
+        ));
+        assert_eq!((checked.code, checked.stderr.contains(ERROR)), (0, is_reported), "{path}");
+    }
+    let key = format!("cluster_key = '{}/cluster.key'\n", home.dir.path().display());
+    let node = Supervised::start(&format!("{key}audit_log = 'missing/first'"));
+    assert_eq!(node.told(), SERVING);
+    node.reload(&format!("{key}audit_log = 'missing/second'"));
+    let log = node.log();
+    for path in ["missing/first", "missing/second"] {
+        assert!(log.lines().any(|line| line.contains(ERROR) && line.contains(path)), "{log}");
+    }
+}

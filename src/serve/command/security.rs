@@ -1,14 +1,34 @@
 //! Turns the options for encryption and authentication into the settings of a node.
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use prkdb_commands::serve::SecurityArgs;
-use prkdb_documents::failure::{Failure, Result};
-use prkdb_node::security::SecurityConfig;
+use prkdb_documents::failure::{Failure, Result, reason};
+use prkdb_node::{Config, security::SecurityConfig};
+use rustix::fs::{Access, access};
 
 /// The keys of the configuration file that SIGHUP applies, besides the log level.
 pub(super) const KEYS: [&str; 6] =
     ["cluster_key", "tls_cert", "tls_key", "tls_client_ca", "audit_log", "allow_insecure"];
+
+/// Logs an error if the node could not write its audit log. It would otherwise notice only when it loses a line.
+pub(super) fn check_audit_log(node: &Config) {
+    let SecurityConfig { cluster_key: Some(_), audit_log: Some(path), .. } = &node.security else {
+        return;
+    };
+    let dir = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // The node creates its data directory, and fails if it cannot write there.
+    if dir != node.data_dir
+        && let Err(error) = access(if path.exists() { path } else { dir }, Access::WRITE_OK)
+    {
+        tracing::error!(
+            path = %path.display(),
+            error = reason(&io::Error::from(error)),
+            hint = "create its directory for the node's user; under systemd, add it to ReadWritePaths=",
+            "the audit log cannot be written, so its lines will be lost"
+        );
+    }
+}
 
 /// Returns the node's settings. Refuses options that would have no effect.
 pub(super) fn config(

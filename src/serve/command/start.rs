@@ -37,6 +37,7 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
     let args = with_file(flags, file)?;
     let config = config::config(&args)?;
     let refilter = logging::server(args.log_format.unwrap_or_default(), args.log_level.as_deref())?;
+    security::check_audit_log(&config);
     if args.check {
         args.warnings.iter().for_each(|warning| Stderr::plain().warning(warning));
         return check::run(&config, global);
@@ -111,8 +112,10 @@ fn reload(
 ) -> Option<SecurityConfig> {
     supervisor::reloading();
     let read = with_file(flags, file).and_then(|args| {
-        let security = config::config(&args)?.security;
+        let config = config::config(&args)?;
         refilter(args.log_level.as_deref())?;
+        security::check_audit_log(&config);
+        let security = config.security;
         log_warnings(&args);
         in_effect.reloaded(args.log_level, security.clone());
         Ok((file.map(Args::file_keys).transpose()?.unwrap_or_default(), security))
