@@ -61,7 +61,7 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
     let dir = tempfile::Builder::new()
         .prefix("prkdb-demo-")
         .tempdir()
-        .map_err(|error| Failure::io("create a temporary directory", &error))?;
+        .map_err(|error| crate::support::child_node::no_directory(&error))?;
     let mut report = Object::document("prkdb.demo/1");
     let mut node = Node::start(dir.path())?;
     step(

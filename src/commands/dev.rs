@@ -58,7 +58,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     let dir = tempfile::Builder::new()
         .prefix("prkdb-dev-")
         .tempdir()
-        .map_err(|error| Failure::io("create a temporary directory", &error))?;
+        .map_err(|error| crate::support::child_node::no_directory(&error))?;
     // The nodes must end before their directory is removed, whatever ends the command.
     let mut cluster = Cluster { nodes: Vec::new() };
     block_on(session, async |session| {

@@ -59,7 +59,7 @@ pub(crate) async fn restore(
         Err(error) => return Err(failed(error).into()),
     }
     let scratch = Scratch::create(&std::env::temp_dir())
-        .map_err(|error| Failure::io("create a temporary directory", &error))?;
+        .map_err(|error| crate::support::child_node::no_directory(&error))?;
     fill(session, &scratch.data()).await?;
     let node = Node::start_for_backup(scratch.path())?;
     let backup = node.connect(session).await?;

@@ -18,6 +18,12 @@ use crate::{
     support::session::{self, Session},
 };
 
+/// Returns the error for a node whose temporary directory cannot be created.
+pub(crate) fn no_directory(error: &std::io::Error) -> Failure {
+    let what = format!("create a temporary directory in {}", std::env::temp_dir().display());
+    Failure::io(what, error).hint("set TMPDIR to a writable directory")
+}
+
 /// How long a command without a timeout waits for a connection to its own node.
 const CONNECT_TIME_MAX: Duration = Duration::from_hours(1);
 
