@@ -11,7 +11,8 @@ metadata:
   labels: {{- include "prkdb.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: {{ if int $running }}pre-upgrade,{{ end }}pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    # The Job stays until the next upgrade, since its log has the removed nodes.
+    helm.sh/hook-delete-policy: before-hook-creation
 spec:
   backoffLimit: 2
   template:
