@@ -63,7 +63,7 @@ fn files_of_root_in_a_directory_of_another_user_cause_a_hint_with_chown() {
     assert!(!as_user(&home, check).contains("chown"));
     assert!(home.run("wal repair --data-dir state/node --in-place").stderr.contains(&hint));
     give(&dir);
-    chown(dir.join("shard-0"), Some(0), None).unwrap();
+    chown(dir.join("LOCK"), Some(0), None).unwrap();
     assert_eq!(hints(), [true; 2]);
 
     // Only the node's own files may be given to it.

@@ -1,8 +1,9 @@
 //! What a node tells systemd, and what it reads again.
 
 use std::{
-    fs,
+    fs, io,
     os::unix::{fs::MetadataExt as _, net::UnixDatagram},
+    path::Path,
     process::{Command, Stdio},
 };
 
@@ -17,6 +18,23 @@ use crate::{
 /// What a node says that serves.
 const SERVING: &str = "READY=1\nSTATUS=serving\n";
 
+fn listen(dir: &Path) -> UnixDatagram {
+    let socket = UnixDatagram::bind(dir.join("notify")).unwrap();
+    socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+    socket
+}
+
+/// Returns the next notification. The end of another test's child process interrupts the wait.
+fn receive(socket: &UnixDatagram) -> String {
+    let mut bytes = [0; 512];
+    loop {
+        match socket.recv(&mut bytes) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            length => return String::from_utf8_lossy(&bytes[..length.unwrap()]).into_owned(),
+        }
+    }
+}
+
 /// A node whose supervisor listens.
 struct Supervised {
     process: Process,
@@ -29,8 +47,7 @@ impl Supervised {
         let home = Home::new();
         let dir = home.dir.path();
         fs::write(dir.join("server.toml"), config).unwrap();
-        let socket = UnixDatagram::bind(dir.join("notify")).unwrap();
-        socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+        let socket = listen(dir);
         let mut command = Node::command(dir, &["--config", "server.toml"]);
         let mut process = Process::spawn(command.env("NOTIFY_SOCKET", dir.join("notify")));
         process.ready();
@@ -46,9 +63,7 @@ impl Supervised {
     }
 
     fn receive(&self) -> String {
-        let mut bytes = [0; 512];
-        let length = self.socket.recv(&mut bytes).unwrap();
-        String::from_utf8_lossy(bytes.get(..length).unwrap()).into_owned()
+        receive(&self.socket)
     }
 
     fn log(&self) -> String {
@@ -152,33 +167,27 @@ fn warnings_and_errors_have_a_priority_only_if_stderr_is_the_journal() {
 #[test]
 fn status_of_a_starting_node_has_the_reason_why_it_waits() {
     let home = Home::new();
-    let (dir, mut bytes) = (home.dir.path(), [0; 512]);
-    let socket = UnixDatagram::bind(dir.join("notify")).unwrap();
-    socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+    let dir = home.dir.path();
+    let socket = listen(dir);
     let mut command = Node::command(dir, &["--node-id", "1", "--peers", &format!("2={NOBODY}")]);
     let _node = Process::spawn(command.env("NOTIFY_SOCKET", dir.join("notify")));
     wait_until("the status names the absent node", || {
-        let length = socket.recv(&mut bytes).unwrap();
-        String::from_utf8_lossy(&bytes[..length]).contains("\nSTATUS=waiting for node 2")
+        receive(&socket).contains("\nSTATUS=waiting for node 2")
     });
 }
 
 #[test]
 fn ready_node_notifies_the_watchdog() {
     let home = Home::new();
-    let (dir, mut bytes) = (home.dir.path(), [0; 512]);
-    let socket = UnixDatagram::bind(dir.join("notify")).unwrap();
-    socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+    let dir = home.dir.path();
+    let socket = listen(dir);
     let script = "WATCHDOG_PID=$$ exec \"$0\" serve --listen 127.0.0.1:0 --http none --data-dir d";
     let mut command = prkdb_testkit::command("/bin/sh", dir);
     command.args(["-c", script, env!("CARGO_BIN_EXE_prkdb")]).env("WATCHDOG_USEC", "100000");
     command.env("NOTIFY_SOCKET", dir.join("notify")).stdout(Stdio::null()).stderr(Stdio::null());
     let _node = Process::spawn(&mut command);
     for expected in ["READY=1", "WATCHDOG=1", "WATCHDOG=1"] {
-        wait_until(expected, || {
-            let length = socket.recv(&mut bytes).unwrap();
-            bytes[..length].starts_with(expected.as_bytes())
-        });
+        wait_until(expected, || receive(&socket).starts_with(expected));
     }
 }
 

@@ -25,7 +25,7 @@ unshare --mount --pid --fork --mount-proc=system/proc chroot system bash -ec "
     proc-sys-fs-binfmt_misc.automount sys-kernel-{debug,tracing,config}.mount dev-hugepages.mount sys-fs-fuse-connections.mount \
     getty.target console-getty apt-daily.timer apt-daily-upgrade.timer fstrim.timer e2scrub_all.timer e2scrub_reap
   useradd --create-home --shell /bin/bash operator --gid users
-  echo 'operator ALL=NOPASSWD: ALL' > /etc/sudoers.d/operator" >> log 2>&1
+  echo 'operator ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/operator" >> log 2>&1
 rm -rf system/usr/sbin/policy-rc.d system/var/lib/apt/lists/* system/var/lib/dbus/machine-id
 for root in slim system; do : > $root/etc/resolv.conf; : > $root/etc/apt/sources.list; done
 : > system/etc/machine-id

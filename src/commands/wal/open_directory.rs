@@ -1,7 +1,6 @@
 //! Opens the data directory that `wal` reads or changes.
 
 use std::{
-    fs,
     ops::ControlFlow,
     path::{Path, PathBuf},
     sync::Arc,
