@@ -138,6 +138,9 @@ async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result 
     let mut missing = Vec::new();
     let mut deleted = 0;
     let at_once = if keys.len() <= SEQUENTIAL_KEYS { 1 } else { CONCURRENT_KEYS };
+    if at_once > 1 {
+        client.write_as_one_writer();
+    }
     for keys in keys.chunks(at_once) {
         let deletes = keys.iter().map(|key| delete(&client, &collection, key, args.if_version));
         let mut first_failure = None;

@@ -69,6 +69,7 @@ impl Clients {
             let options = ClientOptions::at(&self.grpc.to_string())?.for_http_api();
             let options = options.with_credentials(credentials).with_window(WINDOW_BYTES);
             let client = Client::connect(options.clone()).await.map_err(not_connected)?;
+            client.write_as_one_writer();
             Result::Ok(Arc::new(Connected { client, options, writers: Writers::default() }))
         };
         slot.get_or_try_init(connect).await.cloned()

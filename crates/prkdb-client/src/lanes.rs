@@ -37,10 +37,37 @@ pub(crate) fn sequence_after(sequence: u32, records: u32) -> u32 {
 }
 
 /// Draws a producer id: 63 random bits.
-pub(crate) fn draw_producer_id() -> Result<u64, ClientError> {
+fn draw_producer_id() -> Result<u64, ClientError> {
     getrandom::u64()
         .map(|bits| bits & PRODUCER_MASK)
         .map_err(|source| ClientError::Random { source })
+}
+
+/// The highest byte of the producer ids of a family. Its ids differ only in their lowest 16 bits, so that `prkdb revert` can
+/// select all of their writes. It is not part of the stable API.
+#[doc(hidden)]
+pub const FAMILY_MARK: u8 = 0x7d;
+
+/// The producer ids of a family that are not used yet.
+#[derive(Debug, Default)]
+struct Family {
+    /// The last id. The first one is random, so that even two equal families are unlikely to use the same id.
+    last: [u8; 8],
+    left: u16,
+}
+
+impl Family {
+    /// Returns the next id, of a new family if this one is used up.
+    fn next_id(&mut self) -> Result<u64, ClientError> {
+        if self.left == 0 {
+            *self = Self { last: draw_producer_id()?.to_be_bytes(), left: u16::MAX };
+        }
+        let [mark, .., high, low] = &mut self.last;
+        *mark = FAMILY_MARK;
+        [*high, *low] = u16::from_be_bytes([*high, *low]).wrapping_add(1).to_be_bytes();
+        self.left -= 1;
+        Ok(u64::from_be_bytes(self.last))
+    }
 }
 
 #[derive(Debug)]
@@ -65,6 +92,7 @@ pub(crate) struct Lanes {
     /// The one used last is used next, so that few calls at a time keep few producers.
     free: Mutex<Vec<Lane>>,
     pin: OnceLock<Pin>,
+    family: OnceLock<Mutex<Family>>,
 }
 
 impl Lanes {
@@ -73,12 +101,26 @@ impl Lanes {
             permits: Arc::new(Semaphore::new(EXCHANGE_LANES_MAX)),
             free: Mutex::new(Vec::new()),
             pin: OnceLock::new(),
+            family: OnceLock::new(),
         })
     }
 
     /// Restricts all later lanes to these ids, and their writes to one collection. Only the first call counts.
     pub(crate) fn pin(&self, ids: Range<u64>, collection: u32) {
         self.pin.get_or_init(|| Pin { ids, used_ids: AtomicU64::new(0), collection });
+    }
+
+    /// Makes all later producer ids belong to one family.
+    pub(crate) fn use_family(&self) {
+        self.family.get_or_init(Mutex::default);
+    }
+
+    /// Draws the id of a new lane or batch writer.
+    pub(crate) fn draw_id(&self) -> Result<u64, ClientError> {
+        match self.family.get() {
+            Some(family) => family.lock().unwrap_or_else(PoisonError::into_inner).next_id(),
+            None => draw_producer_id(),
+        }
     }
 
     /// Refuses a write to another collection than the pinned one.
@@ -94,7 +136,7 @@ impl Lanes {
     fn new_lane(&self) -> Result<Lane, ClientError> {
         let next = |pin: &Pin| pin.ids.start + pin.used_ids.fetch_add(1, Ordering::Relaxed);
         let producer_id = match self.pin.get().map(|pin| (&pin.ids, next(pin))) {
-            None => draw_producer_id()?,
+            None => self.draw_id()?,
             Some((ids, id)) if ids.contains(&id) => id,
             Some((ids, _)) => {
                 let count = ids.end - ids.start;
@@ -252,6 +294,18 @@ mod tests {
         assert!(lanes.take().await.is_err());
         assert!(lanes.check_pin(KEY).is_ok());
         assert!(lanes.check_pin(PartitionKey { collection: 2, ..KEY }).is_err());
+    }
+
+    #[test]
+    fn family_never_repeats_an_id_and_is_replaced_when_it_is_used_up() {
+        let lanes = Lanes::new();
+        lanes.use_family();
+        let ids: std::collections::BTreeSet<u64> =
+            (0..u16::MAX).map(|_| lanes.draw_id().unwrap()).collect();
+        let family = ids.first().unwrap() >> 16;
+        assert!(ids.len() == usize::from(u16::MAX) && ids.iter().all(|id| id >> 16 == family));
+        let next = lanes.draw_id().unwrap();
+        assert!(next >> 16 != family && next >> 56 == u64::from(FAMILY_MARK));
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,8 +16,10 @@ struct Family {
 }
 
 const REVERTS: Family = Family { mark: 0x7e_7e7e, shift: 40, lanes: 1 << 8 };
-/// Loads are frequent, so their mark is short. A random ID that happens to have it is still a writer of its own.
-const CONDITIONAL_LOADS: Family = Family { mark: 0x7d, shift: 56, lanes: 1 << 16 };
+/// Conditional loads, deletions of many keys, and the HTTP requests of a user. They are frequent, so their mark is short.
+/// A random ID that happens to have it is still a writer of its own.
+const PARALLEL_WRITES: Family =
+    Family { mark: prkdb_client::FAMILY_MARK as u64, shift: 56, lanes: 1 << 16 };
 
 impl Family {
     fn has(self, producer_id: u64) -> bool {
@@ -31,7 +33,7 @@ impl Family {
 
 /// Returns the number of producer IDs of the writer that has this one.
 fn lanes_of(producer_id: u64) -> u64 {
-    let family = [REVERTS, CONDITIONAL_LOADS].into_iter().find(|it| it.has(producer_id));
+    let family = [REVERTS, PARALLEL_WRITES].into_iter().find(|it| it.has(producer_id));
     family.map_or(1, |it| it.lanes)
 }
 
@@ -67,7 +69,7 @@ impl Writer {
     /// # Errors
     /// Exit 13.
     pub(crate) fn draw_for_conditional_load() -> Result<Self> {
-        draw().map(|random| CONDITIONAL_LOADS.writer(random))
+        draw().map(|random| PARALLEL_WRITES.writer(random))
     }
 
     /// Parses the form that commands print.
@@ -80,6 +82,11 @@ impl Writer {
 
     pub(crate) fn is_revert(self) -> bool {
         REVERTS.has(self.0)
+    }
+
+    /// Returns whether it can have several producer IDs, each with its own sequences.
+    pub(crate) fn has_lanes(self) -> bool {
+        lanes_of(self.0) > 1
     }
 
     pub(crate) fn producer_ids(self) -> Range<u64> {

@@ -20,7 +20,6 @@ use crate::{
     },
     client::Client,
     error::ClientError,
-    lanes::draw_producer_id,
     routes::Partitions,
     wire,
 };
@@ -160,7 +159,7 @@ impl BatchWriter {
     ) -> Result<(Self, BatchAnswers), ClientError> {
         let producer_id = match options.producer_id {
             Some(id) => id,
-            None => draw_producer_id()?,
+            None => client.shared().lanes.draw_id()?,
         };
         let invalid = |message| ClientError::Request { code: ErrorCode::InvalidArgument, message };
         let producer_id = i64::try_from(producer_id)
