@@ -5,6 +5,8 @@ pub(crate) mod settings;
 mod truncate;
 mod unread;
 
+pub(crate) use unread::reader_names;
+
 use std::ffi::OsString;
 
 use clap::ArgGroup;

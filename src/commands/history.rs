@@ -22,7 +22,7 @@ const HISTORY: Listing = Listing {
     empty: "(no records)",
 };
 /// The number of columns that formats other than JSON print by default.
-const SHOWN: usize = 4;
+const SHOWN: usize = 5;
 
 /// Prints the records of a key, oldest first.
 ///

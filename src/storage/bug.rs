@@ -17,6 +17,14 @@ pub enum Bug {
     DiffReadsBoundsOnce,
     /// `revert` does not notice offsets without records.
     RevertIgnoresHoles,
+    /// `revert` ignores the hole of a retention although no record precedes the selected ones.
+    RevertTrustsLogStart,
+    /// `revert` ignores the holes of compaction although the selected records are older than the lag.
+    RevertTrustsOldRecords,
+    /// `revert` ignores the holes of compaction although the lag may have been raised.
+    RevertTrustsAlteredLag,
+    /// `revert` takes the first record of one lane for the first record of its writer.
+    RevertTrustsOneLane,
     /// `revert` restores values without a condition.
     RevertPutsUnconditionally,
     /// A recovery removes the records before the gap that it leaves.

@@ -27,6 +27,8 @@ const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Partitions {
     collection: wire::Collection,
+    /// The version and the compaction settings, which `collection` does not have.
+    compaction: (u64, Option<v1::Compaction>),
     /// Whether producers choose the partition of a key.
     pub(crate) has_client_partitioner: bool,
     /// Whether the cluster accepted runs of puts when it described the collection.
@@ -69,6 +71,7 @@ impl Partitions {
         let table = PartitionTable::shared(partitioner, partitions);
         Ok(Self {
             collection: pinned(collection),
+            compaction: (collection.version, collection.compaction),
             has_client_partitioner: collection.client_partitioner,
             accepts_put_runs: false,
             described: Instant::now(),
@@ -89,6 +92,12 @@ impl Partitions {
     /// Returns the collection as the server described it.
     pub fn collection(&self) -> &wire::Collection {
         &self.collection
+    }
+
+    /// Returns the version of the collection, and its compaction settings. It is not part of the stable API.
+    #[doc(hidden)]
+    pub fn compaction(&self) -> (u64, Option<v1::Compaction>) {
+        self.compaction
     }
 
     /// Returns how many partitions there are.

@@ -72,6 +72,12 @@ pub(super) async fn readers(client: &Client, collection: &str) -> Result<Vec<Rea
     Ok(groups.into_iter().filter_map(|group| Reader::of(group, collection)).collect())
 }
 
+/// Returns a list of the groups of a collection for a warning; `None` if there are none, or they cannot be listed in time.
+pub(crate) async fn reader_names(client: &Client, collection: &str) -> Option<String> {
+    let found = timeout(LOOKUP_TIME_MAX, Box::pin(readers(client, collection))).await.ok()?.ok()?;
+    (!found.is_empty()).then(|| listed(found.iter().map(|it| format!("'{}'", it.name)).collect()))
+}
+
 /// Returns what a truncation before a position would remove from one partition, or from all.
 pub(super) async fn cuts(
     client: &Client,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::Partitions;
+use prkdb_client::{Partitions, wire::Cleanup};
 use prkdb_documents::failure::Result;
 use serde_json::Value;
 
@@ -48,7 +48,10 @@ impl Tally {
     pub(super) fn revertible_writer(&self, partitions: &Partitions) -> Option<Writer> {
         let settings = partitions.collection().settings.unwrap_or_default();
         let is_accepted = revert::obstacle(settings, partitions.has_client_partitioner()).is_none();
-        self.writer.filter(|_| is_accepted && self.written > 0 && !self.has_keyless)
+        // Without a lag, compaction may remove the earlier values at any time.
+        let is_kept = settings.cleanup() != Cleanup::Compact
+            || revert::certain_lag_ms(partitions.compaction()) > 0;
+        self.writer.filter(|_| is_accepted && is_kept && self.written > 0 && !self.has_keyless)
     }
 
     /// Prints the counts.

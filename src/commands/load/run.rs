@@ -116,7 +116,8 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         Err(stop) => Err(failed(job, &mut pipeline, stop)),
     };
     let tally = pipeline.tally();
-    let revertible = pipeline.revertible_writer();
+    // A revert would append the earlier event of each key again.
+    let revertible = pipeline.revertible_writer().filter(|_| matches!(job.kind, Kind::Puts { .. }));
     let offsets = pipeline.take_offsets();
     drop(pipeline);
     source.report_doubts(session.stderr);

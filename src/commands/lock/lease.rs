@@ -165,8 +165,13 @@ impl Lease {
     }
 }
 
-/// Describes the holder of a lock.
+/// Returns whether a value has the form of a lock's value.
+pub(crate) fn is_holder(value: &[u8]) -> bool {
+    value.starts_with(br#"{"host":"#) && serde_json::from_slice::<Holder>(value).is_ok()
+}
+
+/// Describes the holder of a lock. A copy of a lock's value that does not expire is not a lock.
 fn holder(found: &Value) -> Option<String> {
     let Holder { host, pid, .. } = serde_json::from_slice(&found.value).ok()?;
-    Some(format!("process {pid} on {host}"))
+    found.expires.as_ref().map(|_| format!("process {pid} on {host}"))
 }

@@ -13,6 +13,7 @@ use prkdb_types::ErrorCode;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep_until, timeout};
 
+pub(crate) use self::lease::is_holder;
 use self::lease::{Attempt, Lease};
 use crate::support::{
     complete,

@@ -29,6 +29,8 @@ const CONCURRENCY: usize = 64;
 pub(super) struct Written {
     /// A write was sent.
     pub(super) has_begun: Cell<bool>,
+    /// A write has succeeded, and the command that reverts it was printed.
+    pub(super) is_announced: Cell<bool>,
     pub(super) restored: Cell<u64>,
     pub(super) deleted: Cell<u64>,
 }
@@ -46,7 +48,7 @@ pub(super) struct Execution<'a, S> {
     pub(super) writer: Writer,
     pub(super) kept: &'a mut KeptKeys,
     pub(super) written: &'a Written,
-    /// Called once, before the first write.
+    /// Called once, when the first write has succeeded.
     pub(super) announce: &'a dyn Fn(),
 }
 
@@ -132,9 +134,7 @@ impl<S: Store> Execution<'_, S> {
 
     /// Returns the writes whose condition has failed. After an error, it only waits for the writes in flight.
     async fn attempt(&mut self, writes: Vec<(Write, Condition)>) -> Result<Vec<Write>> {
-        if !self.written.has_begun.replace(true) {
-            (self.announce)();
-        }
+        self.written.has_begun.set(true);
         let (store, has_failed) = (self.store, Cell::new(false));
         let unsent = writes.into_iter().take_while(|_| !has_failed.get());
         let mut results = stream::iter(unsent)
@@ -146,6 +146,9 @@ impl<S: Store> Execution<'_, S> {
             .buffer_unordered(CONCURRENCY);
         let (mut refused, mut error) = (Vec::new(), None);
         while let Some((result, write)) = results.next().await {
+            if matches!(result, Ok(true)) && !self.written.is_announced.replace(true) {
+                (self.announce)();
+            }
             match result {
                 Ok(true) if write.change.value.is_some() => {
                     self.written.restored.update(|count| count + 1);

@@ -107,6 +107,9 @@ pub(super) struct Version {
 pub(super) struct Context {
     /// The end of the last hole in the key's partition or its ancestors; 0 without one.
     pub(super) hole_end: u64,
+    /// As `hole_end`, without the holes that have only values which a retention would have deleted anyway; `None` if there
+    /// is no such retention.
+    pub(super) later_hole_end: Option<u64>,
     pub(super) has_default_ttl: bool,
     pub(super) allowances: Allowances,
 }
@@ -122,10 +125,16 @@ pub(super) struct History {
     proof_start: u64,
     /// A scan has shown that the newest value does not expire.
     pub(super) is_lasting: bool,
+    /// The last value is that of `prkdb lock`.
+    pub(super) is_lock: bool,
 }
 
 impl History {
-    /// Adds the next record.
+    /// Adds the next record. In these examples, each word is the value of a record, and `*` marks a selected record:
+    ///
+    /// - `1 2* 2`: the last record *repeats* the wrong value, as `persist` does, so the key is not right although it is unselected.
+    /// - `2 2* 2`: the last record *is excused*, because the wrong value equals the earlier value.
+    /// - `1 2* 3 4*`: the key gets the value 3, so `proof_start` is the offset of 3, and a hole before it does not matter.
     pub(super) fn add(&mut self, mut version: Version) {
         let previous = self.newest;
         let is_expiry = version.operation == Some(Operation::Expired);
@@ -167,12 +176,18 @@ impl History {
         let Some(newest) = self.newest.filter(|_| self.has_selected) else {
             return Action::Unknown;
         };
+        // Deleting a held lock would start a second job, and restoring a released one would block the next job.
+        if self.is_lock {
+            return Action::Kept;
+        }
         let last_unselected = if newest.is_selected { self.earlier } else { Some(newest) };
         if last_unselected.is_some_and(|it| it.repeats) {
             return Action::Repeated;
         }
         let is_trimmed = self.earlier.is_some_and(|it| it.operation == Some(Operation::Trimmed));
-        let is_proved = context.hole_end <= self.proof_start && !is_trimmed;
+        let is_past_retention = self.earlier_value() == NO_VALUE
+            && context.later_hole_end.is_some_and(|end| end <= self.proof_start);
+        let is_proved = context.hole_end <= self.proof_start && !is_trimmed || is_past_retention;
         if !is_proved && (newest.is_selected || newest.is_excused) {
             return Action::Unknown;
         }
@@ -273,10 +288,30 @@ mod tests {
     }
 
     #[test]
+    fn hole_of_a_retention_allows_only_a_deletion() {
+        let decide = |records, later| {
+            history(records).decide(Context {
+                hole_end: 1,
+                later_hole_end: Some(later),
+                ..Context::default()
+            })
+        };
+        assert_eq!(decide("2*", 0), Action::Delete);
+        assert_eq!(decide("0 -T 2*", 1), Action::Delete);
+        assert_eq!(decide("2*", 1), Action::Unknown);
+        // The parent of a split can keep a value whose successor in the child was removed.
+        assert_eq!(decide("1 2*", 0), Action::Unknown);
+    }
+
+    #[test]
     fn each_option_lifts_only_its_own_condition() {
         let decide = |records, restart_ttl, drop_headers| {
             let allowances = Allowances { restart_ttl, drop_headers, ..Allowances::default() };
-            history(records).decide(Context { hole_end: 0, has_default_ttl: true, allowances })
+            history(records).decide(Context {
+                has_default_ttl: true,
+                allowances,
+                ..Context::default()
+            })
         };
         assert_eq!(decide("1h 2*", false, true), Action::Expiring);
         assert_eq!(decide("1h 2*", true, false), Action::Headers);

@@ -61,11 +61,13 @@ pub(super) async fn run(session: &mut Session, collection: &str) -> Result {
     let now_ms = session.options.clock.now_ms();
     let mut times: HashMap<u32, i64> = HashMap::new();
     let mut writers: HashMap<Writer, Records> = HashMap::new();
+    let mut without_writer = 0_u64;
     let mut visit = |entry: &Entry<'_>| {
         let ms = entry.timestamp_ms;
         let time = times.entry(entry.partition).or_insert(i64::MIN);
         *time = ms.min(now_ms).max(*time);
         let recency = (*time, entry.offset);
+        without_writer += u64::from(entry.writer.is_none() && entry.operation.is_none());
         if let Some(writer) = entry.writer {
             let new =
                 Records { first_ms: ms, last_ms: ms, puts: 0, deletes: 0, key: None, recency };
@@ -76,6 +78,12 @@ pub(super) async fn run(session: &mut Session, collection: &str) -> Result {
     let mut reader = Reader::open(session, &client, collection, &spans, Some("reading")).await?;
     while reader.next(&mut visit).await? {}
     drop(reader);
+    if without_writer > 0 {
+        session.stderr.notice(&format!(
+            "records without a writer, which are not listed: {without_writer}; a Kafka producer without idempotence writes such \
+             records, and --between selects them"
+        ));
+    }
     let mut writers: Vec<_> = writers.into_iter().filter(|(_, it)| it.key.is_some()).collect();
     writers.sort_unstable_by_key(|(writer, it)| (Reverse(it.recency), *writer));
     let limit = session.output.options.limit.unwrap_or(DEFAULT_LIMIT);

@@ -3,6 +3,7 @@
 //! If the log cannot prove that value, the command refuses before its first write. [`history`] decides the action for one key.
 //! [`plan`] reads the log for that, [`review`] describes the plan, and [`execution`] writes it. A dry run stops after the review.
 
+mod beginnings;
 mod execution;
 mod history;
 mod list;
@@ -19,8 +20,9 @@ use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
 };
+use prkdb_types::ErrorCode;
 
-pub(crate) use self::plan::obstacle;
+pub(crate) use self::plan::{certain_lag_ms, obstacle};
 use self::{
     execution::{Execution, Written},
     history::{Action, Allowances},
@@ -47,7 +49,7 @@ Examples:
   prkdb revert -c prices 4f1c09aa6b2dd6f0 --yes
   prkdb revert -c prices --between -1h -0s --prefix eu/ --dry-run
 
-A WRITER is one run of batch-put, produce, delete --prefix or revert, or the producer of another client. Each key gets the value \
+A WRITER is one run of batch-put, delete or revert, the HTTP requests of one user, or the producer of another client. Each key gets the value \
 that it would have if the selected records had never been written, so later writes of other clients are kept. If the log cannot \
 prove that value for every key, the command exits with code 7 before its first write.
 
@@ -175,7 +177,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     block_on_with_output(session, async |session, output| {
         Box::pin(run.revert(session, output, selection)).await
     })
-    .map_err(|stop| run.explain(stop))
+    .map_err(|stop| run.explain(session, stop))
 }
 
 struct Run<'a> {
@@ -206,6 +208,9 @@ impl Run<'_> {
         }
         let mut counts = plan.counts();
         report::describe(session, &plan, &review);
+        if counts.of(Action::Restore) > 0 {
+            report::warn_of_groups(session, &store.client, self.collection).await;
+        }
         let is_refused = plan.is_partial(&counts) && !self.args.allowances.partial;
         if is_dry || is_refused || counts.writes() > 0 {
             session.stderr.notice(&format!("plan: {}", report::summary(&counts, true)));
@@ -228,7 +233,7 @@ impl Run<'_> {
                 .await?;
             counts = plan.counts();
         }
-        report::warn_of_kept(session, &plan, &review.kept, &counts);
+        report::warn_of_kept(session, &plan, &review.kept);
         self.conclude(output, &plan, &counts)
     }
 
@@ -262,14 +267,22 @@ impl Run<'_> {
     }
 
     /// Adds the collection to an error, and what was written before it.
-    fn explain(&self, stop: Stop) -> Stop {
-        let Written { has_begun, restored, deleted } = &self.written;
+    fn explain(&self, session: &Session, stop: Stop) -> Stop {
+        let Written { has_begun, is_announced, restored, deleted } = &self.written;
         let (restored, deleted) = (restored.get(), deleted.get());
         let failure = match stop {
             _ if self.is_done.get() => return stop,
             Stop::Failed(failure) => *failure,
             Stop::Quiet(code) if has_begun.get() => Failure::interrupted(code, "interrupted"),
             Stop::Quiet(_) => return stop,
+        };
+        let failure = if failure.code() == ErrorCode::QuotaExceeded.name() {
+            failure.hint(
+                "raise the quota with prkdb quota set; do not truncate the collection or shorten its retention, because that \
+                 can remove the earlier values",
+            )
+        } else {
+            failure
         };
         let is_signal = [exit::INTERRUPTED, exit::TERMINATED].contains(&failure.exit());
         let is_in_doubt = has_begun.get() && (is_signal || failure.exit() == exit::TIMEOUT);
@@ -280,6 +293,9 @@ impl Run<'_> {
                     .context(format_args!("cannot revert collection '{}'", self.collection))
                     .into(),
             };
+        }
+        if !is_announced.get() {
+            self.writer.print_undo(session, self.collection);
         }
         let mut details = Object::default();
         details.add("writer", self.writer).add("restored", restored).add("deleted", deleted);

@@ -28,9 +28,11 @@ const KEYS: usize = 6;
 /// The keys from this one on belong to partition 1.
 const SPLIT_KEY: u8 = 3;
 const VALUES: [Option<u8>; 6] = [None, Some(1), Some(2), Some(3), Some(4), Some(5)];
-const WRONG: [u64; 2] = [1, 2];
-/// The timestamps of all wrong records, and of no others.
-const WRONG_MS: i64 = 5;
+/// The producer IDs of the wrong records: two writers with one lane each, or one writer with three lanes.
+const WRONG: [&[i64]; 2] = [&[1, 2], &[FAMILY, FAMILY + 1, FAMILY + 2]];
+const FAMILY: i64 = (prkdb_client::FAMILY_MARK as i64) << 56;
+/// The timestamps of all wrong records, and of no others. They are in the future, so they say nothing about a record's age.
+const WRONG_MS: i64 = 1_000_000;
 
 #[derive(Clone, Debug, Default)]
 struct Record {
@@ -39,7 +41,9 @@ struct Record {
     key: [u8; 1],
     value: Option<[u8; 1]>,
     writer: Option<Writer>,
+    lane: i64,
     is_first: bool,
+    appended_ms: i64,
     operation: Option<Operation>,
     ttl: Option<Ttl>,
     has_header: bool,
@@ -50,6 +54,8 @@ struct Record {
     /// Its value has expired, but the tombstone may not be written yet.
     has_expired: bool,
     is_removed: bool,
+    /// The retention has removed it, and would also have done so without the wrong records.
+    has_aged_out: bool,
 }
 
 impl Record {
@@ -58,8 +64,38 @@ impl Record {
     }
 }
 
+/// What removes records regularly.
+#[derive(Clone, Copy, Debug, Default)]
+struct Settings {
+    /// 0 without a retention.
+    retention_ms: u64,
+    is_compacted: bool,
+    lag_ms: u64,
+    /// The lag was 0 until just before the revert.
+    is_lag_raised: bool,
+}
+
+impl Settings {
+    fn draw(rng: &mut Rng) -> Self {
+        let is_compacted = rng.below(5) < 2;
+        Self {
+            retention_ms: if rng.below(if is_compacted { 6 } else { 3 }) < 2 {
+                rng.pick(&[4, 8, 16])
+            } else {
+                0
+            },
+            is_compacted,
+            lag_ms: if is_compacted { rng.pick(&[0, 8, 24, 40]) } else { 0 },
+            is_lag_raised: rng.below(6) == 0,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Log {
+    settings: Settings,
+    now_ms: i64,
+    wrong_lanes: &'static [i64],
     records: Vec<Record>,
     bounds: Vec<Bounds>,
     /// The offset at which partition 1 was split from partition 0.
@@ -78,10 +114,12 @@ impl Log {
 
     fn append(&mut self, mut record: Record) {
         record.partition = u32::from(self.bounds.len() > 1 && record.key[0] >= SPLIT_KEY);
-        let is_same = |it: &Record| (it.writer, it.partition) == (record.writer, record.partition);
+        let is_same = |it: &Record| {
+            (it.writer, it.lane, it.partition) == (record.writer, record.lane, record.partition)
+        };
         record.is_first = !self.records.iter().any(is_same);
         let bounds = &mut self.bounds[record.partition as usize];
-        record.offset = bounds.end;
+        (record.offset, record.appended_ms) = (bounds.end, self.now_ms);
         bounds.end += 1;
         self.records.push(record);
     }
@@ -118,15 +156,50 @@ impl Log {
         }
     }
 
-    /// Removes the first records of a partition, and deletes the keys whose value was among them.
+    fn of_partition(&self, partition: usize) -> impl DoubleEndedIterator<Item = &Record> {
+        self.records.iter().filter(move |it| it.partition as usize == partition)
+    }
+
     fn truncate(&mut self, rng: &mut Rng) {
         // A truncation of a child also removes records of its parent, which only adds holes there.
         let partition = if self.split.is_some() { 0 } else { rng.below(self.bounds.len()) };
-        let bounds = &mut self.bounds[partition];
-        bounds.start = bounds.end.min(bounds.start + 1 + rng.below(3) as u64);
-        let start = bounds.start;
+        let bounds = self.bounds[partition];
+        let start = bounds.end.min(bounds.start + 1 + rng.below(3) as u64);
+        // Under a retention, the log cannot tell the two apart, and the truncation would have removed the values anyway.
+        self.trim(partition, start, if self.settings.retention_ms > 0 { start } else { 0 });
+    }
+
+    /// Removes the records that are older than the retention, except for the newest record of each partition.
+    fn retain(&mut self) {
+        let oldest_ms = self.now_ms - self.settings.retention_ms.cast_signed();
+        for partition in
+            (0..self.bounds.len()).filter(|_| oldest_ms < self.now_ms).collect::<Vec<_>>()
+        {
+            let Some(newest) = self.of_partition(partition).next_back() else { continue };
+            let young = self.of_partition(partition).find(|it| it.appended_ms >= oldest_ms);
+            let start = young.unwrap_or(newest).offset;
+            // Without the wrong records, the record before them would be the newest one, unless a client has written since.
+            let first_wrong =
+                self.of_partition(partition).find(|it| it.is_wrong).map(|it| it.offset);
+            let is_followed = |first| {
+                self.of_partition(partition)
+                    .any(|it| it.offset > first && !it.is_wrong && it.operation.is_none())
+            };
+            let spared = first_wrong.filter(|first| *first >= start && !is_followed(*first));
+            self.trim(
+                partition,
+                start,
+                spared.map_or(start, |first| start.min(first.saturating_sub(1))),
+            );
+        }
+    }
+
+    /// Removes the records before `start`, and deletes the keys whose value was among them.
+    fn trim(&mut self, partition: usize, start: u64, aged_out_before: u64) {
+        self.bounds[partition].start = start.max(self.bounds[partition].start);
         for record in self.records.iter_mut().filter(|it| it.partition as usize == partition) {
             record.is_removed |= record.offset < start;
+            record.has_aged_out |= record.offset < aged_out_before;
         }
         for key in (0..).take(KEYS) {
             if self.live(key).is_some_and(|it| it.is_removed) {
@@ -139,10 +212,13 @@ impl Log {
         }
     }
 
-    /// Removes some overwritten records of a key.
-    fn compact(&mut self, rng: &mut Rng, key: u8) {
-        let older = self.records.iter_mut().filter(|it| it.key == [key]).rev().skip(1);
-        older.for_each(|record| record.is_removed |= rng.below(2) == 0);
+    /// Removes some records of a key that a record older than the lag has replaced. A collection that is not compacted may have
+    /// been compacted earlier.
+    fn compact(&mut self, rng: &mut Rng, key: u8, lag_ms: u64) {
+        let oldest_ms = self.now_ms - lag_ms.cast_signed();
+        let old =
+            self.records.iter_mut().filter(|it| it.key == [key] && it.appended_ms <= oldest_ms);
+        old.rev().skip(1).for_each(|record| record.is_removed |= rng.below(2) == 0);
     }
 
     /// Draws an event before the reverts.
@@ -155,9 +231,17 @@ impl Log {
             has_header: rng.below(12) == 0,
             ..Record::default()
         };
+        self.now_ms += rng.pick(&[0, 1, 1, 1, 1, 1, 1, 9]);
+        let Settings { is_compacted, lag_ms, is_lag_raised, .. } = self.settings;
+        if rng.below(3) == 0 {
+            self.retain();
+        }
+        if rng.below(if is_compacted { 2 } else { 30 }) == 0 {
+            let other = draw_key(rng);
+            self.compact(rng, other, if is_lag_raised { 0 } else { lag_ms });
+        }
         match rng.below(60) {
             0 => self.truncate(rng),
-            1 | 2 => self.compact(rng, key),
             3 if self.bounds.len() == 1 && self.bounds[0].end > 0 => {
                 let end = self.bounds[0].end;
                 self.split = Some(end);
@@ -176,8 +260,10 @@ impl Log {
                 }
             }
             12..44 if may_be_wrong => {
+                let lane = rng.pick(self.wrong_lanes);
                 self.append(Record {
-                    writer: Some(Writer::of(rng.pick(&WRONG))),
+                    writer: Some(Writer::of(lane.cast_unsigned())),
+                    lane,
                     is_wrong: true,
                     ..record
                 });
@@ -188,9 +274,36 @@ impl Log {
 
     /// Returns the value of a key in a replay without the wrong records and the reverts.
     fn right_value(&self, key: u8) -> Option<[u8; 1]> {
-        let mut right =
-            self.of_key(key).filter(|it| !it.is_wrong && !it.is_revert() && !it.is_renewal);
-        right.next_back().and_then(|it| it.value)
+        // The `trimmed` tombstone of a value that has not aged out is a consequence of the wrong records.
+        let is_trimmed = |it: &Record| {
+            it.operation == Some(Operation::Trimmed) && self.settings.retention_ms > 0
+        };
+        let mut right = self
+            .of_key(key)
+            .filter(|it| !it.is_wrong && !it.is_revert() && !it.is_renewal && !is_trimmed(it));
+        right.next_back().filter(|it| !it.has_aged_out).and_then(|it| it.value)
+    }
+
+    /// Returns whether nothing in the log shows that this removed wrong record has existed, while a retention or a lag lets the
+    /// plan accept its hole.
+    fn is_traceless(&self, lost: &Record, selection: &Selection) -> bool {
+        let mut left =
+            self.of_partition(lost.partition as usize).filter(|it| !it.is_removed).peekable();
+        let is_trimmed = lost.offset < self.bounds[lost.partition as usize].start;
+        let is_accepted = if self.settings.is_compacted {
+            let is_young =
+                |it: &Record| self.now_ms - it.appended_ms < self.settings.lag_ms.cast_signed();
+            let mut wrong = self
+                .records
+                .iter()
+                .filter(|it| it.is_wrong && !it.is_removed && it.operation.is_none());
+            !is_trimmed && !self.settings.is_lag_raised && wrong.all(is_young)
+        } else {
+            let begins_wrong = left.peek().is_some_and(|it| it.is_wrong && it.operation.is_none());
+            is_trimmed && self.settings.retention_ms > 0 && !begins_wrong
+        };
+        let first_of_lane = left.find(|it| it.is_wrong && it.lane == lost.lane);
+        is_accepted && (selection.between.is_some() || first_of_lane.is_none_or(|it| it.is_first))
     }
 }
 
@@ -228,7 +341,7 @@ impl Connection<'_> {
             3 | 4 => log.write_by_client(rng, &delete),
             5..9 => [put, delete].iter().for_each(|it| log.write_by_client(rng, it)),
             9..13 => log.expire(key, |it| it.is_wrong),
-            13 if rng.below(4) == 0 => log.compact(rng, key),
+            13 if rng.below(4) == 0 => log.compact(rng, key, log.settings.lag_ms),
             _ => {}
         }
         Ok(())
@@ -242,6 +355,17 @@ impl Store for Connection<'_> {
         self.request().await?;
         let log = self.world.log.borrow();
         let mut state = State { bounds: log.bounds.clone(), ..State::default() };
+        let Settings { retention_ms, is_compacted, lag_ms, is_lag_raised } = log.settings;
+        let settings = state
+            .collection
+            .settings
+            .insert(wire::CollectionSettings { retention_ms, ..Default::default() });
+        if is_compacted {
+            settings.set_cleanup(wire::Cleanup::Compact);
+        }
+        state.collection.compaction =
+            Some(wire::Compaction { lag_ms: Some(lag_ms), ..Default::default() });
+        state.collection.version = 1 + u64::from(is_lag_raised) + u64::from(log.split.is_some());
         if let Some(first_offset) = log.split {
             let child = wire::PartitionRange {
                 from: vec![SPLIT_KEY].into(),
@@ -281,6 +405,7 @@ impl Store for Connection<'_> {
                 key: &record.key,
                 value: record.value.as_ref().map(<[u8; 1]>::as_slice),
                 writer: record.writer,
+                lane: record.lane,
                 is_first_of_producer: record.is_first,
                 operation: record.operation,
                 ttl: record.ttl,
@@ -297,6 +422,19 @@ impl Store for Connection<'_> {
         live.filter(|it| !matches!(it.ttl, Some(Ttl::Ms(_))))
             .for_each(|it| visit(&it.key, it.offset));
         Ok(())
+    }
+
+    async fn greatest_age_ms(&self, records: &[(u32, u64)]) -> Result<Option<u64>> {
+        self.request().await?;
+        let log = self.world.log.borrow();
+        let asked = log.records.iter().filter(|it| records.contains(&(it.partition, it.offset)));
+        let age_ms = asked.map(|it| log.now_ms.abs_diff(it.appended_ms)).max();
+        // A node does not know the ages from before its start.
+        Ok(age_ms.filter(|_| self.world.rng.borrow_mut().below(10) > 0))
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.world.log.borrow().now_ms
     }
 
     async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
@@ -402,11 +540,24 @@ fn draw_selection(log: &Log, rng: &mut Rng) -> Selection {
     }
 }
 
-async fn run_seed(seed: u64) -> Verdict<Ending> {
+/// What has removed records from the log of a seed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Holes {
+    OfRetention,
+    OfCompaction,
+    Other,
+}
+
+async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
     let mut rng = Rng::new(seed);
-    let mut log = Log { bounds: vec![Bounds::default(); 1 + rng.below(2)], ..Log::default() };
-    for may_be_wrong in [false, true, false] {
-        (0..=rng.below(12)).for_each(|_| log.step(&mut rng, may_be_wrong));
+    let mut log = Log {
+        bounds: vec![Bounds::default(); 1 + rng.below(2)],
+        settings: Settings::draw(&mut rng),
+        wrong_lanes: rng.pick(&WRONG),
+        ..Log::default()
+    };
+    for (steps, may_be_wrong) in [(24, false), (12, true), (12, false)] {
+        (0..=rng.below(steps)).for_each(|_| log.step(&mut rng, may_be_wrong));
     }
     let selection = draw_selection(&log, &mut rng);
     let allowances = Allowances {
@@ -418,8 +569,16 @@ async fn run_seed(seed: u64) -> Verdict<Ending> {
     let [first, second] = [usize::MAX, 0].map(|usual| {
         rng.pick(&[usual, usual, usize::MAX, 20 + usize::try_from(seed % 20).unwrap()])
     });
-    let has_lost_selected =
-        log.records.iter().any(|it| it.is_wrong && it.is_removed && it.operation.is_none());
+    let lost =
+        log.records.iter().filter(|it| it.is_wrong && it.is_removed && it.operation.is_none());
+    let (traceless, noticeable): (Vec<Record>, Vec<_>) =
+        lost.cloned().partition(|it| log.is_traceless(it, &selection));
+    let has_hole = log.records.iter().any(|it| it.is_removed);
+    let kind = match log.settings {
+        Settings { is_compacted: true, .. } if has_hole => Holes::OfCompaction,
+        Settings { retention_ms: 1.., .. } if has_hole => Holes::OfRetention,
+        _ => Holes::Other,
+    };
     let world = World { log: log.into(), is_busy: (rng.below(4) > 0).into(), rng: rng.into() };
     let connections = [(1, first), (2, second), (3, usize::MAX), (4, usize::MAX)].map(
         |(number, left): (u64, _)| Connection {
@@ -433,7 +592,7 @@ async fn run_seed(seed: u64) -> Verdict<Ending> {
         Vec::from(<[Ending; 2]>::from(futures_util::future::join(run(0), run(1)).await));
     world.is_busy.set(false);
     let check = |endings: &[Ending]| -> Verdict {
-        if has_lost_selected && endings.contains(&Ending::Complete) {
+        if !noticeable.is_empty() && endings.contains(&Ending::Complete) {
             return Err("a revert is complete, although a selected record was removed".to_owned());
         }
         let log = world.log.borrow();
@@ -444,7 +603,11 @@ async fn run_seed(seed: u64) -> Verdict<Ending> {
             let has_lapsed =
                 log.of_key(key).next_back().is_some_and(|it| it.has_expired && !it.is_wrong);
             let (found, right) = (log.live(key).and_then(|it| it.value), log.right_value(key));
-            if endings.contains(&Ending::Complete) && !is_revived && !has_lapsed && found != right {
+            let is_excepted =
+                is_revived || has_lapsed || traceless.iter().any(|it| it.key == [key]);
+            let is_selected = log.of_key(key).any(|it| it.is_wrong);
+            if endings.contains(&Ending::Complete) && is_selected && !is_excepted && found != right
+            {
                 return Err(format!(
                     "key {key} is {found:?}, not {right:?}: {:#?}",
                     log.of_key(key).collect::<Vec<_>>()
@@ -461,11 +624,11 @@ async fn run_seed(seed: u64) -> Verdict<Ending> {
     if world.log.borrow().records.iter().any(|it| it.writer == Some(connections[3].writer)) {
         return Err(format!("a second run has written records: {endings:?}"));
     }
-    Ok(endings[0])
+    Ok((kind, endings[0]))
 }
 
 /// Returns how the first revert of each seed has ended, or the first violation.
-fn run_seeds() -> Verdict<BTreeMap<Ending, u64>> {
+fn run_seeds() -> Verdict<BTreeMap<(Holes, Ending), u64>> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let first = Rng::from_env().next_u64() >> 1;
     let mut endings = BTreeMap::new();
@@ -482,14 +645,26 @@ fn run_seeds() -> Verdict<BTreeMap<Ending, u64>> {
 fn revert_equals_a_replay_without_the_selected_records() {
     let endings = run_seeds().unwrap_or_else(|why| panic!("{why}"));
     let total: u64 = endings.values().sum();
-    assert!(endings.len() == 4 && endings[&Ending::Complete] > total / 10, "{endings:?}");
+    assert_eq!(endings.len(), 12, "{endings:?}");
+    for (holes, share) in
+        [(Holes::Other, 10), (Holes::OfRetention, 100), (Holes::OfCompaction, 500)]
+    {
+        assert!(endings[&(holes, Ending::Complete)] > total / share, "{endings:?}");
+    }
 }
 
 #[cfg(debug_assertions)]
 #[test]
-fn planted_ignored_hole_and_put_without_its_condition_are_detected() {
+fn planted_trust_in_a_hole_and_put_without_its_condition_are_detected() {
     use prkdb_storage::bug::{Bug, plant};
-    for bug in [Bug::RevertIgnoresHoles, Bug::RevertPutsUnconditionally] {
+    for bug in [
+        Bug::RevertIgnoresHoles,
+        Bug::RevertTrustsLogStart,
+        Bug::RevertTrustsOldRecords,
+        Bug::RevertTrustsAlteredLag,
+        Bug::RevertTrustsOneLane,
+        Bug::RevertPutsUnconditionally,
+    ] {
         let _planted = plant(bug);
         assert!(run_seeds().is_err(), "{bug:?}");
     }

@@ -8,19 +8,27 @@ use std::{
 
 use prkdb_client::latest::wire;
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_types::{ErrorCode, headers::Operation};
+use prkdb_types::{ErrorCode, headers::Ttl};
 
 use super::{
+    beginnings::Beginnings,
     history::{Action, Allowances, Context, Digest, History, NO_VALUE, Version},
+    review::LISTED_MAX,
     store::Store,
 };
-use crate::support::{
-    log::{Entry, Holes, Span, State},
-    writer::Writer,
+use crate::{
+    lock,
+    support::{
+        log::{Entry, Holes, Span, State},
+        writer::Writer,
+    },
 };
 
 /// The largest number of keys that one revert may select (revert-keys).
 const KEYS_MAX: usize = 10_000_000;
+
+/// The version of a collection that was never changed.
+pub(super) const FIRST_VERSION: u64 = 1;
 
 /// The records to revert.
 #[derive(Clone, Debug, Default)]
@@ -35,12 +43,13 @@ pub(super) struct Selection {
 impl Selection {
     pub(super) fn matches(&self, entry: &Entry<'_>) -> bool {
         entry.operation.is_none()
-            && (self.writers.is_empty() || self.has_writer_of(entry).is_some())
+            && (self.writers.is_empty() || self.writer_of(entry).is_some())
             && self.between.as_ref().is_none_or(|times| times.contains(&entry.timestamp_ms))
             && entry.key.starts_with(&self.prefix)
     }
 
-    fn has_writer_of(&self, entry: &Entry<'_>) -> Option<Writer> {
+    /// Returns the writer of a record, if it is one of the selected writers.
+    pub(super) fn writer_of(&self, entry: &Entry<'_>) -> Option<Writer> {
         entry.writer.filter(|writer| self.writers.contains(writer))
     }
 }
@@ -65,6 +74,13 @@ pub(crate) fn obstacle(
         return None;
     };
     Some(Failure::revert_refused(why).hint(hint))
+}
+
+/// Returns for how long compaction keeps the earlier values of new records; 0 if that is not certain. The lag of an altered
+/// collection may have been raised after values were removed.
+pub(crate) fn certain_lag_ms((version, compaction): (u64, Option<wire::Compaction>)) -> u64 {
+    let is_unaltered = version == FIRST_VERSION || prkdb_storage::bug!(RevertTrustsAlteredLag);
+    compaction.filter(|_| is_unaltered).and_then(|it| it.lag_ms).unwrap_or(0)
 }
 
 /// Hashes with secret keys, so that nobody can choose data that collides.
@@ -156,7 +172,12 @@ pub(super) struct Plan {
     pub(super) keys: Vec<Key>,
     /// For each partition, the offset up to which the histories are complete.
     pub(super) ends: Vec<u64>,
+    /// The number of all records of the first few writers that have selected records.
+    pub(super) totals: BTreeMap<Writer, u64>,
     holes: Holes,
+    /// Only under a retention by age without compaction: the holes after the log starts.
+    later_holes: Option<Holes>,
+    beginnings: Beginnings,
     digests: Digests,
     index: HashMap<KeyDigest, u32, BuildHasherDefault<Unhashed>>,
     /// The partition for the keys from each of these on; empty if keys are hashed.
@@ -221,6 +242,9 @@ impl Plan {
             keys: Vec::new(),
             ends: state.bounds.iter().map(|it| it.end).collect(),
             holes: Holes::new(&state, allowances.across_gaps),
+            later_holes: None,
+            beginnings: Beginnings::default(),
+            totals: BTreeMap::new(),
             digests: Digests::default(),
             index: HashMap::default(),
             ranges: state.collection.ranges.iter().map(|it| it.from.to_vec()).zip(0..).collect(),
@@ -229,6 +253,7 @@ impl Plan {
         plan.find_keys(store).await?;
         plan.read_histories(store).await?;
         plan.find_lasting_values(store).await?;
+        let is_within_lag = plan.is_within_lag(store).await?;
         let now = store.state().await?;
         // Records that were removed meanwhile could have looked like a part of a gap.
         let is_trimmed =
@@ -236,7 +261,50 @@ impl Plan {
         if !plan.state.has_same_definition(&now) || allowances.across_gaps && is_trimmed {
             return Err(changed().into());
         }
+        if is_within_lag {
+            plan.holes = Holes::below_log_starts(&now, &plan.ends);
+        }
+        let cut = (0..).take(plan.ends.len()).find(|partition| !plan.is_whole(*partition));
+        plan.incomplete = plan.incomplete.or(cut.map(Incomplete::Hole));
         Ok(plan)
+    }
+
+    /// Returns whether compaction cannot have reached the selected records yet. It then has removed none of their earlier values.
+    async fn is_within_lag(&self, store: &impl Store) -> Result<bool> {
+        let collection = &self.state.collection;
+        let lag_ms = certain_lag_ms((collection.version, collection.compaction));
+        let first = self.beginnings.first_selected();
+        // An older period may contain selected records that are removed already.
+        let reach_ms = store.now_ms().saturating_sub_unsigned(lag_ms);
+        let is_period_old = self.selection.between.as_ref().is_some_and(|it| it.start < reach_ms);
+        if !self.state.is_compacted()
+            || first.is_empty()
+            || is_period_old
+            || self.beginnings.are_cut()
+        {
+            return Ok(false);
+        }
+        // The other half of the lag is for the clocks of the replicas, and for the precision of the ages.
+        let is_young = |age_ms| age_ms < lag_ms / 2 || prkdb_storage::bug!(RevertTrustsOldRecords);
+        Ok(store.greatest_age_ms(&first).await?.is_some_and(is_young))
+    }
+
+    /// Returns whether the log proves that no selected record was in a hole of a partition.
+    fn is_whole(&self, partition: u32) -> bool {
+        let follows = |holes: &Holes| {
+            self.beginnings.follow_hole(&self.selection, partition, holes.own_end(partition))
+        };
+        follows(&self.holes)
+            || self.beginnings.follow_record(partition)
+                && self.later_holes.as_ref().is_some_and(follows)
+    }
+
+    /// Returns the end of the last hole in the history of a partition's keys besides those of a retention by age; `None` if
+    /// the retention may have removed a value only because of the selected records.
+    fn later_hole_end(&self, partition: u32) -> Option<u64> {
+        let later = self.later_holes.as_ref()?;
+        let is_harmless = |it| self.holes.own_end(it) == 0 || self.beginnings.follow_record(it);
+        later.lineage(partition).all(is_harmless).then(|| later.end(partition))
     }
 
     /// Returns the offsets of the plan that the log still has.
@@ -290,6 +358,9 @@ impl Plan {
                 .hint("pass times before that revert, or also pass the writers; see --list")
                 .into());
         }
+        if let Some(writer) = entry.writer.filter(|_| self.totals.len() < LISTED_MAX) {
+            self.totals.insert(writer, 0);
+        }
         if entry.key.is_empty() {
             self.incomplete = Some(Incomplete::Keyless);
             return Ok(());
@@ -307,45 +378,28 @@ impl Plan {
 
     async fn read_histories(&mut self, store: &impl Store) -> Result {
         self.keys = vec![Key::default(); self.index.len()];
-        // An offset at or before the first record of each writer in each partition, as far as the log proves it.
-        let mut beginnings: HashMap<(u32, Writer), u64> = HashMap::new();
-        let mut after_trimmed: HashMap<u32, u64> = HashMap::new();
         let spans = self.spans(store).await?;
+        if self.state.settings().retention_ms > 0 && !self.state.is_compacted() {
+            self.later_holes =
+                Some(Holes::within(&self.state, self.allowances.across_gaps, &spans));
+        }
         let visit = |entry: &Entry<'_>| {
             let index = self.index_of(entry.key);
-            if let Some(writer) = self.selection.has_writer_of(entry) {
-                let proved = if writer.is_revert() {
-                    // Its lanes have separate sequences, but it has begun after the records that it replaces.
-                    let replaced = index.and_then(|it| self.keys.get(it)?.history.newest);
-                    replaced.filter(|it| !it.is_selected).map(|it| it.offset)
-                } else {
-                    entry.is_first_of_producer.then_some(entry.offset)
-                };
-                let beginning =
-                    beginnings.entry((entry.partition, writer)).or_insert(proved.unwrap_or(0));
-                if writer.is_revert() {
-                    *beginning = proved.unwrap_or(0).max(*beginning);
-                }
-            }
-            if entry.operation == Some(Operation::Trimmed) {
-                after_trimmed.insert(entry.partition, entry.offset + 1);
+            let replaced = index.and_then(|it| self.keys.get(it)?.history.newest);
+            self.beginnings.add(&self.selection, entry, replaced);
+            if let Some(total) = entry.writer.and_then(|it| self.totals.get_mut(&it)) {
+                *total += 1;
             }
             self.add(entry, index);
             Ok(())
         };
         store.read(&spans, Some("reading their history"), visit).await?;
-        for (partition, offsets) in spans {
-            self.holes.skip_to(partition, offsets.end);
-            let hole_end = self.holes.own_end(partition);
-            let intact_from = hole_end.max(after_trimmed.get(&partition).copied().unwrap_or(0));
-            let writers = &self.selection.writers;
-            let is_whole =
-                |writer: &Writer| beginnings.get(&(partition, *writer)) >= Some(&intact_from);
-            if hole_end > 0 && (writers.is_empty() || !writers.iter().all(is_whole)) {
-                self.incomplete.get_or_insert(Incomplete::Hole(partition));
-            }
-        }
+        self.extend_to(&self.state.clone());
         Ok(())
+    }
+
+    fn all_holes(&mut self) -> impl Iterator<Item = &mut Holes> {
+        std::iter::once(&mut self.holes).chain(&mut self.later_holes)
     }
 
     /// A record does not show the default time to live that applied to it, so only the key index knows whether it expires.
@@ -369,7 +423,7 @@ impl Plan {
 
     /// Adds the next record of a partition, and adds it to the history at `index`.
     pub(super) fn add(&mut self, entry: &Entry<'_>, index: Option<usize>) {
-        self.holes.add_record(entry.partition, entry.offset);
+        self.all_holes().for_each(|holes| holes.add_record(entry.partition, entry.offset));
         let Some(key) = index.and_then(|index| self.keys.get_mut(index)) else { return };
         let below = (Bound::Unbounded, Bound::Included(entry.key));
         key.partition =
@@ -384,22 +438,39 @@ impl Plan {
             is_revert: entry.writer.is_some_and(Writer::is_revert),
             ..Version::default()
         });
+        if let Some(value) = entry.value {
+            key.history.is_lock = matches!(entry.ttl, Some(Ttl::Ms(_))) && lock::is_holder(value);
+        }
     }
 
     /// States that all records before the ends of `state` were added.
     pub(super) fn extend_to(&mut self, state: &State) {
         self.ends = state.bounds.iter().map(|it| it.end).collect();
-        (0..).zip(&self.ends).for_each(|(partition, end)| self.holes.skip_to(partition, *end));
+        for holes in self.all_holes() {
+            (0..).zip(&state.bounds).for_each(|(partition, it)| holes.skip_to(partition, it.end));
+        }
+    }
+
+    fn context(&self, key: &Key) -> Context {
+        Context {
+            hole_end: self.holes.end(key.partition),
+            later_hole_end: self.later_hole_end(key.partition),
+            has_default_ttl: self.state.settings().ttl_ms > 0,
+            allowances: self.allowances,
+        }
     }
 
     pub(super) fn action(&self, key: &Key) -> Action {
-        key.outcome.unwrap_or_else(|| {
-            key.history.decide(Context {
-                hole_end: self.holes.end(key.partition),
-                has_default_ttl: self.state.settings().ttl_ms > 0,
-                allowances: self.allowances,
-            })
-        })
+        key.outcome.unwrap_or_else(|| key.history.decide(self.context(key)))
+    }
+
+    /// Returns the number of keys that are deleted although a retention may have removed an earlier value.
+    pub(super) fn deleted_past_retention(&self) -> u64 {
+        let is_assumed = |key: &&Key| {
+            let context = Context { later_hole_end: None, ..self.context(key) };
+            self.action(key) == Action::Delete && key.history.decide(context) == Action::Unknown
+        };
+        self.keys.iter().filter(is_assumed).count() as u64
     }
 
     /// Returns the action for the key of a record, if this is the record that stands for its key: the earlier record if its

@@ -3,23 +3,24 @@
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
 use chrono::{DateTime, Datelike as _, SecondsFormat};
+use prkdb_client::Client;
 use prkdb_documents::failure::Failure;
 use prkdb_types::shell::quoted;
 
 use super::{
     history::{Action, Allowances},
-    plan::{Counts, Incomplete, Plan, Selection},
+    plan::{Counts, FIRST_VERSION, Incomplete, Key, Plan, Selection},
     review::{KeptKeys, Review},
 };
-use crate::support::{
-    moment::time_text,
-    output::Object,
-    session::Session,
-    writer::{Writer, revert_command},
+use crate::{
+    collection,
+    support::{
+        moment::time_text,
+        output::Object,
+        session::Session,
+        writer::{Writer, revert_command},
+    },
 };
-
-/// The version of a collection that was never changed.
-const FIRST_VERSION: u64 = 1;
 
 fn name(writer: Option<Writer>) -> String {
     writer.map_or_else(|| "no writer".to_owned(), |writer| format!("writer {writer}"))
@@ -45,11 +46,12 @@ pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
             } else {
                 format!("from {first} to {last}")
             };
-            stderr.notice(&format!(
-                "{label}: {} of {}, {times}",
-                counted(records.count, noun),
-                name(*writer)
-            ));
+            let total = writer.and_then(|it| plan.totals.get(&it)).filter(|_| label == "selected");
+            let count = match total.filter(|total| **total > records.count) {
+                Some(total) => format!("{} of {}", records.count, counted(*total, noun)),
+                None => counted(records.count, noun),
+            };
+            stderr.notice(&format!("{label}: {count} of {}, {times}", name(*writer)));
         }
         if writers.others > 0 {
             stderr
@@ -61,6 +63,12 @@ pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
             "the plan restores {}; deleting a missing key leaves no record, so a key returns even if a client has deleted it \
              again since then",
             counted(review.undeleted, "deleted key")
+        ));
+    }
+    if let count @ 1.. = plan.deleted_past_retention() {
+        stderr.warning(&format!(
+            "the plan deletes {} without an earlier value in the log; if there was one, the retention or a truncation has removed it",
+            counted(count, "key")
         ));
     }
     let is_altered = plan.state.collection.version > FIRST_VERSION;
@@ -80,13 +88,22 @@ pub(super) fn describe(session: &Session, plan: &Plan, review: &Review) {
     }
 }
 
-pub(super) fn warn_of_kept(session: &Session, plan: &Plan, kept: &KeptKeys, counts: &Counts) {
-    let count = counts.of(Action::Kept);
+/// Warns if consumer groups will read the restored values as new records.
+pub(super) async fn warn_of_groups(session: &Session, client: &Client, collection: &str) {
+    if let Some(names) = collection::reader_names(client, collection).await {
+        session.stderr.warning(&format!(
+            "each restored value is a new record, so these groups process it again: {names}"
+        ));
+    }
+}
+
+pub(super) fn warn_of_kept(session: &Session, plan: &Plan, kept: &KeptKeys) {
+    let has_later_write = |key: &Key| plan.action(key) == Action::Kept && !key.history.is_lock;
+    let count = plan.keys.iter().filter(|key| has_later_write(key)).count() as u64;
     if count == 0 {
         return;
     }
-    let is_kept =
-        |index: usize| plan.keys.get(index).is_some_and(|key| plan.action(key) == Action::Kept);
+    let is_kept = |index: usize| plan.keys.get(index).is_some_and(has_later_write);
     let listed = kept.0.iter().filter(|(index, _)| is_kept(**index));
     let mut keys: Vec<_> =
         listed.map(|(_, (key, writer))| format!("{key} ({})", name(*writer))).collect();
@@ -170,6 +187,7 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
     }
     ways.push("--partial reverts only the other keys".to_owned());
     if has(Action::Repeated) {
+        ways.push("that suffices if a corrected load has written the repeated values".to_owned());
         ways.extend(for_repeated(session, plan, review));
     }
     let mut details = Object::default();

@@ -3,12 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_client::{Client, ClientError, Condition, Delete, ErrorCode, Put, Scan, Ttl};
+use prkdb_client::{
+    Client, ClientError, Condition, Delete, ErrorCode, Put, Scan, Ttl, latest::wire,
+};
 use prkdb_documents::failure::Result;
 
-use crate::support::{
-    log::{self, Entry, Span, State},
-    session::{Session, failure},
+use crate::{
+    consume::At,
+    support::{
+        log::{self, Entry, Span, State},
+        session::{Session, failure},
+    },
 };
 
 /// The pause before the collection is checked again.
@@ -40,6 +45,11 @@ pub(super) trait Store {
 
     /// Passes each key with the prefix whose value does not expire to `visit`, with its version.
     async fn scan_lasting(&self, prefix: &[u8], visit: impl FnMut(&[u8], u64)) -> Result;
+
+    /// Returns how long ago the oldest of these records was appended, by partition and offset; `None` if that is unknown for any of them.
+    async fn greatest_age_ms(&self, records: &[(u32, u64)]) -> Result<Option<u64>>;
+
+    fn now_ms(&self) -> i64;
 
     /// Returns whether the condition has held, so that the change was written.
     async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool>;
@@ -98,6 +108,24 @@ impl Store for Remote<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn greatest_age_ms(&self, records: &[(u32, u64)]) -> Result<Option<u64>> {
+        let item = |(partition, offset): &(u32, u64)| wire::list_offsets_request::Item {
+            partition: *partition,
+            position: Some(At::Offset(*offset).position()),
+        };
+        let items = records.iter().map(item).collect();
+        let request =
+            wire::ListOffsetsRequest { collection: self.name.to_owned(), items, with_ages: true };
+        let client = self.client.with_deadline(self.session.deadline());
+        let found =
+            client.latest().list_offsets_with(request).await.map_err(|error| failure(&error))?;
+        Ok(found.iter().try_fold(0, |greatest, it| Some(it.age_ms?.max(greatest))))
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.session.options.clock.now_ms()
     }
 
     async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {

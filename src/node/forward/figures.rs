@@ -130,6 +130,15 @@ pub(crate) async fn look_up(
     found
 }
 
+/// Returns how long ago the batch at an offset was appended, if a replica knows that.
+pub(crate) async fn age_ms(node: &Node, place: PartitionPlace, offset: u64) -> Option<u64> {
+    let PartitionPlace { partition, shard, .. } = place;
+    let item = figures_request::Item { partition, offset: Some(offset), ..Default::default() };
+    let appended_ms =
+        look_up(node, vec![(shard, item)], &mut 0).await.get(&partition)?.appended_ms?;
+    Some(node.clock().wall_ms().saturating_sub(appended_ms).max(0).cast_unsigned())
+}
+
 /// Answers another node about a shard that runs here.
 pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<FiguresReply, Failure> {
     let handle = node.shard(asks.shard)?;

@@ -137,7 +137,13 @@ impl StreamService {
                 held: found.held,
                 open_transaction: (found.held > 0)
                     .then(|| holders.name(context, route.collection.id, number)),
+                age_ms: None,
             });
+        }
+        for item in items.iter_mut().filter(|_| request.with_ages) {
+            let place = route.place(item.partition)?;
+            item.age_ms =
+                Box::pin(crate::forward::figures::age_ms(&context.node, place, item.offset)).await;
         }
         Ok(v1::ListOffsetsReply { items })
     }

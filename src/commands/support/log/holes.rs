@@ -2,7 +2,7 @@
 
 use prkdb_storage::sequencer::is_jump;
 
-use super::State;
+use super::{Span, State};
 
 #[derive(Clone, Debug, Default)]
 struct Partition {
@@ -43,6 +43,23 @@ impl Holes {
             }
         }
         Self { partitions, ignores_gaps }
+    }
+
+    /// As [`Holes::new`], but the offsets before the start of each span are not a hole.
+    pub(crate) fn within(state: &State, ignores_gaps: bool, spans: &[Span]) -> Self {
+        let mut holes = Self::new(state, ignores_gaps);
+        for (it, (_, offsets)) in holes.partitions.iter_mut().zip(spans) {
+            it.next = it.next.max(offsets.start);
+        }
+        holes
+    }
+
+    /// Returns only the holes below the log starts of `state`, as if the log had been read up to `ends`.
+    pub(crate) fn below_log_starts(state: &State, ends: &[u64]) -> Self {
+        let mut holes = Self::new(state, false);
+        (0..).zip(&state.bounds).for_each(|(partition, it)| holes.skip_to(partition, it.start));
+        holes.partitions.iter_mut().zip(ends).for_each(|(it, end)| it.next = it.next.max(*end));
+        holes
     }
 
     /// Adds the next record of a partition.

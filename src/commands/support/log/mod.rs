@@ -112,6 +112,8 @@ pub(crate) struct Entry<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) value: Option<&'a [u8]>,
     pub(crate) writer: Option<Writer>,
+    /// The producer ID. A writer can have several, each with its own sequences.
+    pub(crate) lane: i64,
     /// It is the first record that its producer has written to this partition.
     pub(crate) is_first_of_producer: bool,
     /// Why the node has written this tombstone.
@@ -133,6 +135,7 @@ impl<'a> Entry<'a> {
             key: record.key.unwrap_or_default(),
             value: record.value,
             writer,
+            lane: header.producer_id,
             is_first_of_producer: is_first_batch && record.offset == batch.batch.base_offset(),
             // A client that copies such a tombstone with its header writes an ordinary deletion.
             operation: Operation::of(record).filter(|_| writer.is_none()),
