@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use prkdb_node::{catalog::Declaration, context::Context};
 use prkdb_proto::v1;
-use prkdb_types::CollectionSettings;
+use prkdb_types::{Cleanup, CollectionSettings};
 
 use super::settings::{parse_cleanup, parse_compaction};
 
@@ -29,8 +29,20 @@ pub(super) fn alteration(context: &Context, request: &v1::AlterCollectionRequest
     }
 }
 
-/// Notes the settings that remove data.
-pub(super) fn limits(context: &Context, settings: &CollectionSettings) {
+/// Notes the settings of a new collection that remove data.
+pub(super) fn creation(
+    context: &Context,
+    settings: &CollectionSettings,
+    compaction: Option<v1::Compaction>,
+) {
+    limits(context, settings);
+    note(context, "cleanup", (settings.cleanup == Cleanup::Compact).then_some("compact"));
+    for (name, value) in parse_compaction(compaction) {
+        note(context, &name, Some(value));
+    }
+}
+
+fn limits(context: &Context, settings: &CollectionSettings) {
     note(context, "ttl_ms", settings.ttl_ms);
     note(context, "retention_ms", settings.retention.ms);
     note(context, "retention_bytes", settings.retention.bytes);

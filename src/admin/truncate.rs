@@ -53,7 +53,6 @@ pub(super) async fn serve(
             trimmed: log_start - from,
         });
     }
-    context.note_changed(partitions.iter().any(|cut| cut.trimmed > 0));
     let mut done = Vec::new();
     for (place, cut) in places.iter().zip(&partitions).filter(|(_, cut)| cut.trimmed > 0) {
         context.changes_offset(&request.name, cut.number, Some(cut.log_start));
@@ -67,12 +66,19 @@ pub(super) async fn serve(
             }
         }
     }
+    let mut is_changed = !done.is_empty();
     if !is_forwarded {
         let starts = partitions.iter().map(|cut| (cut.number, cut.log_start)).collect();
-        Box::pin(lineage::follow_truncation(&context.node, &route.collection, &starts, position))
-            .await
-            .map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
+        is_changed |= Box::pin(lineage::follow_truncation(
+            &context.node,
+            &route.collection,
+            &starts,
+            position,
+        ))
+        .await
+        .map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
     }
+    context.note_changed(is_changed);
     if !done.is_empty() && !is_forwarded {
         // The first offset of a split's child, and the gap of a recovery, stay until a user's record after them is removed.
         let after = forward::figures::resolve_all(&context.node, &asked).await;

@@ -142,6 +142,9 @@ fn add_token(
     let info = Some(describe_token(user, token.id(), &stored));
     row.tokens.insert(token.id().to_owned(), stored);
     context.changes(format_args!("token {}", token.id()));
+    if let Some(end_ms) = expires_ms {
+        context.changes(format_args!("lifetime_ms {}", end_ms.saturating_sub(created_ms)));
+    }
     Ok(v1::CreateTokenReply { info, token: token.expose() })
 }
 
@@ -219,7 +222,9 @@ pub(super) async fn alter(
     granted.iter().for_each(|role| context.changes(format_args!("grant {role}")));
     revoke.iter().for_each(|role| context.changes(format_args!("revoke {role}")));
     Users::check_level(&context.node, &granted).await?;
-    let password = match password.as_deref().inspect(|_| context.changes("password")) {
+    let note =
+        |new: &&str| context.changes(if new.is_empty() { "password removed" } else { "password" });
+    let password = match password.as_deref().inspect(note) {
         None => None,
         Some("") => Some(None),
         Some(_) if own_end_ms(context).is_some() => {

@@ -156,12 +156,16 @@ async fn asked_topics(
     for asked in named {
         let name = asked.name.as_ref().map_or("", |name| name.as_str());
         let mut route = call.topic_of(Action::Observe, name, asked.topic_id).await;
-        if creates
-            && call.context.may(Action::Manage, Resource::Collection(name))
+        let is_wanted = creates
             && route
                 .as_ref()
-                .is_err_and(|error| error.code(call.role) == Code::UnknownTopicOrPartition)
-        {
+                .is_err_and(|error| error.code(call.role) == Code::UnknownTopicOrPartition);
+        let (context, topic) = (&call.context, Resource::Collection(name));
+        if is_wanted && !context.may(Action::Manage, topic) {
+            // Consumers that wait for a topic request it too, so only the refusal of a producer is recorded.
+            let _recorded =
+                context.may(Action::Write, topic).then(|| context.permits(Action::Manage, topic));
+        } else if is_wanted {
             route = if creations < CREATIONS_MAX {
                 create(call, name).await
             } else {

@@ -114,14 +114,29 @@ impl Context {
         let Some(audited) = &self.audited else { return decision };
         match (&decision, action) {
             (Err(failure), _) => {
-                let object = resource.to_string();
+                let object = self.audited_name(resource);
                 self.node.security().audit(&self.caller, &audited.call, &object, Some(failure));
             }
-            (_, Action::Manage | Action::Reset | Action::Delete) => self.changes(resource),
+            (_, Action::Manage | Action::Reset | Action::Delete) => {
+                self.changes(self.audited_name(resource))
+            }
             (_, Action::Administer | Action::BackUp) => self.note(|_| {}),
             _ => {}
         }
         decision
+    }
+
+    /// Returns the name of a resource for the audit log. A collection is spelled as in the catalogue, so that a search finds it.
+    pub fn audited_name(&self, resource: Resource<'_>) -> String {
+        match resource {
+            Resource::Collection(name) => Resource::Collection(&self.spelled(name)).to_string(),
+            _ => resource.to_string(),
+        }
+    }
+
+    fn spelled(&self, collection: &str) -> String {
+        let route = self.node.route(collection);
+        route.map_or_else(|_| collection.to_owned(), |it| it.collection.name.to_string())
     }
 
     fn decide(&self, action: Action, resource: Resource<'_>) -> Result<(), Failure> {
@@ -200,7 +215,7 @@ impl Context {
     /// Notes the new offset of a partition, or with `None` that its offset is removed.
     pub fn changes_offset(&self, collection: &str, partition: u32, offset: Option<u64>) {
         self.note(|subject| {
-            subject.offsets.insert((collection.to_owned(), partition), offset);
+            subject.offsets.insert((self.spelled(collection), partition), offset);
         });
     }
 
@@ -208,6 +223,11 @@ impl Context {
     pub(crate) fn commits_to(&self, group: &str) {
         self.changes(Resource::Group(group));
         self.note(|subject| subject.is_commit = true);
+    }
+
+    /// Notes that the commit moves its group backwards. Such a commit has its own line.
+    pub(crate) fn note_rewind(&self) {
+        self.note(|subject| subject.is_rewind = true);
     }
 
     /// Notes whether the change that was noted is only a dry run.
@@ -229,7 +249,7 @@ impl Context {
         let is_redirected =
             |it: &Failure| it.code == ErrorCode::NotLeader && it.outcome != Outcome::Unknown;
         if !failure.is_some_and(is_redirected) {
-            self.node.security().audit_subject(&self.caller, &audited.call, subject, failure);
+            self.node.security().audit_subject(&self.caller, &audited.call, &subject, failure);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Describes changes of a group's offsets for the audit log.
 
-use super::CommitKey;
+use super::{CommitKey, Group};
 use crate::context::Context;
 
 /// Notes the offsets that a call sets, or with `None` removes.
@@ -25,5 +25,16 @@ pub(super) fn commit(
     if member.is_empty() && committed.len() > 0 {
         context.commits_to(group);
         offsets(context, committed);
+    }
+}
+
+/// Notes if a commit without a member is below the offsets that the group has.
+pub(super) fn rewind(
+    context: &Context,
+    (group, member): (&Group, &str),
+    mut committed: impl Iterator<Item = (CommitKey, Option<u64>)>,
+) {
+    if member.is_empty() && committed.any(|(key, offset)| offset < group.committed(key)) {
+        context.note_rewind();
     }
 }

@@ -225,6 +225,11 @@ pub async fn commit(
         if commits.is_empty() {
             return Ok(v1::CommitOffsetsReply {});
         }
+        super::audit::rewind(
+            context,
+            (&group, &by.0),
+            commits.iter().map(|it| (it.key, it.offset)),
+        );
         // The clone is of a short name.
         let edit = Edit { commits, by: by.clone(), ..Edit::default() };
         if attempts.is_applied(write(node, &request.group, (&group, &keys), edit).await)? {

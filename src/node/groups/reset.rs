@@ -420,6 +420,9 @@ pub async fn reset(
         // Members must not commit the offsets that they have read: they are removed, and own no partitions.
         let is_active = !group.roster.members.is_empty();
         super::audit::offsets(context, changes.iter().map(|it| (it.key, it.offset)));
+        if is_active {
+            context.changes(format_args!("removed members {}", group.roster.members.len()));
+        }
         context.note_changed(!changes.is_empty() || is_active);
         if changes.is_empty() && !is_active {
             return Ok(reply);

@@ -63,7 +63,7 @@ pub(crate) async fn tend(node: &Node, handle: &ShardHandle) -> Result<(), Failur
 }
 
 /// Deletes the inherited keys that a truncation of some partitions has removed, so that they are gone when it returns.
-/// With an offset, these partitions also lose their own inherited keys of lower versions.
+/// With an offset, these partitions also lose their own inherited keys of lower versions. Returns whether there were any.
 ///
 /// # Errors
 /// The errors of the writes; some may be done then.
@@ -72,7 +72,8 @@ pub async fn follow_truncation(
     row: &CollectionEntry,
     truncated: &BTreeMap<u32, u64>,
     position: Position,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
+    let mut has_deleted = false;
     let log_start = |number| truncated.get(&number).copied().unwrap_or_default();
     for child in row.partitions.iter().filter(|place| row.layout.annex(**place).is_some()) {
         let before = match position {
@@ -80,10 +81,12 @@ pub async fn follow_truncation(
             _ => row.layout.trimmed_before(child.number, log_start),
         };
         if before > 0 {
-            ask(node, (child.shard, child.partition), Step::TrimInherited(before)).await?;
+            has_deleted |= ask(node, (child.shard, child.partition), Step::TrimInherited(before))
+                .await?
+                .is_done;
         }
     }
-    Ok(())
+    Ok(has_deleted)
 }
 
 /// Prepares a trim. A child's own records are younger than all that it has inherited, so that goes first: the keys,
@@ -107,20 +110,21 @@ pub(crate) async fn before_trim(
     Box::pin(withdraw(node, row, put.number, &Withdrawal::of_all(from, to))).await
 }
 
-/// Deletes the inherited keys of a child whose versions are before an offset.
+/// Deletes the inherited keys of a child whose versions are before an offset. Returns whether there were any.
 pub(super) async fn trim_annex(
     node: &Node,
     handle: &ShardHandle,
     child: u32,
     before: u64,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let annex = annex_of(child);
     match (handle.shard.partition_state(annex), handle.shard.trim_point(annex, before)) {
         (Some(stats), Some(point)) => {
             trim_records(node, handle, (annex, stats.collection), (Some(stats.log_start), point))
                 .await
+                .map(|()| true)
         }
-        _ => Ok(()),
+        _ => Ok(false),
     }
 }
 

@@ -62,8 +62,8 @@ pub(crate) async fn answer(node: &Node, place: Place, step: Step) -> Reply {
         }
         Step::TrimInherited(before) => {
             handle.read_barrier().await?;
-            Box::pin(lineage::trim_annex(node, &handle, place.1, before)).await?;
-            Ok(ReshapeReply::default())
+            let is_done = Box::pin(lineage::trim_annex(node, &handle, place.1, before)).await?;
+            Ok(ReshapeReply { is_done, ..ReshapeReply::default() })
         }
         Step::Copy(step) => Box::pin(copy(node, &handle.shard, place, step)).await,
         Step::Read(step) => read(node, place, step),

@@ -23,7 +23,6 @@ use chrono::{DateTime, SecondsFormat};
 use prkdb_types::ErrorCode;
 use serde::Serialize;
 
-use self::subject::Offsets;
 pub(crate) use self::subject::Subject;
 use super::{Caller, Security, lock};
 use crate::outcome::{Failure, Outcome};
@@ -74,26 +73,15 @@ struct Commits {
     since: Duration,
     /// Their number, and the last offset of each partition.
     counted: Option<(Occurrences, Subject)>,
-    /// The last offset of each partition, including those that have a line already.
-    offsets: Offsets,
 }
 
 impl Commits {
-    /// Counts a commit, unless it moves the group backwards, which a reader does not do. Returns whether it was counted.
-    fn count(&mut self, subject: &Subject, now_ms: i64) -> bool {
-        let is_reset = subject
-            .offsets
-            .iter()
-            .any(|(at, new)| self.offsets.get(at).is_some_and(|old| new < old));
-        if !is_reset {
-            let new = || (Occurrences { time_ms: now_ms, count: 0 }, subject.clone());
-            let (occurred, earlier) = self.counted.get_or_insert_with(new);
-            // The line has the last offsets, so it also has the time of the last commit.
-            *occurred = Occurrences { time_ms: now_ms, count: occurred.count + 1 };
-            earlier.offsets.extend(subject.offsets.clone());
-            self.offsets.extend(subject.offsets.clone());
-        }
-        !is_reset
+    fn count(&mut self, subject: &Subject, now_ms: i64) {
+        let new = || (Occurrences { time_ms: now_ms, count: 0 }, subject.clone());
+        let (occurred, earlier) = self.counted.get_or_insert_with(new);
+        // The line has the last offsets, so it also has the time of the last commit.
+        *occurred = Occurrences { time_ms: now_ms, count: occurred.count + 1 };
+        earlier.offsets.extend(subject.offsets.clone());
     }
 }
 
@@ -120,7 +108,7 @@ pub(super) fn shortened(text: &str) -> String {
 impl Security {
     /// Adds a call to the audit log, if the node writes one. Never waits for the disk.
     pub fn audit(&self, caller: &Caller, call: &str, object: &str, failure: Option<&Failure>) {
-        self.audit_subject(caller, call, Subject::of(object.to_owned()), failure);
+        self.audit_subject(caller, call, &Subject::of(object.to_owned()), failure);
     }
 
     /// As [`Security::audit`], with the details of a change.
@@ -128,7 +116,7 @@ impl Security {
         &self,
         caller: &Caller,
         call: &str,
-        subject: Subject,
+        subject: &Subject,
         failure: Option<&Failure>,
     ) {
         if self.keys().is_some_and(|keys| keys.config.audit_log.is_some()) {
@@ -190,11 +178,11 @@ impl Waiting {
 }
 
 impl AuditLog {
-    fn add(&self, event: Event, subject: Subject, now_ms: i64, now: Duration) {
+    fn add(&self, event: Event, subject: &Subject, now_ms: i64, now: Duration) {
         let (mut waiting, once) = (lock(&self.waiting), Occurrences { time_ms: now_ms, count: 1 });
-        let commits = waiting.commits.get_mut(&event).filter(|_| subject.is_commit);
-        if commits.is_some_and(|commits| commits.count(&subject, now_ms)) {
-            return;
+        let is_counted = subject.is_commit && !subject.is_rewind;
+        if let Some(commits) = waiting.commits.get_mut(&event).filter(|_| is_counted) {
+            return commits.count(subject, now_ms);
         }
         if event.result == OK && subject.is_change() {
             // The counted commits of a group came before this change of it.
@@ -203,11 +191,9 @@ impl AuditLog {
             };
             self.release(&mut waiting, is_earlier, now);
         }
-        self.lost.fetch_add(waiting.push(&event, &subject, once), Ordering::Relaxed);
+        self.lost.fetch_add(waiting.push(&event, subject, once), Ordering::Relaxed);
         if subject.is_commit && event.result == OK && waiting.commits.len() < COMMITTERS_MAX {
-            waiting
-                .commits
-                .insert(event, Commits { since: now, counted: None, offsets: subject.offsets });
+            waiting.commits.insert(event, Commits { since: now, counted: None });
         }
     }
 
@@ -225,10 +211,10 @@ impl AuditLog {
         now: Duration,
     ) {
         let due: Vec<_> = waiting.commits.extract_if(.., is_due).collect();
-        for (event, Commits { counted, offsets, .. }) in due {
+        for (event, Commits { counted, .. }) in due {
             if let Some((occurred, subject)) = counted {
                 self.lost.fetch_add(waiting.push(&event, &subject, occurred), Ordering::Relaxed);
-                waiting.commits.insert(event, Commits { since: now, counted: None, offsets });
+                waiting.commits.insert(event, Commits { since: now, counted: None });
             }
         }
     }
@@ -283,10 +269,11 @@ fn append(path: &Path, text: &str, bytes_max: u64) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    #[expect(clippy::needless_pass_by_value, reason = "the callers build it in place")]
     fn add(log: &AuditLog, subject: Subject, result: &'static str, seconds: u64) {
         let (user, call) = ("ann".to_owned(), "Kv/Put".to_owned());
         let event = Event { user, address: None, call, object: subject.object(), result };
-        log.add(event, subject, 0, Duration::from_secs(seconds));
+        log.add(event, &subject, 0, Duration::from_secs(seconds));
     }
 
     fn object(number: usize) -> Subject {
@@ -330,9 +317,9 @@ mod tests {
     #[test]
     fn counted_commits_come_before_a_commit_that_moves_back_and_before_another_change() {
         let log = AuditLog::default();
-        for offset in [5, 40, 5, 6] {
+        for (offset, is_rewind) in [(5, false), (40, false), (5, true), (6, false)] {
             let offsets = [(("t".to_owned(), 0), Some(offset))].into();
-            add(&log, Subject { offsets, is_commit: true, ..object(7) }, OK, 0);
+            add(&log, Subject { offsets, is_commit: true, is_rewind, ..object(7) }, OK, 0);
         }
         add(&log, object(7), OK, 0);
         let commits = [5, 40, 5, 6].map(|offset| format!("7, t/0 offset {offset} x1"));

@@ -49,8 +49,13 @@ pub async fn commit(
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let edit = edit_of(node, name, &mut offsets).await?;
     let log_starts = out_of_range::log_starts(node, keys.iter().copied());
-    let trimmed: Vec<CommitKey> = log_starts.keys().copied().collect();
-    let before = write_if(context, (name, &trimmed), edit, |group| {
+    let compared = compared_keys(caller, &keys, &log_starts);
+    let before = write_if(context, (name, &compared), edit, |group| {
+        audit::rewind(
+            context,
+            (group, &caller.member),
+            offsets.iter().map(|(key, it)| (*key, it.0)),
+        );
         check_not_dismissed(context, group)?;
         check_member(group, caller, &keys)
     })
@@ -71,15 +76,20 @@ pub(crate) async fn pending_rows(
     audit::commit(context, (name, &caller.member), offsets.iter().map(|(key, it)| (*key, it.0)));
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let log_starts = out_of_range::log_starts(&context.node, keys.iter().copied());
-    let trimmed: Vec<CommitKey> = log_starts.keys().copied().collect();
-    let mut group = topics::read_checked(&context.node, name, &trimmed).await?;
+    let compared = compared_keys(caller, &keys, &log_starts);
+    let mut group = topics::read_checked(&context.node, name, &compared).await?;
+    audit::rewind(context, (&group, &caller.member), offsets.iter().map(|(key, it)| (*key, it.0)));
+    if caller.member.is_empty() && !keys.is_empty() {
+        // The transaction may still be aborted.
+        context.changes("pending");
+    }
     let (begun, mut attempts) =
         (keys.iter().map(|key| key.collection).collect::<BTreeSet<_>>(), Attempts::default());
     // Written outside the transaction, because members cannot join while the group's own row is pending.
     while begun.iter().any(|id| group.begins_with_commit(*id)) {
         let edit = Edit { begun: begun.clone(), ..Edit::default() };
         let written = Box::pin(commits::write(&context.node, name, (&group, &[]), edit)).await;
-        group = topics::read_checked(&context.node, name, &trimmed).await?;
+        group = topics::read_checked(&context.node, name, &compared).await?;
         if attempts.is_applied(written)? {
             break;
         }
@@ -96,6 +106,18 @@ pub(crate) async fn pending_rows(
         Edit { forgotten: BTreeSet::new(), ..edit_of(&context.node, name, &mut offsets).await? };
     out_of_range::report_skips(&context.node, (name, &group), &log_starts, &offsets);
     Ok(store::changes(&context.node, name, (&group, &[]), edit))
+}
+
+/// Returns the partitions whose stored offsets a commit has to read: to report skipped records, and for the audit log.
+fn compared_keys<T>(
+    caller: &Caller,
+    keys: &[CommitKey],
+    trimmed: &BTreeMap<CommitKey, T>,
+) -> Vec<CommitKey> {
+    keys.iter()
+        .copied()
+        .filter(|key| caller.member.is_empty() || trimmed.contains_key(key))
+        .collect()
 }
 
 pub(super) fn changes_of(offsets: &BTreeMap<CommitKey, Offset>) -> Vec<Change> {

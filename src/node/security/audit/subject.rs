@@ -6,10 +6,11 @@ use super::{TEXT_BYTES_MAX, shortened};
 use crate::security::Resource;
 
 /// New offsets, by collection and partition. `None` is an offset that is removed.
-pub(super) type Offsets = BTreeMap<(String, u32), Option<u64>>;
+type Offsets = BTreeMap<(String, u32), Option<u64>>;
 
 /// An object that a request changes, with the details of that change.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about a request")]
 pub(crate) struct Subject {
     /// The object first, and then its details. It is empty for a request about the whole cluster.
     pub(crate) parts: Vec<String>,
@@ -19,6 +20,8 @@ pub(crate) struct Subject {
     pub(crate) is_unchanged: bool,
     /// The request is a commit without a member, which a reader may send many times a second.
     pub(crate) is_commit: bool,
+    /// That commit is below a stored offset of the group, so it is not ordinary reading.
+    pub(crate) is_rewind: bool,
 }
 
 impl Subject {
