@@ -342,6 +342,9 @@ pub(super) async fn revoke_token(
     };
     let owner = owner.ok_or_else(unknown)?;
     context.changes(format_args!("user '{owner}', token {id}"));
-    let row = edit(context, owner, |row| row.tokens.remove(&id).ok_or_else(unknown)).await?;
-    Ok(v1::RevokeTokenReply { info: Some(describe_token(owner, &id, &row)) })
+    let revoke = |user: &mut UserRow| {
+        let info = Some(describe_token(owner, &id, &user.tokens.remove(&id).ok_or_else(unknown)?));
+        Ok(v1::RevokeTokenReply { info, has_password: user.password.is_some() })
+    };
+    edit(context, owner, revoke).await
 }

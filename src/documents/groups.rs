@@ -112,7 +112,7 @@ pub fn member_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
 }
 
 pub fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
-    let wire::GroupDescription { group, partitions, members } = described.clone();
+    let wire::GroupDescription { group, partitions, members, .. } = described.clone();
     let name = group.unwrap_or_default().name;
     let owner = |of: &wire::GroupPartition| {
         let owns = |member: &&wire::GroupMember| {

@@ -72,13 +72,36 @@ fn name(call: &Call) -> Result<String> {
 }
 
 pub(super) async fn list(call: Call) -> Result {
-    let all = call.client().latest().list_groups().await?;
+    let client = call.client().latest();
+    let all = match call.query.get::<String>("collection")? {
+        None => client.list_groups().await?,
+        Some(name) => client
+            .describe_groups(Vec::new())
+            .await?
+            .into_iter()
+            .filter_map(|it| in_collection(it, &name))
+            .collect(),
+    };
     call.list(
         GROUPS,
         all,
         |group| &group.name,
         |group| GROUPS.item(&groups::row(group.clone()), TimeStyle::Utc),
     )
+}
+
+/// Sums up only the partitions of one collection; `None` if the group does not read that collection.
+fn in_collection(described: wire::GroupDescription, collection: &str) -> Option<wire::Group> {
+    let own =
+        || described.partitions.iter().filter(|it| it.collection.eq_ignore_ascii_case(collection));
+    own().next()?;
+    Some(wire::Group {
+        lag: own().filter_map(|it| it.lag).sum(),
+        out_of_range: own().map(|it| u32::from(it.out_of_range)).sum(),
+        missing_offsets: own().map(|it| u32::from(it.missing_offset)).sum(),
+        last_commit_ms: own().filter_map(|it| it.committed_ms).max(),
+        ..described.group?
+    })
 }
 
 pub(super) async fn describe(call: Call) -> Result {
@@ -129,7 +152,12 @@ pub(super) async fn commit(call: Call) -> Result {
 pub(super) async fn reset(call: Call) -> Result {
     let group = name(&call)?;
     match call.json_body()? {
-        Reset { plan: Some(plan), .. } if plan.group == group => carry_out(&call, plan).await,
+        Reset { plan: Some(plan), collection, to } if plan.group == group => {
+            if collection.is_some() || to.is_some() {
+                call.warnings.add("the plan was executed, so 'collection' and 'to' had no effect; to plan another reset, omit 'plan'".to_owned());
+            }
+            carry_out(&call, plan).await
+        }
         Reset { plan: Some(plan), .. } => {
             Err(invalid(format!("the plan is for group '{}'", plan.group)).into())
         }

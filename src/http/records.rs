@@ -224,7 +224,15 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
     }
     let until =
         call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
-    let until = until.map(|(until, _)| until.0).unwrap_or_default();
+    let until = until.map(|(until, _)| until.0);
+    let is_unbounded =
+        |it: &&Item| until.as_ref().is_some_and(|ends| !ends.contains_key(&it.partition));
+    if let Some(Item { partition, .. }) = items.iter().find(is_unbounded) {
+        call.warnings.add(format!(
+            "'until' has no offset for partition {partition}, which is read to its end; 'until' is a position such as 0:100,1:80, not a time"
+        ));
+    }
+    let until = until.unwrap_or_default();
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());
     // If records of a new partition were removed before its reader saw it, that is reported as for any other partition.
     let route = call.api.node.route(&call.name).ok();

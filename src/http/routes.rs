@@ -48,7 +48,7 @@ const ROUTES: &[Route] = routes! {
     DELETE "/v1/collections/{collection}/keys/{key}" "" keys::delete;
     GET "/v1/collections/{collection}/records" "from after until key contains group partition limit wait preview" records::read;
     POST "/v1/collections/{collection}/records" "key partition create key_field timestamp_field" append::append;
-    GET "/v1/groups" "search limit after" groups::list;
+    GET "/v1/groups" "search limit after collection" groups::list;
     GET "/v1/groups/{group}" "name" groups::describe;
     POST "/v1/groups/{group}/offsets" "name" groups::commit;
     POST "/v1/groups/{group}/reset" "name" groups::reset;

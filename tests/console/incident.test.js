@@ -184,3 +184,30 @@ test("in a large collection a time is found at once, and a filter shows its prog
     await page.waitForSelector("td >> text=order 7 of the day");
   });
 });
+
+test("the page of a collection shows a lagging group, a missing offset and a full quota", async (t) => {
+  const node = await start(t, { secured: true, args: ["--allow-insecure"] });
+  for (const name of ["orders", "other"]) {
+    await node.prkdb(`produce ${name} --create=2 --partition 0`, "v\n".repeat(100));
+    await node.prkdb(`reset-offset billing --topic ${name} --to-offset 40 --allow-new --yes`);
+  }
+  await node.prkdb("reset-offset elsewhere --topic other --to-earliest --allow-new --yes");
+  const { page, go, complaints } = await browse(t, node);
+  await go("collections/orders/groups");
+  const lags = () => page.locator("tbody tr").evaluateAll((rows) => rows.map((row) => `${row.children[0].textContent}: ${row.children[4].textContent}`));
+  assert.deepEqual(await lags(), ["billing: 60"]);
+  assert.equal(await page.locator("#problems .problem").count(), 0);
+
+  await node.prkdb("reset-offset mailer --topic orders --to-offset 90 --allow-new --yes");
+  await node.prkdb("consumer delete-offsets mailer --topic orders:1 --yes");
+  await node.prkdb("produce orders --partition 1", "v\n".repeat(20));
+  await node.prkdb("quota set --collections orders --space 100B");
+  await page.waitForSelector("#problems >> text=The space quota 'orders' is used up");
+  await page.waitForSelector("#problems >> text=Group mailer has a missing offset");
+  await page.waitForSelector("td >> text=missing offset");
+  assert.deepEqual(await lags(), ["billing: 80", "mailer: missing offset 10"]);
+  await picture(page, node, "collection-problems");
+  await go("collections/orders/settings", "#problems >> text=is used up");
+  for (const address of ["groups", "groups/mailer"]) await go(address, "td >> text=missing offset");
+  assert.deepEqual(complaints, []);
+});

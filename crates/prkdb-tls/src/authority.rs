@@ -50,6 +50,19 @@ impl Holder {
     }
 }
 
+/// Returns the lifetime of the first certificate of a chain, without the day by which our certificates are backdated.
+pub fn lifetime_ms(chain: &[Certificate]) -> Option<i64> {
+    let (_, parsed) = parse_x509_certificate(chain.first()?).ok()?;
+    let start = parsed.validity().not_before.timestamp().saturating_add_unsigned(DAY.as_secs());
+    Some(expiry_ms(chain)?.saturating_sub(start.saturating_mul(1000)))
+}
+
+/// Returns whether a credential is in the last quarter of its lifetime, and has at most 14 days left.
+pub fn expires_soon(lifetime_ms: i64, left_ms: i64) -> bool {
+    const WARNING_MS_MAX: i64 = 14 * 24 * 60 * 60 * 1000;
+    (1..=(lifetime_ms / 4).min(WARNING_MS_MAX)).contains(&left_ms)
+}
+
 /// Returns when the first certificate of a chain expires, in milliseconds since 1970.
 pub fn expiry_ms(chain: &[Certificate]) -> Option<i64> {
     let (_, parsed) = parse_x509_certificate(chain.first()?).ok()?;

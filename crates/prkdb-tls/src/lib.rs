@@ -28,7 +28,7 @@ use std::sync::Arc;
 #[cfg(feature = "authority")]
 pub use accept::Acceptor;
 #[cfg(feature = "authority")]
-pub use authority::{ClusterKey, Holder, expiry_ms};
+pub use authority::{ClusterKey, Holder, expires_soon, expiry_ms, lifetime_ms};
 #[cfg(feature = "authority")]
 pub use chain::{Validity, flaws, validity};
 pub use connect::{ConnectError, Connector, connect_plain};

@@ -100,8 +100,14 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let id = id.trim_start_matches("prk_").split('_').next().unwrap_or_default().to_owned();
             let client = session.client().await?;
             let revoked =
-                session.writing(client.revoke_token(wire::RevokeTokenRequest { id })).await;
-            let info = revoked.map_err(failed)?.info.unwrap_or_default();
+                session.writing(client.latest().revoke_token(id)).await.map_err(failed)?;
+            let info = revoked.info.unwrap_or_default();
+            if revoked.has_password {
+                session.stderr.notice(&format!(
+                    "the password of {0} stays valid, and a leaked token can have set it; to change it: prkdb user password {0}",
+                    info.user
+                ));
+            }
             let done = format!("revoked token {} of {}", info.id, info.user);
             session.output.done(&access::revoked(info), &done)
         }

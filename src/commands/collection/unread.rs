@@ -131,6 +131,14 @@ async fn look_up(
     let client = client.with_deadline(None);
     let lookup = async {
         let readers = readers(&client, collection).await?;
+        let user = client.who_am_i().await?;
+        let sees_all =
+            |role: &String| matches!(role.as_str(), "admin" | "monitor") || role.ends_with(":*");
+        if !user.roles.iter().any(sees_all) {
+            stderr.warning(&format!(
+                "groups that you may not see were not checked for unread records of '{collection}'; the role monitor sees all groups"
+            ));
+        }
         let cuts = if readers.is_empty() { Vec::new() } else { cuts(&client).await? };
         let unread = |reader: Reader| {
             let parts: Vec<Cut> = cuts.iter().filter_map(|cut| reader.unread(cut)).collect();

@@ -109,6 +109,11 @@ impl Session {
     pub fn read_credentials(&mut self) -> Result {
         self.options =
             self.options.clone().with_credentials(self.settings.credentials.value.read()?);
+        if let crate::access::credentials::Source::Certificate(file, _) =
+            &self.settings.credentials.value
+        {
+            token_expiry::warn_of_certificate(self.stderr, file, self.options.clock.now_ms());
+        }
         Ok(())
     }
 

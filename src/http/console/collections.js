@@ -5,9 +5,10 @@ import { Trends } from "./chart.js";
 import { badge, command, facts, h, refresh, table } from "./dom.js";
 import { find } from "./find.js";
 import { count, duration, quoted, size, time } from "./format.js";
+import { groupList, groupProblems } from "./groups.js";
 import { keys } from "./keys.js";
 import { tail } from "./tail.js";
-import { poll, searchable } from "./view.js";
+import { poll, problem, searchable } from "./view.js";
 
 /** @typedef {import("./view.js").View} View */
 /** @typedef {Record<"name" | "partitions" | "keys" | "size_bytes" | "log_end" | "retention", string>} Summary */
@@ -78,9 +79,26 @@ function settings({ signal }, name) {
   return [errors, summary, title, partitions.element, h("h2", {}, "To change a setting"), command(`prkdb collection alter ${quoted(name)} --help`)];
 }
 
+/**
+ * Shows a quota that refuses writes, and the problems of the collection's groups.
+ * @type {(view: View, name: string) => HTMLElement}
+ */
+function problems({ signal }, name) {
+  const element = h("div", { id: "problems" });
+  // Its errors are not shown, because the tab itself reports why a collection cannot be read.
+  poll(signal, async () => {
+    const groups = call("groups", { collection: name }, { signal }).catch(() => ({ items: [] }));
+    /** @type {[Description, { items: import("./groups.js").Summary[] }]} */
+    const [{ full_quota }, { items }] = await Promise.all([call(collectionPath(name), {}, { signal }), groups]);
+    const quota = full_quota && problem("critical", `The space quota '${full_quota}' is used up, so this collection refuses new records.`, "prkdb quota list");
+    refresh(element, quota, ...groupProblems(items));
+  });
+  return element;
+}
+
 /** @type {(view: View, name: string, tab?: string) => HTMLElement[]} */
 export function collection(view, name, tab) {
-  const tabs = Object.entries({ Tail: tail, Find: find, Keys: keys, Settings: settings });
+  const tabs = Object.entries({ Tail: tail, Find: find, Keys: keys, Groups: groupList, Settings: settings });
   const [current, page] = tabs.find(([title]) => title.toLowerCase() === tab) ?? tabs[0];
   const links = tabs.map(([title]) =>
     h("a", { href: `#/${collectionPath(name)}/${title.toLowerCase()}`, "aria-current": title === current && "page" }, title));
@@ -92,5 +110,5 @@ export function collection(view, name, tab) {
   }
   // The tab itself reports why a collection cannot be read.
   call(collectionPath(name), {}, { signal: view.signal }).then(omitKeysWithoutIndex, () => {});
-  return [h("h1", {}, name), h("nav", { class: "tabs", "aria-label": "Collection" }, ...links), ...page(view, name)];
+  return [h("h1", {}, name), problems(view, name), h("nav", { class: "tabs", "aria-label": "Collection" }, ...links), ...page(view, name)];
 }

@@ -9,7 +9,7 @@ import { data } from "./value.js";
 import { form, poll, problem, searchable } from "./view.js";
 
 /** @typedef {import("./view.js").View} View */
-/** @typedef {Record<"group" | "state" | "members" | "out_of_range" | "last_commit", string> & { collections: string[], lag: string | null }} Summary */
+/** @typedef {Record<"group" | "state" | "members" | "out_of_range" | "missing_offsets" | "last_commit", string> & { collections: string[], lag: string | null }} Summary */
 /** @typedef {Record<"collection" | "partition", string> & Record<string, string | null>} Partition */
 /** @typedef {Record<"member" | "instance" | "client" | "silent_ms", string> & { partitions: string[] }} Member */
 
@@ -24,13 +24,33 @@ const unreadRecords = ({ collection, partition, current }) =>
   `#/${collectionPath(collection)}/find${search({ partition, at: current ?? "earliest", after: current && `${partition}:${current}` })}`;
 
 /**
- * Returns the lag of a group or a partition. Removed records are not part of it, so their loss is marked.
+ * Returns the lag of a group or a partition. Removed records and partitions without an offset are not part of it, so both are marked.
  * @param {Summary | Partition} item
  */
 function lag(item) {
-  if (!Number(item.out_of_range)) return count(item.lag);
-  const title = "Unread records were removed, or the offset is beyond the end. Reset the group.";
-  return h("span", {}, h("span", { class: "badge", "data-state": "critical", title }, "out of range"), ` ${count(item.lag)}`);
+  /** @type {(state: string, text: string, title: string) => HTMLElement} */
+  const mark = (state, text, title) => h("span", {}, h("span", { class: "badge", "data-state": state, title }, text), ` ${count(item.lag) ?? ""}`);
+  if (Number(item.out_of_range)) return mark("critical", "out of range", "Unread records were removed, or the offset is beyond the end. Reset the group.");
+  const isMissing = Number("missing_offset" in item ? item.missing_offset : item.missing_offsets);
+  return isMissing ? mark("degraded", "missing offset", "The lag omits partitions without an offset, and a Kafka consumer may skip their records.") : count(item.lag);
+}
+
+/**
+ * Returns the problems of the groups of a collection.
+ * @param {Summary[]} items
+ */
+export function groupProblems(items) {
+  /** @type {(field: "out_of_range" | "missing_offsets", severity: string, text: string) => HTMLElement[]} */
+  function report(field, severity, text) {
+    const found = items.filter((item) => Number(item[field]));
+    if (!found.length) return [];
+    const others = found.length > 1 ? ` ${found.length - 1} more of its groups have this problem.` : "";
+    return [problem(severity, `Group ${found[0].group} ${text}.${others}`, `prkdb consumer lag -- ${quoted(found[0].group)}`)];
+  }
+  return [
+    ...report("out_of_range", "critical", "is out of range in this collection, so it may have lost unread records"),
+    ...report("missing_offsets", "degraded", "has a missing offset in this collection, so it may skip records"),
+  ];
 }
 
 /** @type {(lags: Trends, name: string) => HTMLElement | null} */
@@ -41,12 +61,15 @@ function trend(lags, name) {
   return h("span", { class: "trend" }, lines([lags.of(name)]), words);
 }
 
-/** @param {View} view */
-export function groups(view) {
+/**
+ * Lists all groups, or those of one collection with their lag in it.
+ * @type {(view: View, collection?: string) => HTMLElement[]}
+ */
+export function groupList(view, collection) {
   const lags = new Trends();
   /** @param {Summary} item */
   const name = (item) => item.group;
-  const list = table("No group matches. To start one: prkdb consume COLLECTION --group NAME", name, [
+  const list = table(`No group matches. To start one: prkdb consume ${collection ? quoted(collection) : "COLLECTION"} --group NAME`, name, [
     ["Group", (item) => h("a", { href: `#/groups/${encodeURIComponent(item.group)}` }, data(item.group)), "wide"],
     ["State", (item) => badge(item.state)],
     ["Collections", (item) => item.collections.join(", ")],
@@ -60,8 +83,11 @@ export function groups(view) {
     lags.add(items.filter((item) => item.lag !== null).map((item) => [item.group, Number(item.lag)]));
     list.show(items);
   }
-  return [h("h1", {}, "Groups"), searchable(view, { path: "groups", parameter: "search", title: "Search groups" }, { ...list, show })];
+  return [searchable(view, { path: "groups", parameter: "search", title: "Search groups", query: { collection } }, { ...list, show })];
 }
+
+/** @param {View} view */
+export const groups = (view) => [h("h1", {}, "Groups"), ...groupList(view)];
 
 /**
  * Asks for the plan of a reset, and shows it with the button that carries out exactly that plan.

@@ -139,6 +139,7 @@ async fn describe(
 ) -> Result<v1::GroupDescription, Failure> {
     let node = &context.node;
     let state = state(node, &group).to_owned();
+    let has_hidden_offsets = super::visible::has_hidden_offsets(context, &group);
     let group = &visible_part(context, group);
     let catalog = node.catalog();
     let idle_times = node.coordinator().idle_times(&name, &group.roster);
@@ -186,7 +187,7 @@ async fn describe(
         missing_offsets: partitions.iter().map(|it| u32::from(it.missing_offset)).sum(),
         last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
     };
-    Ok(v1::GroupDescription { group: Some(summary), partitions, members })
+    Ok(v1::GroupDescription { group: Some(summary), partitions, members, has_hidden_offsets })
 }
 
 /// Describes the partitions of one collection. Counting compacted records is taken from `bytes_left`.

@@ -72,6 +72,7 @@ pub async fn plan_reset(
     let out_of_range = if request.strict { OutOfRange::Refuse } else { OutOfRange::Clamp };
     let created_ms = group.created_ms;
     let kafka_members = u32::try_from(group.roster.kafka_members().count()).unwrap_or(u32::MAX);
+    let has_hidden_offsets = super::visible::has_hidden_offsets(context, &group);
     let group = visible_part(context, group);
     let mut planner = Planner {
         context,
@@ -112,7 +113,14 @@ pub async fn plan_reset(
         Box::pin(note_vacant(node, &mut offsets)).await?;
     }
     Box::pin(count_vacant(node, &mut offsets, figures::COUNTED_BYTES_MAX / 2)).await?;
-    Ok(v1::PlanOffsetResetReply { state, created_ms, offsets, timestamp_ms, kafka_members })
+    Ok(v1::PlanOffsetResetReply {
+        state,
+        created_ms,
+        offsets,
+        timestamp_ms,
+        kafka_members,
+        has_hidden_offsets,
+    })
 }
 
 /// Keeps `is_expiring` only for partitions that have reached half of their retention. In the others, a truncation has removed the

@@ -12,6 +12,13 @@ pub fn is_visible(context: &Context, collection: u32) -> bool {
     context.lists(Resource::Collection(name))
 }
 
+/// Returns whether a group has offsets in an existing collection that the caller may not see.
+pub(super) fn has_hidden_offsets(context: &Context, group: &Group) -> bool {
+    let (catalog, read) = (context.node.catalog(), group.commits.keys().map(|key| key.collection));
+    let read: BTreeSet<u32> = read.collect();
+    read.into_iter().any(|id| !is_visible(context, id) && catalog.live().any(|row| row.id == id))
+}
+
 /// Removes the offsets and partitions of the collections that the caller may not see. The result is for showing, and
 /// must not be written.
 pub fn visible_part(context: &Context, mut group: Group) -> Group {

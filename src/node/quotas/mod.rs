@@ -30,6 +30,7 @@ pub use lists::{list_clients, list_quotas};
 use prkdb_driver::signal::lock;
 pub(crate) use rows::{Rows, rate_key};
 pub use rows::{set, set_at_leader};
+pub use space::full_quota;
 pub(crate) use space::refuse_if_full;
 use tokio::time::{Instant, sleep};
 pub use unread::Unread;

@@ -10,7 +10,8 @@ use prkdb_storage::{
     sequencer::{Refusal, WriteRequest},
 };
 use prkdb_types::{
-    DecompressLimit, ErrorCode, batch::CheckedBatch, headers::OPERATION, quota::is_in_space,
+    CollectionName, DecompressLimit, ErrorCode, batch::CheckedBatch, headers::OPERATION,
+    quota::is_in_space,
 };
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
@@ -87,6 +88,15 @@ pub(super) async fn mark(node: &Node) {
         }
     }
     *lock(&node.quotas().used) = now;
+}
+
+/// Returns the pattern of a quota that is used up, so that a collection refuses new records.
+pub fn full_quota(node: &Node, name: &CollectionName) -> Option<String> {
+    let users = node.security().users();
+    let mut spaces = users.quotas.spaces.entries();
+    spaces
+        .find(|(pattern, space)| space.row.is_exceeded && is_in_space(pattern, name))
+        .map(|(pattern, _)| pattern.clone())
 }
 
 /// Makes the sequencer refuse a write that adds records to a space that is used up. Only the sequencer can tell

@@ -4,14 +4,11 @@ use prkdb_proto::v1;
 
 use super::{Principal, Proof, Security, TokenRow};
 
-/// The longest time for which a token counts as expiring: 14 days.
-const WARNING_MS_MAX: i64 = 14 * 24 * 60 * 60 * 1000;
-
 /// Returns when a token expires, if it is in the last quarter of its lifetime. A session is meant to end.
 fn near_expiry(token: &TokenRow, now_ms: i64) -> Option<i64> {
     let expires_ms = token.expires_ms.filter(|_| token.parent.is_none())?;
-    let warning_ms = (expires_ms.saturating_sub(token.created_ms) / 4).min(WARNING_MS_MAX);
-    (1..=warning_ms).contains(&expires_ms.saturating_sub(now_ms)).then_some(expires_ms)
+    let lifetime_ms = expires_ms.saturating_sub(token.created_ms);
+    prkdb_tls::expires_soon(lifetime_ms, expires_ms.saturating_sub(now_ms)).then_some(expires_ms)
 }
 
 impl Security {

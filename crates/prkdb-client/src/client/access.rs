@@ -104,9 +104,6 @@ impl Client {
         &self,
         message: wire::RevokeTokenRequest,
     ) -> Result<wire::RevokeTokenReply, ClientError> {
-        let attempts = self.attempts("revoke token", Effect::Once);
-        let call =
-            |link: Arc<Link>, request| async move { link.access().revoke_token(request).await };
-        self.shared.call(attempts, message, call).await
+        Ok(pinned(&self.latest().revoke_token(message.id).await?))
     }
 }

@@ -419,6 +419,14 @@ impl Latest<'_> {
         self.0.shared.call(attempts, wire::ListTokensRequest { user }, call).await
     }
 
+    /// As [`Client::revoke_token`].
+    pub async fn revoke_token(self, id: String) -> Result<wire::RevokeTokenReply, ClientError> {
+        let attempts = self.0.attempts("revoke token", Effect::Once);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().revoke_token(request).await };
+        self.0.shared.call(attempts, wire::RevokeTokenRequest { id }, call).await
+    }
+
     /// Creates a token that ends with the credential of this client.
     pub async fn create_session(self) -> Result<wire::CreateTokenReply, ClientError> {
         let attempts = self.0.attempts("create session", Effect::Once);

@@ -7877,6 +7877,11 @@ pub struct ListTokensReply {
     #[prost(message, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<crate::v1::TokenInfo>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeTokenReply {
+    #[prost(message, optional, tag = "1")]
+    pub info: ::core::option::Option<crate::v1::TokenInfo>,
+}
 /// Generated client implementations.
 pub mod access_client {
     #![allow(
@@ -8132,7 +8137,7 @@ pub mod access_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::RevokeTokenRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::RevokeTokenReply>,
+            tonic::Response<super::RevokeTokenReply>,
             tonic::Status,
         > {
             self.inner
@@ -8214,7 +8219,7 @@ pub mod access_server {
             &self,
             request: tonic::Request<crate::v1::RevokeTokenRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::RevokeTokenReply>,
+            tonic::Response<super::RevokeTokenReply>,
             tonic::Status,
         >;
     }
@@ -8612,7 +8617,7 @@ pub mod access_server {
                         T: Access,
                     > tonic::server::UnaryService<crate::v1::RevokeTokenRequest>
                     for RevokeTokenSvc<T> {
-                        type Response = crate::v1::RevokeTokenReply;
+                        type Response = super::RevokeTokenReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
