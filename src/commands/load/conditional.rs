@@ -8,7 +8,7 @@ use prkdb_client::{Acked, BatchAnswer, BatchFailed, Client, Partitions, Put, Ttl
 use prkdb_documents::failure::Result;
 use prkdb_types::{headers::TTL_MS, murmur2};
 
-use super::{lane::Batch, read::Record};
+use super::{lane::Batch, pipeline::Stamps, read::Record};
 use crate::support::writer::Writer;
 
 /// Number of lanes for each unit of `--concurrency`. Puts in a lane are sent one after the other.
@@ -20,7 +20,7 @@ pub(crate) struct Puts {
     pub(super) writer: Writer,
     pub(super) partitions: Arc<Partitions>,
     collection: String,
-    timestamp_ms: i64,
+    pub(super) stamps: Stamps,
     lanes: u32,
     running: FuturesUnordered<BoxFuture<'static, BatchAnswer>>,
 }
@@ -53,12 +53,12 @@ impl Puts {
         client: Client,
         collection: String,
         partitions: Arc<Partitions>,
-        timestamp_ms: i64,
+        stamps: Stamps,
         concurrency: u16,
     ) -> Result<Self> {
         let lanes = u32::from(concurrency) * LANES;
         let (writer, running) = (pin_writer(&client, &partitions)?, FuturesUnordered::new());
-        Ok(Self { client, writer, partitions, collection, timestamp_ms, lanes, running })
+        Ok(Self { client, writer, partitions, collection, stamps, lanes, running })
     }
 
     /// Returns the number of lanes.
@@ -77,7 +77,7 @@ impl Puts {
         let key = entry.record.key.clone().unwrap_or_default();
         let value = entry.record.value.clone().unwrap_or_default();
         let mut put = Put::new(self.collection.clone(), key, value)
-            .timestamp_ms(self.timestamp_ms)
+            .timestamp_ms(self.stamps.now_ms())
             .if_absent();
         if let Some(ttl) = ttl(&entry.record) {
             put = put.with_ttl(ttl);

@@ -65,9 +65,9 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     if let Kind::Puts { if_absent: true } = job.kind {
         options.cut = Cut { records: 1, bytes: usize::MAX };
         let unlimited = client.with_deadline(None);
-        let now_ms = session.options.clock.now_ms();
+        let stamps = options.stamps.clone();
         let puts =
-            Puts::new(unlimited, job.collection.clone(), partitions, now_ms, job.sending.window)?;
+            Puts::new(unlimited, job.collection.clone(), partitions, stamps, job.sending.window)?;
         return Ok(Prepared { link: Link::Puts(puts), options, state: None });
     }
     let (partitions, count) = as_at_the_checkpoint(job, partitions)?;

@@ -1,5 +1,7 @@
 //! Executes a run.
 
+use std::sync::Arc;
+
 use prkdb_client::{Client, WriterOptions};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use tokio::time::Instant;
@@ -14,7 +16,7 @@ use super::{
     offsets::Offsets,
     open::From,
     parsing::Parsing,
-    pipeline::Pipeline,
+    pipeline::{Pipeline, Stamps},
     prepare::{Prepared, limit, open_writer, options, prepare, purpose},
     read::InputPosition,
     rejects::{self, Rejects},
@@ -68,7 +70,7 @@ fn check_options(session: &Session, job: &Job<'_>) -> Result {
 async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Result {
     let started = Instant::now();
     let preparing = prepare(session, job);
-    let Prepared { link, options, state: noted } = tokio::select! {
+    let Prepared { mut link, mut options, state: noted } = tokio::select! {
         prepared = preparing => prepared?,
         code = signals.next() => return Err(Stop::Quiet(code)),
     };
@@ -79,6 +81,13 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         code = signals.next() => return Err(interrupted_early(job, code)),
     };
     source.warnings.iter().for_each(|warning| warning.print(session.stderr));
+    if source.is_live && job.run.checkpoint.is_none() {
+        // A pipe can run for days.
+        options.stamps = Stamps::Clock(Arc::clone(&session.options.clock));
+        if let Link::Puts(puts) = &mut link {
+            puts.stamps = options.stamps.clone();
+        }
+    }
     let progress = Progress::new(session.stderr.has_progress, source.size);
     let mut pipeline = Pipeline::new(link, options, progress);
     pipeline.stderr = Some(session.stderr);
@@ -106,8 +115,10 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         }
     }
     let ended = tokio::select! {
-        ended = pipeline.run(&mut source) => ended.map(|()| None),
+        // The last line of a pipe must not be accepted after a signal.
+        biased;
         code = signals.next() => Ok(Some(code)),
+        ended = pipeline.run(&mut source) => ended.map(|()| None),
     };
     pipeline.tally.skipped = source.skipped.load(std::sync::atomic::Ordering::Relaxed);
     let ended = match ended {

@@ -131,7 +131,7 @@ impl Source {
         let later = (place.offset > 0).then(|| open_at(place.offset)).transpose()?;
         let later = later.map(|opened| (opened.input, place));
         let (reader, header_row) =
-            reader(job, &inspected, (input, first), later).map_err(unreadable)?;
+            reader(job, &inspected, (input, first), later, is_live).map_err(unreadable)?;
         let Inspected { parsing, mut warnings, .. } = inspected;
         warnings.extend(binary);
         if place.offset > 0 {
@@ -179,10 +179,14 @@ fn reader(
     Inspected { parsing, is_indented, .. }: &Inspected,
     first: (Input, InputPosition),
     later: Option<(Input, InputPosition)>,
+    is_live: bool,
 ) -> io::Result<WithHeader> {
     let scan = |(input, place)| {
-        Scanner::new(input, place)
-            .map(|it| it.stops_at_limit(job.stops_at_error()).keeps_raw(job.run.rejects.is_some()))
+        Scanner::new(input, place).map(|it| {
+            it.stops_at_limit(job.stops_at_error())
+                .keeps_raw(job.run.rejects.is_some())
+                .of_pipe(is_live)
+        })
     };
     let Parsing::Table(options) = parsing else {
         return Ok((parsing.reader(scan(later.unwrap_or(first))?, *is_indented)?, None));

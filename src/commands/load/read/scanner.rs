@@ -1,8 +1,14 @@
 //! Splits an input at terminators, with limited memory, and tracks the position.
 
-use std::io::{self, BufRead as _, Read};
+use std::{
+    io::{self, BufRead as _, Read},
+    time::Duration,
+};
 
 use super::{BOM, Input, InputPosition, RECORD_BYTES_MAX};
+
+/// Ctrl-C stops both ends of a pipe, and the end of the pipe can arrive before the signal.
+const SIGNAL_WAIT: Duration = Duration::from_millis(200);
 
 /// Reads the input in pieces that end with a terminator.
 pub struct Scanner {
@@ -19,6 +25,8 @@ pub struct Scanner {
     /// The last complete line ended with CR LF.
     had_return: bool,
     drops_all_returns: bool,
+    /// The delay of a last piece without its terminator.
+    last_delay: Duration,
 }
 
 /// Finds the end of a piece.
@@ -91,6 +99,7 @@ impl Scanner {
             keeps_raw: true,
             had_return: false,
             drops_all_returns: false,
+            last_delay: Duration::ZERO,
         })
     }
 
@@ -106,6 +115,13 @@ impl Scanner {
     #[must_use]
     pub fn keeps_raw(self, keeps_raw: bool) -> Self {
         Self { keeps_raw, ..self }
+    }
+
+    /// Sets whether the input is a pipe. Its writer may have been stopped in the middle of a line, so an unterminated last piece
+    /// is delayed until the same signal has had time to stop this process.
+    #[must_use]
+    pub(crate) fn of_pipe(self, is_pipe: bool) -> Self {
+        Self { last_delay: if is_pipe { SIGNAL_WAIT } else { Duration::ZERO }, ..self }
     }
 
     /// Makes a line lose all carriage returns at its end. Python's `csv` module writes CR CR LF on Windows.
@@ -137,7 +153,11 @@ impl Scanner {
                 Err(error) => return Err(error),
             };
             if bytes.is_empty() {
-                return Ok(self.place.offset > begin);
+                let has_piece = self.place.offset > begin;
+                if has_piece {
+                    std::thread::sleep(self.last_delay);
+                }
+                return Ok(has_piece);
             }
             let (taken, is_end) = ends.scan(bytes);
             let piece = bytes.get(..taken).unwrap_or(bytes);
