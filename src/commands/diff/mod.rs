@@ -162,16 +162,29 @@ async fn mode(
         None if !args.records => {}
         _ => return Ok(Mode::Records),
     }
-    for (side, state) in sides.into_iter().zip(states) {
+    let mut counts = [0_u64; 2];
+    for ((side, state), count) in sides.into_iter().zip(states).zip(&mut counts) {
         let checked = async {
             let client = side.client(session).await?;
             let mut reader =
                 Reader::open(session, client, side.name, &state.spans(), Some("inspecting"))
                     .await?;
-            while reader.next(refuse_unless_keyed).await? {}
+            let mut visit = |entry: &Entry<'_>| {
+                *count += u64::from(entry.operation.is_none());
+                refuse_unless_keyed(entry)
+            };
+            while reader.next(&mut visit).await? {}
             Ok(())
         };
         checked.await.map_err(|stop| side.blame(stop))?;
+    }
+    // The length of a compacted log depends on the progress of compaction.
+    if counts[0] != counts[1] && !states.iter().all(State::is_compacted) {
+        session.stderr.warning(&format!(
+            "only the current value of each key is compared, but the logs have {} and {} records; pass --records to compare \
+             events, or --keys if this is intended",
+            counts[0], counts[1]
+        ));
     }
     Ok(Mode::Keys)
 }

@@ -145,7 +145,13 @@ impl Judge<'_> {
                 warnings.extend(self.json(begin)?);
                 if !separator.is_empty() {
                     warnings.extend(inspect_table::two_separators(name, begin, comment)?);
-                    warnings.extend(inspect_table::looks_like_csv(text));
+                    warnings.extend(inspect_table::looks_like_csv(text, b','));
+                }
+            }
+            // With other separators, such as `=` or a space, the first line often looks like names.
+            Parsing::Delimited { separator, terminator: b'\n', .. } if !job.is_format_named => {
+                if let [separator @ (b';' | b'|' | b'\t')] = **separator {
+                    warnings.extend(inspect_table::looks_like_csv(text, separator));
                 }
             }
             _ => {}

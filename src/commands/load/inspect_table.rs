@@ -44,6 +44,7 @@ pub(super) fn inspect(
         choose_separator(name, begin, options, job.input)?,
         title(name, begin, options, job.input)?,
         names(name, begin, options, job)?,
+        quotes_in_tsv(begin, options, job),
         units(begin, options, job.input),
         escapes(begin, job),
     ];
@@ -151,21 +152,47 @@ fn escapes(begin: &[u8], job: &Job<'_>) -> Option<Warning> {
     })
 }
 
-/// Returns a warning if lines that are split at their first comma look like CSV.
-pub(super) fn looks_like_csv(begin: &[u8]) -> Option<Warning> {
+/// Returns a warning if lines that are split at their first separator look like CSV.
+pub(super) fn looks_like_csv(begin: &[u8], separator: u8) -> Option<Warning> {
     let mut lines = begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS);
-    let what = if lines.any(|line| has_quoted_field(line.trim_ascii_end())) {
+    let what = if lines.any(|line| has_quoted_field(line.trim_ascii_end(), separator)) {
         "quotes"
-    } else if looks_like_names(begin, b',') {
+    } else if looks_like_names(begin, separator) {
         "a header"
     } else {
         return None;
     };
+    let shown = if separator == b',' {
+        "comma".to_owned()
+    } else {
+        format!("'{}'", separator.escape_ascii())
+    };
     let message = format!(
-        "the input looks like CSV with {what}, but each line is only split at its first comma; \
+        "the input looks like CSV with {what}, but each line is only split at its first {shown}; \
          pass --format csv to read it as CSV"
     );
     Some(Warning::new(message, "pass --format delimited if this is intended"))
+}
+
+/// Returns a warning if a TSV file has quotes as a spreadsheet writes them: around all names, or around a cell with a comma or a quote.
+fn quotes_in_tsv(begin: &[u8], options: &TableOptions, job: &Job<'_>) -> Option<Warning> {
+    if job.is_csv || options.separator != b'\t' {
+        return None;
+    }
+    let needs_quotes = |cell: &[u8]| matches!(cell, [b'"', text @ .., b'"'] if text.contains(&b',') || text.array_windows().any(|it| it == b"\"\""));
+    let is_quoted = |line: &[u8]| {
+        line.split(|byte| *byte == b'\t').any(needs_quotes) && has_quoted_field(line, b'\t')
+    };
+    let has_quoted_names =
+        options.has_header && names_of(begin, b'\t', &options.comment) == Some(Names::Quoted);
+    let mut lines =
+        begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS).map(<[u8]>::trim_ascii_end);
+    (has_quoted_names || lines.any(is_quoted)).then(|| {
+        Warning::new(
+            "the fields are in quotes, which are stored as part of the text in a TSV file",
+            "pass --format csv --separator '\\t' to read them without the quotes",
+        )
+    })
 }
 
 /// Returns a warning if the first comma of a line is inside a JSON value, which shows that the line has another separator.
@@ -216,8 +243,16 @@ fn names(
     }
     let is_named =
         input.header_row || input.skip_lines > 0 || options.columns().any(ColumnName::is_name);
-    if let Some(warning) = doubtful_names(begin, options.separator, &options.comment, job.is_csv) {
-        return Ok(Some(warning));
+    match names_of(begin, options.separator, &options.comment) {
+        Some(Names::Title) => {
+            return Ok(Some(Warning::new(
+                "the first row has a single field and may be a title, but is used as the names of the columns",
+                "--skip-lines N skips the lines above the header",
+            )));
+        }
+        // The quotes have their own warning.
+        Some(Names::Quoted) if !job.is_csv && options.separator == b'\t' => return Ok(None),
+        _ => {}
     }
     if is_named {
         return Ok(None);
@@ -240,20 +275,5 @@ fn names(
                 )
                 .into())
         }
-    }
-}
-
-/// Returns a warning if a header row looks unusual.
-fn doubtful_names(begin: &[u8], separator: u8, comment: &[u8], is_csv: bool) -> Option<Warning> {
-    match names_of(begin, separator, comment)? {
-        Names::Title => Some(Warning::new(
-            "the first row has a single field and may be a title, but is used as the names of the columns",
-            "--skip-lines N skips the lines above the header",
-        )),
-        Names::Quoted if !is_csv && separator == b'\t' => Some(Warning::new(
-            "the fields are in quotes, which are stored as part of the text in a TSV file",
-            "pass --format csv --separator '\\t' to read them without the quotes",
-        )),
-        Names::Quoted | Names::Plain => None,
     }
 }

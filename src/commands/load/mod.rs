@@ -48,6 +48,7 @@ mod fingerprint;
 pub mod fuzz;
 mod offsets;
 mod rejects;
+mod repeated_keys;
 mod report;
 
 pub(crate) use args::JsonLines;

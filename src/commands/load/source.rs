@@ -24,6 +24,7 @@ use super::{
         Dialect, Input, InputPosition, Item, Reader, Record, Scanner, Shape, Table, skip_lines,
         spaced_name,
     },
+    repeated_keys::RepeatedKeys,
 };
 use crate::support::stderr::Stderr;
 
@@ -153,6 +154,7 @@ impl Source {
             zone: job.zone,
             zone_warning: None,
             ttl_warning: None,
+            keys: RepeatedKeys::of(job),
             sender,
             skipped: Arc::clone(&skipped),
             records: Arc::clone(&records),
@@ -218,6 +220,7 @@ struct Ahead {
     zone_warning: Option<String>,
     /// The warning about the first record that overrides `--ttl`.
     ttl_warning: Option<String>,
+    keys: RepeatedKeys,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
@@ -261,6 +264,7 @@ impl Ahead {
             let mut doubts = self.reader.doubts(matches!(ended, Ended::Input));
             doubts.extend(self.zone_warning.clone());
             doubts.extend(self.ttl_warning.clone());
+            doubts.extend(self.keys.warning.clone());
             let new = doubts.iter().filter(|doubt| !known.contains(*doubt));
             self.doubts.lock().unwrap_or_else(PoisonError::into_inner).extend(new.cloned());
             known = doubts;
@@ -317,6 +321,8 @@ impl Ahead {
                             item.content = Err(why.to_owned());
                         } else if let Err(why) = self.apply_zone(record, item.start) {
                             item.content = Err(why);
+                        } else if let Some(key) = &record.key {
+                            self.keys.add(key, item.start);
                         }
                     }
                     bytes += item.raw.len()

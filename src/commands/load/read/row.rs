@@ -91,9 +91,10 @@ pub(super) struct Fields {
 }
 
 /// Returns whether a line is a row of CSV with a field in quotes.
-pub(crate) fn has_quoted_field(line: &[u8]) -> bool {
-    let has_quote = line.starts_with(b"\"") || memchr::memmem::find(line, b",\"").is_some();
-    has_quote && Fields::default().split(line, Syntax { separator: b',', has_quotes: true }).is_ok()
+pub(crate) fn has_quoted_field(line: &[u8], separator: u8) -> bool {
+    let has_quote =
+        line.starts_with(b"\"") || memchr::memmem::find(line, &[separator, b'"']).is_some();
+    has_quote && Fields::default().split(line, Syntax { separator, has_quotes: true }).is_ok()
 }
 
 impl Fields {

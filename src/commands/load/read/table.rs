@@ -208,10 +208,18 @@ impl Table {
         })
     }
 
-    /// Describes the named columns that are not stored, unless an option has selected the value column.
+    /// Describes the columns that are not stored, unless an option has selected the value column.
     fn dropped_columns(&self) -> Option<String> {
-        let names = &self.header.as_ref().filter(|_| self.has_default_value_column)?.names;
+        if !self.has_default_value_column {
+            return None;
+        }
         let is_used = |at: &usize| self.keys.contains(at) || self.value == Some(*at);
+        let Some(Header { names, .. }) = &self.header else {
+            let number = (0..self.columns).find(|at| !is_used(at))? + 1;
+            return Some(format!(
+                "the value is only column 2, so column {number} is not stored; select the value with --value-column"
+            ));
+        };
         let mut dropped =
             names.iter().enumerate().filter(|(at, name)| !is_used(at) && !name.is_empty());
         let (_, first) = dropped.next()?;
