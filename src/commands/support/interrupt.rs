@@ -4,26 +4,44 @@
 //! shell assumes that it has handled the signal, and runs the next step. Callers without a terminal get the documented exit code.
 
 use std::{
-    ffi::OsString,
     fs::File,
-    os::unix::process::CommandExt as _,
-    process::Command,
-    sync::atomic::{AtomicBool, Ordering},
+    io,
+    sync::{
+        Arc, LazyLock, Once,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use prkdb_documents::exit;
 use rustix::{
-    process::{Signal, getpid, kill_current_process_group, kill_process},
+    process::{Signal, kill_current_process_group},
     termios::tcgetpgrp,
 };
+use signal_hook::consts::SIGINT;
 
 use super::job::own_group;
 
-/// The only argument of the process that raises the signal.
-const ARGUMENT: &str = "--raise-interrupt";
-
 /// The code 130 is not enough to know this, because `lock` also passes on the exit code of its command.
-static IS_RECEIVED: AtomicBool = AtomicBool::new(false);
+static IS_RECEIVED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+
+/// Records SIGINT in the signal handler itself, because a command may end before its runtime has delivered the signal.
+///
+/// # Errors
+/// The handler cannot be installed.
+pub(crate) fn listen() -> io::Result<()> {
+    static ONCE: Once = Once::new();
+    let mut result = Ok(());
+    ONCE.call_once(|| {
+        result = signal_hook::flag::register(SIGINT, Arc::clone(&IS_RECEIVED)).map(drop)
+    });
+    result
+}
+
+/// Returns the exit code of a command that has ended quietly. Ctrl-C also stops the reader of a pipe, and the closed output must
+/// not turn the interruption into a success.
+pub(crate) fn unless_received(code: u8) -> u8 {
+    if code == exit::OK && IS_RECEIVED.load(Ordering::Relaxed) { exit::INTERRUPTED } else { code }
+}
 
 /// Records that this process has received SIGINT.
 pub(crate) fn record() {
@@ -48,18 +66,9 @@ pub(crate) fn send_to_foreground() {
 /// Dies from SIGINT if that signal has stopped a command in the foreground of a terminal. Otherwise returns the code.
 pub(crate) fn pass_on(code: u8) -> u8 {
     if code == exit::INTERRUPTED && IS_RECEIVED.load(Ordering::Relaxed) && is_in_foreground() {
-        // The runtime cannot remove its signal handler, but `exec` restores the default action.
-        let _failed = Command::new("/proc/self/exe").arg(ARGUMENT).exec();
+        let _failed = signal_hook::low_level::emulate_default_handler(SIGINT);
     }
     code
-}
-
-/// Raises the signal if the arguments are those of [`pass_on`]. Returns the exit code in case the signal is ignored.
-pub(crate) fn raise(args: &[OsString]) -> Option<u8> {
-    matches!(args, [_, only] if only == ARGUMENT).then(|| {
-        let _failed = kill_process(getpid(), Signal::INT);
-        exit::INTERRUPTED
-    })
 }
 
 fn is_in_foreground() -> bool {

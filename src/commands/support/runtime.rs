@@ -155,10 +155,12 @@ impl Signals {
         let listen = |kind| -> Result<Signal> {
             signal(kind).map_err(|error| Failure::io("listen for signals", &error).into())
         };
-        Ok(Self {
+        let signals = Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
-        })
+        };
+        interrupt::listen().map_err(|error| Failure::io("listen for signals", &error))?;
+        Ok(signals)
     }
 
     /// Waits for a second signal after one at `first`. An immediate one is part of the same request, because `timeout`
@@ -178,6 +180,7 @@ impl Signals {
     pub async fn next(&mut self) -> u8 {
         tokio::select! {
             _ = self.interrupt.recv() => {
+                // The handler that records it may not have run yet.
                 interrupt::record();
                 exit::INTERRUPTED
             }
