@@ -2,11 +2,12 @@
 
 use std::ffi::OsString;
 
-use prkdb_client::{Scan, ScanStream};
+use prkdb_client::{Client, Scan, ScanStream};
 use prkdb_documents::{
     failure::{Failure, Result},
     keys::{self, KEYS, ROWS},
 };
+use prkdb_types::CollectionName;
 
 use crate::{
     get::Level,
@@ -15,6 +16,7 @@ use crate::{
         input::{self, Encoding},
         output::{Cell, Format, Rows},
         session::{self, Session},
+        template::{Fields, Template, TemplatePrinter},
     },
 };
 
@@ -23,7 +25,11 @@ Examples:
   prkdb scan user: --limit 10
   prkdb scan --from a --to b --reverse
   prkdb scan --count -c flights
-  prkdb scan -o ndjson > backup.jsonl";
+  prkdb scan -o ndjson > backup.jsonl
+  prkdb scan user: -f '%k\\0' | xargs -0 -n 1 echo
+
+FORMAT can contain C escapes such as \\0, and these codes: %k key, %v value, %V version, %c collection, %p partition, %T timestamp \
+in milliseconds since 1970, %% a percent sign. Keys and values are printed unchanged, but escaped on a terminal.";
 
 /// Arguments of `scan`.
 #[derive(Debug, clap::Args)]
@@ -51,6 +57,9 @@ pub struct Args {
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "reverse"])]
     count: bool,
+    /// Format of each key
+    #[arg(short, long, value_name = "FORMAT", value_parser = Template::of_keys, conflicts_with = "count")]
+    format: Option<Template>,
     /// Consistency level of the read
     #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
     consistency: Level,
@@ -61,30 +70,71 @@ pub struct Args {
 /// # Errors
 /// 3 if the collection does not exist.
 pub async fn run(session: &mut Session, args: Args) -> Result {
+    let printer = TemplatePrinter::of_option(args.format.as_ref(), session)?;
+    if let Some(template) = args.format.as_ref().filter(|_| args.keys_only) {
+        template.refuse("v", "--keys-only")?;
+    }
     session.output.refuse_special_formats()?;
     if session.output.options.sort.is_some() {
         let failure = Failure::usage("scan --sort: keys are always printed in order");
         return Err(failure.hint("--reverse reverses the order").into());
     }
     session.output.stop_when_closed();
-    let scan = request(session, &args)?;
+    let collection = args.collection.name(session);
+    let scan = request(session, &args, &collection)?;
     let listing = if args.keys_only { KEYS } else { ROWS };
     // Refuse unknown columns before asking the server. JSON output can be loaded again, so it includes the time to
     // live; lines of text do not.
     let columns = if session.output.options.format.is_json() { 5 } else { keys::ROWS_SHOWN };
-    let rows = session.output.begin_first(listing, columns)?;
+    let form = match printer {
+        Some(printer) => Form::Template(printer),
+        None => Form::Rows(session.output.begin_first(listing, columns)?),
+    };
     let client = session.client().await?;
     let mut stream = client.scan(scan).await.map_err(|error| session::failure(&error))?;
-    if args.count {
-        let count = stream.finish().await.map_err(|error| session::failure(&error))?;
-        return print_count(session, count);
+    let count = match form {
+        _ if args.count => print_count(session, &mut stream).await?,
+        Form::Rows(rows) => print_rows(session, rows, &mut stream).await?,
+        Form::Template(printer) => {
+            print_formatted(session, printer, &collection, &mut stream).await?
+        }
+    };
+    if !args.count && stream.revisions().len() > 1 {
+        session.stderr.hint(
+            "each shard was read at its own revision, so the result is not a single snapshot",
+        );
     }
-    print_rows(session, rows, &mut stream).await
+    if count == 0 && args.collection.collection.is_none() {
+        warn_of_collection(session, &client, &args, &collection).await;
+    }
+    Ok(())
 }
 
-fn request(session: &Session, args: &Args) -> Result<Scan> {
+enum Form {
+    Rows(Rows),
+    Template(TemplatePrinter),
+}
+
+/// Warns if the prefix is the name of another collection, because `consume` takes a collection in that place.
+async fn warn_of_collection(session: &Session, client: &Client, args: &Args, scanned: &str) {
+    let prefix = args.prefix.as_ref().and_then(|it| it.to_str());
+    let Some(name) = prefix
+        .filter(|it| it.parse::<CollectionName>().is_ok() && !it.eq_ignore_ascii_case(scanned))
+    else {
+        return;
+    };
+    // A request for that name alone would be recorded as a refusal if the user may not see the collection.
+    let Ok(all) = client.metadata(&[]).await else { return };
+    if all.collections.iter().any(|it| it.name.eq_ignore_ascii_case(name)) {
+        session.stderr.warning(&format!(
+            "no key of collection '{scanned}' begins with '{name}'; to scan the collection of that name, pass -c {name}"
+        ));
+    }
+}
+
+fn request(session: &Session, args: &Args, collection: &str) -> Result<Scan> {
     let encoding = args.key_encoding.unwrap_or_default();
-    let mut scan = Scan::new(args.collection.name(session)).consistency(args.consistency.into());
+    let mut scan = Scan::new(collection).consistency(args.consistency.into());
     if let Some(prefix) = args.prefix.as_ref().filter(|prefix| !prefix.is_empty()) {
         scan = scan.prefix(input::key(prefix, encoding)?);
     }
@@ -109,8 +159,35 @@ fn request(session: &Session, args: &Args) -> Result<Scan> {
     Ok(if args.count { scan.count_only() } else { scan })
 }
 
-async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result {
+/// Returns the number of keys, like the other functions that print.
+async fn print_formatted(
+    session: &mut Session,
+    mut printer: TemplatePrinter,
+    collection: &str,
+    stream: &mut ScanStream,
+) -> Result<u64> {
+    // The request has applied the limit.
+    session.output.take_limit();
+    let mut count = 0;
+    while let Some(row) = stream.next_row_view().await.map_err(|error| session::failure(&error))? {
+        let fields = Fields {
+            collection,
+            partition: row.partition,
+            offset: row.version,
+            timestamp_ms: row.timestamp_ms,
+            key: row.key,
+            value: row.value,
+            ..Fields::default()
+        };
+        printer.print(&mut session.output, &fields)?;
+        count += 1;
+    }
+    Ok(count)
+}
+
+async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result<u64> {
     let failed = |error| session::failure(&error);
+    let mut count = 0;
     if matches!(session.output.options.format, Format::Plain | Format::Csv) {
         while let Some(row) = stream.next_row_view().await.map_err(failed)? {
             // The cells of `keys::row`, without its copies of the key and the value.
@@ -121,25 +198,24 @@ async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStre
                 3 => line.number(row.partition.into()),
                 _ => line.cell(&row.ttl_ms.map_or(Cell::Absent, Cell::Duration)),
             })?;
+            count += 1;
         }
     } else {
         while let Some(row) = stream.next_row().await.map_err(failed)? {
             rows.row(&mut session.output, &keys::row(&row))?;
+            count += 1;
         }
     }
     rows.end(&mut session.output, &session.stderr)?;
-    if stream.revisions().len() > 1 {
-        session.stderr.hint(
-            "each shard was read at its own revision, so the result is not a single snapshot",
-        );
-    }
-    Ok(())
+    Ok(count)
 }
 
-fn print_count(session: &mut Session, count: u64) -> Result {
+async fn print_count(session: &mut Session, stream: &mut ScanStream) -> Result<u64> {
+    let count = stream.finish().await.map_err(|error| session::failure(&error))?;
     if session.output.options.format.is_json() {
-        let document = keys::count(count);
-        return session.output.document(&document);
+        session.output.document(&keys::count(count))?;
+    } else {
+        session.output.line(&count.to_string())?;
     }
-    session.output.line(&count.to_string())
+    Ok(count)
 }

@@ -14,7 +14,7 @@ use prkdb_client::{
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
-    keys::{CHANGES, CHANGES_SHOWN, change_row},
+    keys::{CHANGES, CHANGES_SHOWN, change_row, event_name},
     values,
 };
 use tokio::time::sleep;
@@ -22,9 +22,10 @@ use tokio::time::sleep;
 use crate::support::{
     collection_arg::CollectionArg,
     input::{self, Encoding},
-    output::Rows,
+    output::{Output, Rows},
     runtime::{Signals, end_a_stuck_process, reader_gone, threaded_runtime},
     session::{self, RECONNECT_TIMEOUT, Session},
+    template::{Fields, Template, TemplatePrinter},
     warnings::Warned,
 };
 
@@ -32,7 +33,11 @@ const EXAMPLES: &str = "\
 Examples:
   prkdb watch user:
   prkdb watch user: --initial -o ndjson
-  prkdb watch -c sessions --events delete,expired --prev-value";
+  prkdb watch -c sessions --events delete,expired --prev-value
+  prkdb watch user: -f '%e %k\\n'
+
+FORMAT can contain C escapes such as \\0, and these codes: %k key, %v value, %V version, %e type of the event, %c collection, %p partition, %T timestamp \
+in milliseconds since 1970, %% a percent sign. Keys and values are printed unchanged, but escaped on a terminal.";
 
 /// Pause between two attempts to reconnect.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -69,6 +74,9 @@ pub struct Args {
     /// Event types to print; a progress event provides a new token after each idle second
     #[arg(long, value_name = "TYPES", value_delimiter = ',', default_value = "put,delete,expired")]
     events: Vec<RowType>,
+    /// Format of each event
+    #[arg(short, long, value_name = "FORMAT", value_parser = Template::of_changes, conflicts_with = "prev_value")]
+    format: Option<Template>,
     /// Stop after N events
     #[arg(short = 'n', long, alias = "max-events", value_name = "N", value_parser = values::limit)]
     count: Option<u64>,
@@ -92,7 +100,15 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         return Err(Failure::usage("watch --sort: changes are printed as they happen").into());
     }
     session.output.stop_when_closed();
-    let watch = request(session, args)?;
+    let printer = TemplatePrinter::of_option(args.format.as_ref(), session)?;
+    if printer.is_some() && args.events.contains(&RowType::Progress) {
+        let failure = Failure::usage(
+            "watch --format: a progress event has only a token, which no code prints",
+        );
+        return Err(failure.hint("pass -o ndjson instead").into());
+    }
+    let collection = args.collection.name(session);
+    let watch = request(session, args, &collection)?;
     session.wait_for_nodes(args.reconnect_timeout);
     let columns = if session.output.options.format.is_json() {
         CHANGES.columns.len()
@@ -101,7 +117,10 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     } else {
         CHANGES_SHOWN + usize::from(args.prev_value)
     };
-    let mut rows = session.output.begin_first(CHANGES, columns)?;
+    let mut form = match printer {
+        Some(printer) => Form::Template(printer, collection),
+        None => Form::Rows(session.output.begin_first(CHANGES, columns)?),
+    };
     let runtime = threaded_runtime()?;
     runtime.spawn(end_a_stuck_process());
     runtime.block_on(async {
@@ -115,12 +134,15 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
         let ended = tokio::select! {
-            ended = print(session, args, &mut rows, &mut stream) => ended,
+            ended = print(session, args, &mut form, &mut stream) => ended,
             code = signals.next() => Err(Stop::Quiet(code)),
             () = sleep(args.duration.unwrap_or(Duration::MAX)) => Ok(()),
             () = reader_gone() => return Err(Stop::Quiet(exit::OK)),
         };
-        rows.end(&mut session.output, &session.stderr)?;
+        match form {
+            Form::Rows(rows) => rows.end(&mut session.output, &session.stderr)?,
+            Form::Template(..) => session.output.flush()?,
+        }
         if ended.is_ok() && stream.interrupted_since().is_some() {
             session
                 .stderr
@@ -133,11 +155,52 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     })
 }
 
-fn request(session: &Session, args: &Args) -> Result<Watch> {
+/// How events are printed.
+enum Form {
+    Rows(Rows),
+    /// With the name of the collection.
+    Template(TemplatePrinter, String),
+}
+
+impl Form {
+    fn print(&mut self, output: &mut Output, event: Option<&WatchEvent>, token: &str) -> Result {
+        match (self, event) {
+            (Self::Rows(rows), _) => {
+                let mut row = change_row(event, token);
+                if !output.options.format.is_json() {
+                    row.resize(CHANGES.columns.len(), prkdb_documents::cell::Cell::Absent);
+                }
+                rows.row(output, &row)
+            }
+            (Self::Template(printer, collection), Some(event)) => {
+                let fields = Fields {
+                    collection,
+                    partition: event.partition,
+                    offset: event.version,
+                    timestamp_ms: event.timestamp_ms,
+                    key: &event.key,
+                    value: &event.value,
+                    event: event_name(Some(event)),
+                    record: None,
+                };
+                printer.print(output, &fields)
+            }
+            (Self::Template(..), None) => Ok(()),
+        }
+    }
+
+    fn flush(&mut self, output: &mut Output) -> Result {
+        match self {
+            Self::Rows(rows) => rows.flush(output),
+            Self::Template(..) => output.flush(),
+        }
+    }
+}
+
+fn request(session: &Session, args: &Args, collection: &str) -> Result<Watch> {
     let prefix = args.prefix.as_ref().filter(|prefix| !prefix.is_empty());
     let prefix = prefix.map(|prefix| input::key(prefix, args.key_encoding.unwrap_or_default()));
-    let mut watch =
-        Watch::new(args.collection.name(session), prefix.transpose()?.unwrap_or_default());
+    let mut watch = Watch::new(collection, prefix.transpose()?.unwrap_or_default());
     watch = if args.initial { watch.initial() } else { watch };
     let columns = &session.output.options.columns;
     let has_column = columns.iter().any(|name| name.eq_ignore_ascii_case("prev-value"));
@@ -148,10 +211,10 @@ fn request(session: &Session, args: &Args) -> Result<Watch> {
 async fn print(
     session: &mut Session,
     args: &Args,
-    rows: &mut Rows,
+    form: &mut Form,
     stream: &mut WatchStream,
 ) -> Result {
-    let limit = args.count.into_iter().chain(session.output.options.limit).min();
+    let limit = args.count.into_iter().chain(session.output.take_limit()).min();
     let mut left = limit.unwrap_or(u64::MAX);
     let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
     let (mut was_interrupted, mut was_compacted, mut has_lacked_ttl) = (false, false, false);
@@ -161,7 +224,7 @@ async fn print(
         let next = match next_event(stream).now_or_never() {
             Some(next) => next,
             None => {
-                rows.flush(&mut session.output)?;
+                form.flush(&mut session.output)?;
                 next_event(stream).await
             }
         };
@@ -195,11 +258,7 @@ async fn print(
             None => RowType::Progress,
         };
         if args.events.contains(&row_type) {
-            let mut row = change_row(event.as_ref(), stream.token());
-            if !session.output.options.format.is_json() {
-                row.resize(CHANGES.columns.len(), prkdb_documents::cell::Cell::Absent);
-            }
-            rows.row(&mut session.output, &row)?;
+            form.print(&mut session.output, event.as_ref(), stream.token())?;
             left -= 1;
         }
     }

@@ -113,18 +113,22 @@ pub fn add_value(object: &mut Object, key: &[u8], value: Option<&Value>, meta: O
     }
 }
 
-/// Returns the row of a change of a key; without an event, that of progress. The row of a put has no time to live if
-/// the node is too old to report it, because null would mean that the value never expires.
-pub fn change_row(event: Option<&WatchEvent>, token: &str) -> Vec<Cell> {
-    let name = match event.map(WatchEvent::event_type) {
+/// Returns the type of an event; `None` is a progress event.
+pub fn event_name(event: Option<&WatchEvent>) -> &'static str {
+    match event.map(WatchEvent::event_type) {
         Some(EventType::Put) => "put",
         Some(EventType::Delete) => "delete",
         Some(EventType::Expired) => "expired",
         None => "progress",
-    };
+    }
+}
+
+/// Returns the row of a change of a key; without an event, that of progress. The row of a put has no time to live if
+/// the node is too old to report it, because null would mean that the value never expires.
+pub fn change_row(event: Option<&WatchEvent>, token: &str) -> Vec<Cell> {
     let cell = |make: fn(&WatchEvent) -> Option<Cell>| event.and_then(make).unwrap_or(Cell::Absent);
     let mut row = vec![
-        Cell::Text(name.to_owned()),
+        Cell::Text(event_name(event).to_owned()),
         cell(|event| Some(Cell::Bytes(event.key.to_vec()))),
         cell(|event| {
             (event.event_type() == EventType::Put).then(|| Cell::Bytes(event.value.to_vec()))

@@ -3,7 +3,8 @@
 use prkdb_documents::values::Parsed;
 use prkdb_types::RecordView;
 
-use super::{start_at::PositionArg, template::Template};
+use super::start_at::PositionArg;
+use crate::support::template::{Fields, Template};
 
 /// Parses a start and an end position; returns both as text.
 pub fn place(text: &str) -> (Result<String, String>, Result<String, String>) {
@@ -16,9 +17,9 @@ pub fn place(text: &str) -> (Result<String, String>, Result<String, String>) {
 /// # Errors
 /// The format is invalid.
 pub fn template(text: &str, record: &RecordView<'_>) -> Result<(Vec<u8>, Vec<u8>), String> {
-    let template = Template::parse(text)?;
+    let (template, fields) = (Template::of_records(text)?, Fields::of_record("events", 3, record));
     let (mut plain, mut escaped) = (Vec::new(), Vec::new());
-    template.add(&mut plain, "events", 3, record);
-    template.add_escaped(&mut escaped, "events", 3, record);
+    template.add(&mut plain, &fields, false);
+    template.add(&mut escaped, &fields, true);
     Ok((plain, escaped))
 }

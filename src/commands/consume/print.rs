@@ -6,10 +6,10 @@ use prkdb_documents::{
 };
 use prkdb_types::RecordView;
 
-use super::template::Template;
 use crate::support::{
     output::{Cell, Format, Line, Output, Rows, escape_into},
     stderr::Stderr,
+    template::{Fields, Template, TemplatePrinter},
 };
 
 /// Prints records.
@@ -20,7 +20,7 @@ pub(crate) struct Printer {
 
 enum Form {
     Rows { rows: Rows, fields: Vec<Field> },
-    Template { template: Template, bytes: Vec<u8> },
+    Template(TemplatePrinter),
 }
 
 impl Printer {
@@ -35,12 +35,7 @@ impl Printer {
     ) -> Result<Self> {
         let format = output.options.format;
         let form = if let Some(template) = template {
-            if !matches!(format, Format::Table | Format::Plain) {
-                return Err(
-                    Failure::usage("--format: cannot be used with another output format").into()
-                );
-            }
-            Form::Template { template, bytes: Vec::new() }
+            Form::Template(TemplatePrinter::new(template, output)?)
         } else {
             let count = if format.is_json() { RECORDS.columns.len() } else { RECORDS_SHOWN };
             let rows = output.begin_first(RECORDS, count)?;
@@ -63,14 +58,8 @@ impl Printer {
     ) -> Result {
         let collection = self.collection.as_str();
         let (rows, fields) = match &mut self.form {
-            Form::Template { template, bytes } => {
-                bytes.clear();
-                if output.is_terminal {
-                    template.add_escaped(bytes, collection, partition, record);
-                } else {
-                    template.add(bytes, collection, partition, record);
-                }
-                return output.bytes(bytes);
+            Form::Template(printer) => {
+                return printer.print(output, &Fields::of_record(collection, partition, record));
             }
             Form::Rows { rows, fields } => (rows, fields),
         };
@@ -101,7 +90,7 @@ impl Printer {
     pub(crate) fn flush(&mut self, output: &mut Output) -> Result {
         match &mut self.form {
             Form::Rows { rows, .. } => rows.flush(output),
-            Form::Template { .. } => output.flush(),
+            Form::Template(_) => output.flush(),
         }
     }
 
@@ -112,7 +101,7 @@ impl Printer {
     pub(crate) fn end(self, output: &mut Output, stderr: Stderr) -> Result {
         match self.form {
             Form::Rows { rows, .. } => rows.end(output, &stderr),
-            Form::Template { .. } => output.flush(),
+            Form::Template(_) => output.flush(),
         }
     }
 }

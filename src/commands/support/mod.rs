@@ -26,6 +26,7 @@ pub(crate) mod settings;
 pub(crate) mod sha256;
 pub(crate) mod side;
 pub mod stderr;
+pub(crate) mod template;
 pub(crate) mod token_expiry;
 pub(crate) mod unix_time;
 pub(crate) mod usage;
