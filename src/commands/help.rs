@@ -47,8 +47,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 }
 
 fn command_help(session: &mut Session, words: &[&str]) -> Result {
-    let mut root = cli();
-    root.build();
+    let mut root = crate::overview::with_short_global_options(cli());
     let mut command = &mut root;
     for word in words {
         let names: Vec<String> =

@@ -33,6 +33,25 @@ pub(crate) fn with_grouped_commands(root: clap::Command) -> clap::Command {
     root.help_template(template)
 }
 
+/// Shortens the long help of every subcommand: it lists only the names of the global options, after its examples. Manual pages
+/// and completions use the tree without this change.
+pub(crate) fn with_short_global_options(mut root: clap::Command) -> clap::Command {
+    root.build();
+    let listed = root.get_arguments().filter(|it| it.is_global_set() && !it.is_hide_set());
+    let names: Vec<_> = listed.filter_map(|it| Some(format!("--{}", it.get_long()?))).collect();
+    let paragraph = format!("Global options, which prkdb --help describes: {}", names.join(", "));
+    root.mut_subcommands(|command| shorten(command, &paragraph))
+}
+
+fn shorten(command: clap::Command, paragraph: &str) -> clap::Command {
+    let own = command.get_after_long_help().or(command.get_after_help());
+    let text = own.map_or_else(|| paragraph.to_owned(), |own| format!("{own}\n\n{paragraph}"));
+    command
+        .after_long_help(text)
+        .mut_args(|arg| if arg.is_global_set() { arg.hide_long_help(true) } else { arg })
+        .mut_subcommands(|inner| shorten(inner, paragraph))
+}
+
 fn summary(command: &clap::Command) -> String {
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
     match command.get_visible_aliases().collect::<Vec<_>>().as_slice() {
