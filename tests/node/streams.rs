@@ -208,7 +208,7 @@ async fn list(
     rig: &Rig,
     items: Vec<list_offsets_request::Item>,
 ) -> Result<Vec<list_offsets_reply::Item>, Status> {
-    let request = ListOffsetsRequest { collection: EVENTS.to_owned(), items, with_ages: false };
+    let request = ListOffsetsRequest { collection: EVENTS.to_owned(), items };
     Ok(rig.streams().list_offsets(request).await?.into_inner().items)
 }
 

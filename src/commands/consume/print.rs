@@ -1,7 +1,7 @@
 //! Prints records.
 
 use prkdb_documents::{
-    failure::{Failure, Result},
+    failure::Result,
     records::{AsObject, FIELDS, Field, RECORDS, RECORDS_SHOWN, Shown},
 };
 use prkdb_types::RecordView;

@@ -116,11 +116,12 @@ impl Store for Remote<'_> {
             position: Some(At::Offset(*offset).position()),
         };
         let items = records.iter().map(item).collect();
-        let request =
-            wire::ListOffsetsRequest { collection: self.name.to_owned(), items, with_ages: true };
         let client = self.client.with_deadline(self.session.deadline());
-        let found =
-            client.latest().list_offsets_with(request).await.map_err(|error| failure(&error))?;
+        let found = client
+            .latest()
+            .list_offsets(self.name, items)
+            .await
+            .map_err(|error| failure(&error))?;
         Ok(found.iter().try_fold(0, |greatest, it| Some(it.age_ms?.max(greatest))))
     }
 

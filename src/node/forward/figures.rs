@@ -130,13 +130,34 @@ pub(crate) async fn look_up(
     found
 }
 
-/// Returns how long ago the batch at an offset was appended, if a replica knows that.
-pub(crate) async fn age_ms(node: &Node, place: PartitionPlace, offset: u64) -> Option<u64> {
-    let PartitionPlace { partition, shard, .. } = place;
-    let item = figures_request::Item { partition, offset: Some(offset), ..Default::default() };
-    let appended_ms =
-        look_up(node, vec![(shard, item)], &mut 0).await.get(&partition)?.appended_ms?;
-    Some(node.clock().wall_ms().saturating_sub(appended_ms).max(0).cast_unsigned())
+/// Returns how long ago the batch at each position was appended, if that position is an offset and a replica knows the time. A
+/// partition gets an age only for its last offset.
+pub(crate) async fn ages_ms(node: &Node, asked: &[(PartitionPlace, Position)]) -> Vec<Option<u64>> {
+    let item = |(place, position): &(PartitionPlace, Position)| {
+        let Position::Offset(offset) = *position else { return None };
+        Some((
+            place.shard,
+            figures_request::Item {
+                partition: place.partition,
+                offset: Some(offset),
+                ..Default::default()
+            },
+        ))
+    };
+    let last: BTreeMap<u32, _> =
+        asked.iter().filter_map(item).map(|it| (it.1.partition, it)).collect();
+    let found = look_up(node, last.values().cloned().collect(), &mut 0).await;
+    let age_ms = |asked: &(PartitionPlace, Position)| {
+        let partition = item(asked).filter(|it| last.get(&it.1.partition) == Some(it))?.1.partition;
+        Some(
+            node.clock()
+                .wall_ms()
+                .saturating_sub(found.get(&partition)?.appended_ms?)
+                .max(0)
+                .cast_unsigned(),
+        )
+    };
+    asked.iter().map(age_ms).collect()
 }
 
 /// Answers another node about a shard that runs here.

@@ -123,11 +123,12 @@ impl StreamService {
             request.items.iter().map(ask).collect::<Result<_, _>>()?
         };
         let places = asked.iter().map(|(number, position)| Ok((route.place(*number)?, *position)));
-        let found =
-            resolve_all(&context.node, &places.collect::<Result<Vec<_>, Failure>>()?).await?;
+        let places = places.collect::<Result<Vec<_>, Failure>>()?;
+        let found = resolve_all(&context.node, &places).await?;
+        let ages = Box::pin(crate::forward::figures::ages_ms(&context.node, &places)).await;
         let mut items = Vec::with_capacity(asked.len());
         let mut holders = crate::transactions::Holders::default();
-        for ((number, _), found) in asked.into_iter().zip(found) {
+        for (((number, _), found), age_ms) in asked.into_iter().zip(found).zip(ages) {
             items.push(v1::list_offsets_reply::Item {
                 partition: number,
                 log_start: found.bounds.log_start,
@@ -137,13 +138,8 @@ impl StreamService {
                 held: found.held,
                 open_transaction: (found.held > 0)
                     .then(|| holders.name(context, route.collection.id, number)),
-                age_ms: None,
+                age_ms,
             });
-        }
-        for item in items.iter_mut().filter(|_| request.with_ages) {
-            let place = route.place(item.partition)?;
-            item.age_ms =
-                Box::pin(crate::forward::figures::age_ms(&context.node, place, item.offset)).await;
         }
         Ok(v1::ListOffsetsReply { items })
     }

@@ -309,17 +309,8 @@ impl Latest<'_> {
         collection: &str,
         items: Vec<wire::list_offsets_request::Item>,
     ) -> Result<Vec<wire::list_offsets_reply::Item>, ClientError> {
-        let collection = collection.to_owned();
-        self.list_offsets_with(wire::ListOffsetsRequest { collection, items, with_ages: false })
-            .await
-    }
-
-    /// As [`Client::list_offsets`], with all fields of the request.
-    pub async fn list_offsets_with(
-        self,
-        message: wire::ListOffsetsRequest,
-    ) -> Result<Vec<wire::list_offsets_reply::Item>, ClientError> {
         let attempts = self.0.attempts("list offsets", Effect::None);
+        let message = wire::ListOffsetsRequest { collection: collection.to_owned(), items };
         let call =
             |link: Arc<Link>, request| async move { link.stream().list_offsets(request).await };
         Ok(self.0.shared.call(attempts, message, call).await?.items)

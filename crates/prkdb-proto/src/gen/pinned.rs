@@ -169,23 +169,6 @@ pub struct FetchReply {
     pub collection_id: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOffsetsRequest {
-    #[prost(string, tag = "1")]
-    pub collection: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "2")]
-    pub items: ::prost::alloc::vec::Vec<list_offsets_request::Item>,
-}
-/// Nested message and enum types in `ListOffsetsRequest`.
-pub mod list_offsets_request {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Item {
-        #[prost(uint32, tag = "1")]
-        pub partition: u32,
-        #[prost(message, optional, tag = "2")]
-        pub position: ::core::option::Option<crate::v1::Position>,
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsReply {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<list_offsets_reply::Item>,
@@ -341,7 +324,7 @@ pub mod stream_client {
         }
         pub async fn list_offsets(
             &mut self,
-            request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
+            request: impl tonic::IntoRequest<crate::v1::ListOffsetsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListOffsetsReply>,
             tonic::Status,
@@ -400,7 +383,7 @@ pub mod stream_server {
         ) -> std::result::Result<tonic::Response<Self::FetchStream>, tonic::Status>;
         async fn list_offsets(
             &self,
-            request: tonic::Request<super::ListOffsetsRequest>,
+            request: tonic::Request<crate::v1::ListOffsetsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListOffsetsReply>,
             tonic::Status,
@@ -581,7 +564,7 @@ pub mod stream_server {
                     struct ListOffsetsSvc<T: Stream>(pub Arc<T>);
                     impl<
                         T: Stream,
-                    > tonic::server::UnaryService<super::ListOffsetsRequest>
+                    > tonic::server::UnaryService<crate::v1::ListOffsetsRequest>
                     for ListOffsetsSvc<T> {
                         type Response = super::ListOffsetsReply;
                         type Future = BoxFuture<
@@ -590,7 +573,7 @@ pub mod stream_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::ListOffsetsRequest>,
+                            request: tonic::Request<crate::v1::ListOffsetsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
