@@ -2,7 +2,10 @@
 
 use std::num::NonZeroU32;
 
-use hyper::StatusCode;
+use hyper::{
+    StatusCode,
+    header::{IF_MATCH, IF_NONE_MATCH},
+};
 use prkdb_client::{Listing, Ttl, latest::wire};
 use prkdb_documents::{
     cell::TimeStyle,
@@ -69,6 +72,12 @@ pub(super) async fn create(call: Call) -> Result {
         ..Default::default()
     };
     let reply = call.client().latest().create(request).await?;
+    // A new collection fulfils `If-None-Match`.
+    if call.headers.contains_key(IF_MATCH)
+        || call.headers.contains_key(IF_NONE_MATCH) && !reply.changed
+    {
+        call.warnings.add("a collection has no conditions, so the header was ignored; status 201 shows that it was created".to_owned());
+    }
     let document = collections::created(&reply.collection.unwrap_or_default(), reply.changed);
     let mut response = call.done(&document);
     if reply.changed {

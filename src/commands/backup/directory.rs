@@ -19,7 +19,10 @@ use prkdb_storage::{
     dir::{ClusterId, DataDir, DirError, IDENTITY, Kind, LOCK, ReplicaDir, Wanted},
     disk::{Disk as _, RealDisk},
 };
-use rustix::fs::Access;
+use rustix::{
+    fs::{Access, CWD, RenameFlags, renameat_with},
+    io::Errno,
+};
 
 use super::{
     contents::Contents,
@@ -135,10 +138,29 @@ pub(crate) fn create<T>(
         refuse_entry(dir, entries(dir)?.iter().find(|name| !is_scratch(name)))?;
         move_into(&scratch, dir)?;
     } else {
-        RealDisk.rename(&place, dir).map_err(|error| failed("rename to", dir, &error))?;
+        rename_unless_taken(&place, dir)?;
     }
     RealDisk.sync_dir(parent).map_err(|error| failed("sync", parent, &error))?;
     Ok((new, filled))
+}
+
+/// Renames a directory. A plain rename would replace an empty directory that another process has created meanwhile.
+fn rename_unless_taken(from: &Path, dir: &Path) -> Result {
+    let renamed = match renameat_with(CWD, from, CWD, dir, RenameFlags::NOREPLACE) {
+        Err(Errno::EXIST) => {
+            let message = format!(
+                "refusing to restore into {}: another process has created it meanwhile",
+                dir.display()
+            );
+            return Err(Failure::not_confirmed(message)
+                .hint("specify a directory that does not exist")
+                .into());
+        }
+        // Some file systems, such as NFS, do not support the flag.
+        Err(Errno::INVAL) => RealDisk.rename(from, dir),
+        renamed => renamed.map_err(io::Error::from),
+    };
+    Ok(renamed.map_err(|error| failed("rename to", dir, &error))?)
 }
 
 /// Moves all files to their place, and the identity file last: without it, no node uses the directory. If a step
@@ -211,5 +233,24 @@ pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), conten
             "each shard had {replicas} replicas, and this node has all shards. To spread them again, {joining}\
              run: prkdb rebalance --replicas {replicas} --wait; then join the others, and run: prkdb rebalance --wait"
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_documents::failure::Stop;
+
+    use super::*;
+
+    #[test]
+    fn directory_that_appears_during_the_restore_is_not_replaced() {
+        let parent = tempfile::tempdir().unwrap();
+        let (dir, node) = (parent.path().join("d"), NewNode { node_id: 1, has_gap: false });
+        let created = create(&dir, node, &AtomicBool::new(false), |_, _| {
+            fs::create_dir(&dir).unwrap();
+            Ok(())
+        });
+        assert!(matches!(created, Err(Stop::Failed(failure)) if failure.exit() == 9));
+        assert_eq!([parent.path(), &dir].map(|it| fs::read_dir(it).unwrap().count()), [1, 0]);
     }
 }

@@ -88,7 +88,9 @@ pub struct Global {
     /// Write integers in JSON as strings, for programs that round integers above 2^53
     #[arg(long, global = true, hide_short_help = true)]
     pub json_int_strings: bool,
-    /// In CSV, put an apostrophe before each cell that a spreadsheet would run as a formula
+    /// In CSV, put an apostrophe before each cell that begins like a formula, with =, +, - or @
+    ///
+    /// Full-width signs, and formulas after a semicolon inside a cell, are not escaped. Spreadsheets in some locales run them.
     #[arg(long, global = true, hide_short_help = true)]
     pub escape_formulas: bool,
     /// Do not print a header row
