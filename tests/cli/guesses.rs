@@ -40,6 +40,32 @@ fn load_warns_only_if_it_may_have_guessed_wrong() {
         ),
         ("a.csv", "id,name\r1,\"A\nn\"\r2,\"B\no\"\r", columns, "1=A\nn;2=B\no;", ""),
         ("a.csv", "", "--key-column id --allow-empty", "", ""),
+        ("a.csv", "Ann,17\n", "--key-column 2", "17=17;", "column 1 is not stored"),
+        ("a.csv", "Ann,17\n", "--key-column 2 --value-column 1", "17=Ann;", ""),
+        (
+            "a.csv",
+            "id,name\n1,A\n2,B\n1,C\n",
+            columns,
+            "1=A;2=B;1=C;",
+            "line 4 repeats the key '1'",
+        ),
+        ("a.csv", "1,A\n1,B\n", "--key-column 1 --skip 1", "1=B;", ""),
+        ("a.csv", "1,A\n1,B\n", "", "1=A;1=B;", ""),
+        (
+            "a",
+            "{\"a\":1}\n{\"a\":1}\n",
+            "--key-field a",
+            "1={\"a\":1};1={\"a\":1};",
+            "line 2 repeats",
+        ),
+        ("a", "id|name\n1|Ann\n", "--separator |", "id=name;1=Ann;", "CSV with a header"),
+        ("a", "id|name\n1|Ann\n", "--separator | --format delimited", "id=name;1=Ann;", ""),
+        ("a", "1;\"Ann\"\n", "--separator ;", "1=\"Ann\";", "CSV with quotes"),
+        ("a", "host=db\nport=5432\n", "--separator =", "host=db;port=5432;", ""),
+        ("a.tsv", "1\t\"Smith, Ann\"\n", "", "1=\"Smith, Ann\";", "in quotes"),
+        ("a.tsv", "1\t\"5\"\" nail\"\n", "", "1=\"5\"\" nail\";", "in quotes"),
+        ("a.tsv", "1\t\"Smith, Ann\"\n", "--format csv --separator \\t", "1=Smith, Ann;", ""),
+        ("a.tsv", "1\t\"Ann\"\n2\t\"a\", \"b\"\n", "", "1=\"Ann\";2=\"a\", \"b\";", ""),
     ] {
         let (printed, found) = put(&node, name, text, options);
         assert_eq!(found, stored, "{text:?} {options}");
@@ -122,4 +148,36 @@ fn csv_output_warns_of_formulas_or_escapes_them() {
         let count = run.stderr.matches("--escape-formulas").count();
         assert_eq!((run.text().as_str(), count), (printed, warnings), "{line}");
     }
+}
+
+#[test]
+fn events_may_repeat_their_keys_and_diff_warns_if_it_ignores_some() {
+    let node = Node::start();
+    for (name, text) in [("all", "a,1\na,2\n"), ("last", "a,2\n"), ("other", "a,0\na,2\n")] {
+        node.write("events.csv", text);
+        let loaded = node
+            .run(&format!("produce {name} events.csv --create --key-column 1 --value-column 2 -q"));
+        assert_eq!((loaded.code, loaded.stderr.as_str()), (0, ""));
+    }
+    for (line, is_warned) in [("all last", true), ("all last --keys", false), ("all other", false)]
+    {
+        let compared = node.run(&format!("diff {line} -q"));
+        assert_eq!(
+            (compared.code, compared.stderr.contains("--records")),
+            (0, is_warned),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn empty_scan_warns_if_its_prefix_is_the_name_of_a_collection() {
+    let node = Node::start();
+    node.done("collection create prices");
+    let is_warned = |line: &str| node.run(&format!("scan {line}")).stderr.contains("pass -c");
+    let with_rows = ["prices", "prices --count", "prices -o json", "prices -f %k"];
+    assert_eq!(with_rows.map(is_warned), [true; 4]);
+    assert_eq!(["prices -c default", "price", "default"].map(is_warned), [false; 3]);
+    node.done("put prices:tea 3");
+    assert_eq!(with_rows.map(is_warned), [false; 4]);
 }

@@ -164,3 +164,25 @@ fn completions_that_ask_are_there_for_five_shells() {
         assert!(said.text().contains("COMPLETE"), "{shell}\n{}", said.text());
     }
 }
+
+#[test]
+fn help_of_a_command_lists_only_the_names_of_the_global_options() {
+    let home = Home::new();
+    let root = home.run("--help").text();
+    for line in ["put --help", "-s a collection create --help", "help put"] {
+        let help = home.run(line).text();
+        let (own, global) = help.split_once("Global options").unwrap();
+        assert!(own.contains("Examples:") && !own.contains("--connect-timeout"), "{help}");
+        let tree = prkdb::commands::tree::cli();
+        for name in
+            tree.get_arguments().filter(|it| !it.is_hide_set()).filter_map(clap::Arg::get_long)
+        {
+            assert!(
+                global.contains(&format!("--{name}")) && root.contains(&format!("--{name}")),
+                "{name}"
+            );
+        }
+    }
+    assert!(home.run("put --help").text().lines().count() <= 85);
+    assert!(root.contains("--connect-timeout <DUR>"));
+}

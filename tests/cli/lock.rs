@@ -342,3 +342,16 @@ fn suspended_job_handles_a_hangup() {
     assert_eq!(holder.wait(), Some(9));
     assert_eq!(node.run("get l").code, 3);
 }
+
+// A dump that was loaded again made cron skip its job silently, and for ever.
+#[test]
+fn copy_of_a_lock_without_its_time_to_live_is_not_a_lock() {
+    let node = Node::start();
+    let attempt = |options: &str| {
+        node.done(&format!(r#"put job {{"host":"a","pid":1,"id":"0"}} {options}"#));
+        node.run("lock job --wait 0 --conflict-exit-code 0 -- /bin/true")
+            .stderr
+            .contains("not a lock")
+    };
+    assert_eq!(["", "--ttl 1h"].map(attempt), [true, false]);
+}

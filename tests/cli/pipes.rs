@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
     path::PathBuf,
-    process::Command,
+    process::{Command, Stdio},
     thread,
 };
 
@@ -93,4 +93,81 @@ fn reading_a_token_leaves_the_rest_of_standard_input() {
     node.write("input", "token\nrest\n");
     let script = format!("({} --token-file - get k; cat) < input", env!("CARGO_BIN_EXE_prkdb"));
     assert_eq!(node.run_script("lock l --ttl 5m -- sh -c", &script).text(), "rest\n");
+}
+
+/// Starts `batch-put` on a named pipe, and returns the pipe's writing end.
+fn load_from_pipe(node: &Node, name: &str, options: &[&str]) -> (Process, fs::File) {
+    let path = pipe(node, name);
+    let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+    command
+        .args(["-s", &node.address, "-q", "batch-put", name])
+        .args(options)
+        .stderr(Stdio::null());
+    (Process::spawn(&mut command), fs::File::options().write(true).open(path).unwrap())
+}
+
+// All records had the start time of the command, so a truncation by time deleted new keys.
+#[test]
+fn records_of_a_pipe_get_the_time_at_which_they_are_read() {
+    let node = Node::start();
+    let time_of = |key: &str| {
+        wait_until("the key is stored", || node.run(&format!("get {key}")).code == 0);
+        node.done(&format!("get {key} -f %T")).parse::<i64>().unwrap()
+    };
+    for (name, options) in [("a", &[][..]), ("b", &["--if-absent"])] {
+        let (_load, mut input) = load_from_pipe(&node, name, options);
+        writeln!(input, "{name}-early,1").unwrap();
+        let early = time_of(&format!("{name}-early"));
+        wait_until("the clock has advanced", || {
+            !node.done("put now v").is_empty() && time_of("now") > early
+        });
+        writeln!(input, "{name}-late,1").unwrap();
+        assert!(time_of(&format!("{name}-late")) > early);
+    }
+    node.write("file", "x,1\ny,1\n");
+    node.done("batch-put file --rate 20");
+    assert_eq!(time_of("x"), time_of("y"));
+}
+
+// About one run in five stored 10 instead of 1000.
+#[test]
+#[ignore = "slow"]
+fn line_that_a_signal_has_cut_is_not_stored() {
+    let node = Node::start();
+    for run in 0..10 {
+        let (mut load, mut input) = load_from_pipe(&node, &format!("pipe{run}"), &[]);
+        input.write_all(format!("whole{run},1000\ncut,10").as_bytes()).unwrap();
+        wait_until("the whole line is stored", || node.run(&format!("get whole{run}")).code == 0);
+        // Both events are pending when the process continues.
+        load.signal("-STOP");
+        drop(input);
+        load.signal("-TERM");
+        load.signal("-CONT");
+        assert_eq!(load.wait(), Some(143));
+    }
+    assert_eq!(node.run("get cut").code, 3);
+}
+
+// The closed output turned the interruption into exit code 0, so bash ran the next step.
+#[test]
+#[ignore = "slow"]
+fn interrupt_that_also_closes_the_output_is_not_a_success() {
+    let node = Node::start();
+    node.done("put a 1");
+    for line in ["consume default", "watch --initial"].repeat(5) {
+        let (output, input) = std::io::pipe().unwrap();
+        let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+        command
+            .args(["-s", &node.address])
+            .args(line.split(' '))
+            .stdout(input)
+            .stderr(Stdio::null());
+        let mut child = command.spawn().unwrap();
+        let mut output = BufReader::new(output);
+        output.read_line(&mut String::new()).unwrap();
+        prkdb_testkit::signal(&child, "-STOP");
+        drop(output);
+        ["-INT", "-CONT"].iter().for_each(|name| prkdb_testkit::signal(&child, name));
+        assert_eq!(crate::support::code_of(child.wait().unwrap()), Some(130), "{line}");
+    }
 }

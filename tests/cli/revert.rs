@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::{
     archive::json,
     serve::Node,
-    support::lines,
+    support::{Home, lines},
     terminal::{end, start_with},
 };
 
@@ -112,6 +112,169 @@ fn each_kind_of_load_is_one_writer() {
         assert_eq!(keys(&node), "a=1 ", "{options}");
     }
     assert_eq!(json(&node, "batch-put -c c pairs --atomic --dry-run")["writer"], Value::Null);
+}
+
+// Each lane was a writer of its own, so a revert restored one key of 300, and exited with 0.
+#[test]
+#[ignore = "slow"]
+fn deletion_of_many_keys_is_one_writer() {
+    let node = with_collection("");
+    load(&node, &lines(300, |key| format!("k{key},1")), "");
+    let before = keys(&node);
+    node.done(&format!("delete -c c {}", lines(300, |key| format!("k{key}"))));
+    let history = node.done("get -c c k7 --history --no-headers");
+    let deletion: Vec<_> = history.lines().last().unwrap().split('\t').collect();
+    assert_eq!(deletion[4], "delete");
+    node.done(&format!("revert -c c {} --yes", deletion[1]));
+    assert_eq!(keys(&node), before);
+}
+
+#[test]
+fn hole_under_a_retention_is_accepted_only_if_a_record_precedes_the_load() {
+    let node = with_collection("--partitions 1 --retention 1d");
+    load(&node, "x,0\nx,0\nx,0\na,1\n", "");
+    node.done("collection truncate c --before 2 --yes");
+    let wrong = load(&node, "a,2\nb,2\n", "");
+    let run = node.run(&format!("revert -c c {wrong} --yes"));
+    assert!(
+        run.stderr.contains("warning: the plan deletes 1 key without an earlier value"),
+        "{}",
+        run.stderr
+    );
+    assert_eq!((run.code, keys(&node).as_str()), (0, "a=1 x=0 "));
+    let overwriting = load(&node, "a,3\n", "");
+    assert!(!node.run(&format!("revert -c c {overwriting} --yes")).stderr.contains("warning"));
+
+    node.done("delete -c c a x");
+    let end = node
+        .done("consume c --exit-at-end -f %o\\n")
+        .lines()
+        .last()
+        .unwrap()
+        .parse::<u64>()
+        .unwrap()
+        + 1;
+    let first = load(&node, "b,4\n", "");
+    node.done(&format!("collection truncate c --before {end} --yes"));
+    refuses(&node, &format!("{first} --yes"), 7, "(unknown)");
+}
+
+#[test]
+#[ignore = "slow"]
+fn holes_of_compaction_are_accepted_only_while_the_node_knows_that_the_load_is_within_the_lag() {
+    let node = Node::start_with(Home::new(), &["--segment-bytes", "1MiB"]);
+    node.done("collection create c --partitions 1 --cleanup compact --compaction-lag 10s");
+    let large = lines(300, |key| format!("hot{},{}", key % 3, "x".repeat(5000)));
+    wait_until("compaction has removed a record", || {
+        load(&node, &large, "--batch-bytes 64KiB --compression none");
+        node.done("snapshot create");
+        node.done("consume c -n 1 -f %o") != "0"
+    });
+    let plan =
+        |node: &Node, writer: &str| node.run(&format!("revert -c c {writer} --dry-run")).code;
+    let mut wrong = String::new();
+    // A busy machine may need more than half of the lag.
+    wait_until("a new load can be reverted", || {
+        wrong = load(&node, &format!("new{wrong},1\n"), "");
+        plan(&node, &wrong) == 0
+    });
+    assert_eq!(plan(&node, &format!("{wrong} --between -1m -0s")), 7);
+    wait_until("the load is too old", || plan(&node, &wrong) == 7);
+    node.done("collection alter c --compaction-lag 1d");
+    assert_eq!(plan(&node, &load(&node, "newest,1\n", "")), 7);
+}
+
+// The lock was deleted, so a second job started.
+#[test]
+fn revert_by_time_keeps_locks_and_warns_of_groups() {
+    let node = with_collection("--partitions 1");
+    let writer = load(&node, "price,3\n", "");
+    node.done("consume c --group billing --exit-at-end");
+    let first: i64 = node.done("get -c c price -f %T").parse().unwrap();
+    wait_until("the clock has advanced", || {
+        node.done("put -c c price 3");
+        node.done("get -c c price -f %T") != first.to_string()
+    });
+    let from = node.done("get -c c price -f %T");
+    node.done("put -c c price 300");
+    node.run_script("lock -c c released -- /bin/sh -c", "true");
+    let revert = format!("{} revert -c c --between @{from} -0s --yes", env!("CARGO_BIN_EXE_prkdb"));
+    let run = node.run_script("lock -c c held -- /bin/sh -c", &revert);
+    assert_eq!(
+        (run.code, run.text().as_str()),
+        (0, "1 restored, 0 deleted, 0 unchanged, 2 kept\n"),
+        "{}",
+        run.stderr
+    );
+    let warnings: Vec<_> = run.stderr.lines().filter(|line| line.starts_with("warning")).collect();
+    assert!(matches!(*warnings, [only] if only.ends_with("'billing'")), "{}", run.stderr);
+    assert!(!node.run(&format!("revert -c c {writer} --dry-run")).stderr.contains("billing"));
+}
+
+#[test]
+fn messages_count_the_records_that_a_list_or_a_period_leaves_out() {
+    let node = with_collection("--partitions 1");
+    let writer = load(&node, "a1,1\na2,1\nb,1\n", "--ttl 1h");
+    let plan =
+        |options: &str| node.run(&format!("revert -c c {writer} --dry-run {options}")).stderr;
+    assert!(
+        plan("--prefix a").contains("selected: 2 of 3 records of writer"),
+        "{}",
+        plan("--prefix a")
+    );
+    assert!(plan("").contains("selected: 3 records of writer"));
+    node.done("expire -c c b --in 1ms");
+    wait_until("the tombstone is written", || node.done("consume c --exit-at-end -f x").len() == 5);
+    assert!(node.run("revert -c c --list").stderr.contains("which are not listed: 1;"));
+    assert_eq!(node.run("revert --list").stderr.matches("without a writer").count(), 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn revert_over_a_quota_prints_no_undo_command_and_does_not_suggest_a_retention() {
+    let node = Node::secured();
+    node.must("collection create c --partitions 1");
+    node.must("put -c c a 1");
+    node.write("pairs", format!("a,{}\n", "2".repeat(2000)));
+    let loaded: Value =
+        serde_json::from_str(&node.must("batch-put -c c pairs --compression none -o json"))
+            .unwrap();
+    node.must("quota set --collections c --space 1KiB");
+    wait_until("the quota is used up", || {
+        node.must("collection describe c -o json").contains(r#""full_quota":"c""#)
+    });
+    assert!(!node.must("collection describe default -o json").contains("full_quota"));
+    let refused =
+        node.admin(&format!("revert -c c {} --yes", loaded["writer"].as_str().unwrap())).stderr;
+    assert!(
+        refused.contains("prkdb quota set")
+            && !refused.contains("set a retention")
+            && !refused.contains("undo:"),
+        "{refused}"
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn undo_command_is_offered_only_for_puts_whose_earlier_values_are_kept() {
+    let node = with_collection("");
+    node.write("pairs", "a,1\n");
+    node.done("collection create compacted --cleanup compact");
+    node.done("collection create lagging --cleanup compact --compaction-lag 1d");
+    for (line, is_offered) in [
+        ("produce c pairs --format delimited", false),
+        ("batch-put -c compacted pairs", false),
+        ("batch-put -c lagging pairs", true),
+    ] {
+        let args: Vec<_> = line.split(' ').collect();
+        let (printed, status) =
+            end(start_with(node.home.dir.path(), &node.address, "xterm", &args));
+        assert_eq!(
+            (status.contains(", 0)"), printed.contains("undo:")),
+            (true, is_offered),
+            "{line}: {printed}"
+        );
+    }
 }
 
 #[test]

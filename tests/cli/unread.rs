@@ -134,3 +134,36 @@ fn keep_unread_needs_a_role_that_sees_all_groups() {
     node.must("user grant cron monitor");
     assert_eq!(node.done(line), "0\t3\t3\n1\t3\t3\n");
 }
+
+#[test]
+#[ignore = "slow"]
+fn results_that_omit_groups_or_offsets_of_other_users_cause_a_warning_without_their_names() {
+    let node = Node::secured();
+    for name in ["shop.orders", "tax.rates"] {
+        node.must(&format!("collection create {name} --partitions 1"));
+        node.must(&format!("put -c {name} k v"));
+        node.must(&format!(
+            "reset-offset shop.billing --topic {name} --to-earliest --allow-new --yes"
+        ));
+    }
+    node.write("shop", node.must("user create shop --role owner:shop.*"));
+    node.write("all", node.must("user create all --role owner:*"));
+    let is_warned = |user: &str, line: &str| {
+        let done = node.run(&format!("{line} --token-file {user}"));
+        assert!(done.code == 0 && !done.stderr.contains("tax."), "{line}: {}", done.stderr);
+        done.stderr.contains("may not see")
+    };
+    let (lag, reset) = (
+        "consumer lag shop.billing --fail-above 5",
+        "reset-offset shop.billing --to-earliest --dry-run",
+    );
+    let all_topics = format!("{reset} --all-topics");
+    let truncate = "collection truncate shop.orders --before latest --dry-run";
+    for line in [truncate, lag, &all_topics] {
+        assert_eq!(["shop", "all"].map(|user| is_warned(user, line)), [true, false], "{line}");
+    }
+    assert!(is_warned("shop", "collection alter shop.orders --retention 1d --yes"));
+    assert!(!is_warned("shop", &format!("{reset} --topic shop.orders")));
+    node.must("collection drop tax.rates --confirm tax.rates");
+    assert!(!is_warned("shop", lag));
+}

@@ -360,3 +360,32 @@ test("an address that was opened for metrics serves no data", async (t) => {
   assert.equal((await fetch(`${node.url}/metrics`)).status, 200);
   assert.equal((await node.json("collections")).error.hint, "prkdb serve --http-api on");
 });
+
+// Each lane was a writer of its own, so a revert restored 70 of 300 keys, and exited with 0.
+test("the parallel puts and appends of a user are one writer", async (t) => {
+  const node = await start(t);
+  const put = ({ key, value }) => node.api(`collections/default/keys/${key}`, { method: "PUT", body: value });
+  await Promise.all([...numbered(100).map(put), ...numbered(20, 100).map((record) => node.append("default/records", [record]))]);
+  const [writer, puts] = (await node.prkdb("revert --list --no-headers --columns writer,puts")).split("\t");
+  assert.equal(puts, "120");
+  await node.prkdb(`revert ${writer} --yes`);
+  assert.equal(await node.prkdb("scan --count"), "0");
+});
+
+test("a parameter or a condition without an effect causes a warning", async (t) => {
+  const node = await start(t);
+  const warns = async (path, options) => "warning" in (await node.json(path, options));
+  await node.prkdb("produce t --create=2", "v\n");
+  for (const [query, expected] of [["until=10:30", true], ["until=0:1", true], ["until=0:1,1:1", false], ["until=0:1&partition=0", false], ["", false]]) {
+    assert.equal(await warns(`collections/t/records?${query}`), expected, query);
+  }
+  await node.prkdb("reset-offset g --topic t --to-earliest --allow-new --yes");
+  const reset = (body) => node.json("groups/g/reset", { method: "POST", body: JSON.stringify(body) });
+  for (const [more, expected] of [[{}, false], [{ to: "earliest" }, true], [{ collection: "t" }, true]]) {
+    const { plan } = await reset({ collection: "t", to: "latest" });
+    assert.equal("warning" in (await reset({ plan, ...more })), expected);
+  }
+  for (const [headers, expected] of [[{ "If-None-Match": "*" }, false], [{ "If-None-Match": "*" }, true], [{ "If-Match": "*" }, true], [{}, false]]) {
+    assert.equal(await warns("collections/new", { method: "PUT", headers }), expected);
+  }
+});
