@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use prkdb_client::{Client, Scan, ScanStream};
+use prkdb_client::{Client, Listing, Scan, ScanStream};
 use prkdb_documents::{
     failure::{Failure, Result},
     keys::{self, KEYS, ROWS},
@@ -124,8 +124,12 @@ async fn warn_of_collection(session: &Session, client: &Client, args: &Args, sca
         return;
     };
     // A request for that name alone would be recorded as a refusal if the user may not see the collection.
-    let Ok(all) = client.metadata(&[]).await else { return };
-    if all.collections.iter().any(|it| it.name.eq_ignore_ascii_case(name)) {
+    let Ok(all) = client.latest().list_collections(Listing::Named).await else { return };
+    if all
+        .iter()
+        .filter_map(|it| it.collection.as_ref())
+        .any(|it| it.name.eq_ignore_ascii_case(name))
+    {
         session.stderr.warning(&format!(
             "no key of collection '{scanned}' begins with '{name}'; to scan the collection of that name, pass -c {name}"
         ));

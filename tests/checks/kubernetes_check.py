@@ -195,22 +195,29 @@ def add_archive(release: Release) -> str:
     return "the nodes archive to a bucket"
 
 
-def scale(release: Release) -> str:
-    """Goes from three nodes to five and back."""
+def grow(release: Release) -> str:
+    """Goes from three nodes to five."""
     admin, first = release.admin, release.pods()
     release.set_values()
     release.follow(UPGRADE, f"{EXEC} rebalance")
     # On a busy machine a node may count as down, and then the plan is refused or leaves it out.
-    admin.wait("""prkdb rebalance --replicas 3 --shards 2 --wait
+    admin.wait("""prkdb rebalance --replicas 3 --wait
         prkdb shard list -o json | jq -e '[.items[1:][].nodes[]] | unique == [1, 2, 3, 4, 5]'""")
+    expect(first.items() <= release.pods().items(), "scaling has replaced a pod")
+    return "five nodes, all with data shards"
+
+
+def shrink(release: Release) -> str:
+    """Goes back to three nodes."""
+    admin, first = release.admin, release.pods()
     release.set_values()
     notes = release.follow(UPGRADE)
     expect("removed these nodes: 4, 5" in notes, f"the notes do not list the removed nodes: {notes}")
     admin.run("kubectl logs job/prkdb-removal | grep 5")
     release.follow("kubectl delete pvc")
-    release.await_rows("shard list", ".shard, .nodes, .replicas", [[shard, [1, 2, 3], 3] for shard in range(3)])
-    expect(release.pods() == first, "scaling has replaced a pod")
-    return "five nodes and three again, and none was restarted"
+    admin.wait("prkdb shard list -o json | jq -e 'all(.items[]; .nodes == [1, 2, 3] and .replicas == 3)'")
+    expect(release.pods().items() <= first.items(), "scaling has replaced a pod")
+    return "three nodes again, and none was restarted"
 
 
 def upgrade(release: Release) -> str:
@@ -287,7 +294,7 @@ def restore(release: Release) -> str:
     return "scaled to 0 and back, and restored from the archive and from a backup, each with all data"
 
 
-STEPS = lint, install, apply_settings, scrape, add_archive, scale, upgrade, lose_volume, kill_machines, restore
+STEPS = lint, install, apply_settings, scrape, add_archive, grow, shrink, upgrade, lose_volume, kill_machines, restore
 
 
 def main() -> None:

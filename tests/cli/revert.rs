@@ -166,7 +166,7 @@ fn holes_of_compaction_are_accepted_only_while_the_node_knows_that_the_load_is_w
     node.done("collection create c --partitions 1 --cleanup compact --compaction-lag 10s");
     let large = lines(300, |key| format!("hot{},{}", key % 3, "x".repeat(5000)));
     wait_until("compaction has removed a record", || {
-        load(&node, &large, "--batch-bytes 64KiB --compression none");
+        load(&node, &large, "--batch-bytes 64KiB");
         node.done("snapshot create");
         node.done("consume c -n 1 -f %o") != "0"
     });
@@ -236,9 +236,7 @@ fn revert_over_a_quota_prints_no_undo_command_and_does_not_suggest_a_retention()
     node.must("collection create c --partitions 1");
     node.must("put -c c a 1");
     node.write("pairs", format!("a,{}\n", "2".repeat(2000)));
-    let loaded: Value =
-        serde_json::from_str(&node.must("batch-put -c c pairs --compression none -o json"))
-            .unwrap();
+    let loaded: Value = serde_json::from_str(&node.must("batch-put -c c pairs -o json")).unwrap();
     node.must("quota set --collections c --space 1KiB");
     wait_until("the quota is used up", || {
         node.must("collection describe c -o json").contains(r#""full_quota":"c""#)

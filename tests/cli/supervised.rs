@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use prkdb_testkit::{Process, TIME_LIMIT, wait_until};
+use prkdb_testkit::{Process, TIME_LIMIT, free_addresses, wait_until};
 
 use crate::{
     generated::root,
@@ -169,7 +169,11 @@ fn status_of_a_starting_node_has_the_reason_why_it_waits() {
     let home = Home::new();
     let dir = home.dir.path();
     let socket = listen(dir);
-    let mut command = Node::command(dir, &["--node-id", "1", "--peers", &format!("2={NOBODY}")]);
+    let mut command = Node::command_at(
+        dir,
+        &free_addresses(1)[0].to_string(),
+        &["--node-id", "1", "--peers", &format!("2={NOBODY}")],
+    );
     let _node = Process::spawn(command.env("NOTIFY_SOCKET", dir.join("notify")));
     wait_until("the status names the absent node", || {
         receive(&socket).contains("\nSTATUS=waiting for node 2")

@@ -32,8 +32,9 @@ fn codes_agree_with_the_json_of_get() {
     let node = Node::start();
     ["put a 0", "put a 1", "put b 2"].iter().for_each(|line| drop(node.done(line)));
     let found = json(&node, "get a --with-meta");
+    let time = chrono::DateTime::parse_from_rfc3339(found["timestamp"].as_str().unwrap()).unwrap();
     let expected =
-        format!("default/{}/{}/{}%", found["partition"], found["version"], found["timestamp_ms"]);
+        format!("default/{}/{}/{}%", found["partition"], found["version"], time.timestamp_millis());
     for command in ["scan --limit 1", "get a", "watch a --initial --limit 1"] {
         let mut command = node.prepare(&format!("{command} -q -f %c/%p/%V/%T%%"));
         let done = said(command.env("PRKDB_OUTPUT", "json"));
