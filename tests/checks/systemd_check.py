@@ -68,7 +68,7 @@ def reload(machine: Machine) -> None:
 
 def back_up_and_restore(machine: Machine) -> None:
     """Takes a backup with the unit, and restores it as root and as the runbook says."""
-    machine.run("systemctl start prkdb-backup; install -m 644 /var/lib/prkdb-backups/*.backup nightly.backup")
+    machine.run("systemctl start prkdb-backup; install -m 600 -o operator /var/lib/prkdb-backups/*.backup nightly.backup")
     machine.run("install -d -o prkdb /var/tmp/backups; echo BACKUP_DIR=/var/tmp/backups >> /etc/prkdb/backup.env")
     machine.fails("systemctl start prkdb-backup")
     machine.run("sed -i /var.tmp/d /etc/prkdb/backup.env; systemctl stop prkdb; rm -r /var/lib/prkdb/node")

@@ -239,3 +239,23 @@ fn audit_log_that_cannot_be_written_is_reported_before_a_line_is_lost() {
         assert!(log.lines().any(|line| line.contains(ERROR) && line.contains(path)), "{log}");
     }
 }
+
+#[test]
+fn check_warns_of_a_misspelled_log_level_and_of_a_data_directory_inside_another() {
+    let home = Node::start().killed();
+    for (options, warning) in [
+        ("--data-dir new --log-level warning", "'warning' is read as the name of a module"),
+        ("--data-dir new --log-level WARN", ""),
+        ("--data-dir new --log-level prkdb", ""),
+        ("--data-dir new --log-level warn,h2=info", ""),
+        ("--data-dir d/node", "inside another data directory"),
+    ] {
+        let checked = home.run(&format!("serve --check {options}"));
+        assert!(
+            checked.code == 0 && checked.stderr.contains(warning),
+            "{options}: {}",
+            checked.stderr
+        );
+        assert_eq!(checked.stderr.is_empty(), warning.is_empty(), "{options}: {}", checked.stderr);
+    }
+}

@@ -107,11 +107,12 @@ pub fn denied(path: &Path, data_dir: &Path) -> Option<String> {
     let data_dir = std::path::absolute(data_dir).ok();
     let remedy = match data_dir.filter(|dir| closed.starts_with(dir)) {
         Some(dir) => format!("run: {}", chown(own, &dir)),
-        None if closed == path => format!("run: chown {own} {}", quoted(path.as_os_str())),
-        None => {
-            "give that user access, or choose another path; the systemd unit hides /home and /root"
-                .to_owned()
+        // A container's host knows the user only by its ID.
+        None if closed == path => format!("run: chown {} {}", own.0, quoted(path.as_os_str())),
+        None if ["/home", "/root"].iter().any(|it| closed.starts_with(it)) => {
+            "choose a path outside /home and /root, which the systemd unit hides".to_owned()
         }
+        None => "give that user access, or choose another path".to_owned(),
     };
     let closed = closed.display();
     (owner != own)

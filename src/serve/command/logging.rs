@@ -7,10 +7,13 @@ use std::{
 
 use prkdb_commands::{
     serve::LogFormat,
-    support::journal::{Priority, with_priority},
+    support::{
+        journal::{Priority, with_priority},
+        stderr::Stderr,
+    },
 };
 use prkdb_documents::failure::{Failure, Result};
-use tracing::{Level, Metadata};
+use tracing::{Level, Metadata, level_filters::LevelFilter};
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _};
 
 use super::recent::Recent;
@@ -89,6 +92,17 @@ impl io::Write for EventWriter {
 }
 
 fn server_filter(level: Option<&str>) -> Result<EnvFilter> {
+    // Any other word selects a module of that name, so the filter would also hide a logged warning about it.
+    let is_unknown = |word: &&str| {
+        word.bytes().all(|it| it.is_ascii_alphabetic())
+            && word.parse::<LevelFilter>().is_err()
+            && *word != "prkdb"
+    };
+    if let Some(word) = level.filter(|it| is_unknown(it)) {
+        Stderr::plain().warning(&format!(
+            "the log level '{word}' is read as the name of a module, so other messages and errors are not logged; write error, warn, info, debug or trace"
+        ));
+    }
     EnvFilter::try_new(prkdb_node::log_filter(level)).map_err(|error| {
         let level = level.unwrap_or_default();
         Failure::usage(format!("--log-level: '{level}': {error}")).into()

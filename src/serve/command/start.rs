@@ -8,6 +8,7 @@ use prkdb_commands::{
 };
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_node::{Process, security::SecurityConfig};
+use prkdb_storage::dir::IDENTITY;
 use rustix::process::geteuid;
 
 use super::{
@@ -38,6 +39,7 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
     let config = config::config(&args)?;
     let refilter = logging::server(args.log_format.unwrap_or_default(), args.log_level.as_deref())?;
     security::check_audit_log(&config);
+    warn_if_nested(&config.data_dir);
     if args.check {
         args.warnings.iter().for_each(|warning| Stderr::plain().warning(warning));
         return check::run(&config, global);
@@ -89,6 +91,16 @@ fn exit_with_stdin() -> Result {
     };
     let started = std::thread::Builder::new().name("prkdb-stdin".to_owned()).spawn(watch);
     Ok(started.map(drop).map_err(|error| Failure::io("start a thread", &error))?)
+}
+
+/// A restore into the parent of the data directory would otherwise be followed silently by an empty cluster.
+fn warn_if_nested(data_dir: &Path) {
+    if let Some(parent) = data_dir.parent().filter(|it| it.join(IDENTITY).is_file()) {
+        tracing::warn!(
+            parent = %parent.display(),
+            "the data directory is inside another data directory, whose data this node does not serve"
+        );
+    }
 }
 
 fn log_warnings(args: &Args) {
