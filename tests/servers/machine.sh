@@ -46,6 +46,15 @@ enter() {
   done < "$top/groups"
 }
 
+# A group gets the CPU share of one process. The machines have dozens, and Kubernetes restarts pods that starve.
+raise_share() {
+  local group
+  while read -r group; do
+    [ ! -e "$group/cpu.shares" ] || echo 16384 > "$group/cpu.shares"
+    [ ! -e "$group/cpu.weight" ] || echo 1600 > "$group/cpu.weight"
+  done < "$top/groups"
+}
+
 # The last processes of a machine can take a moment to leave their groups.
 remove_groups() {
   local group
@@ -68,7 +77,7 @@ up)
   ! alive "$dir/init" || { echo "db$n is running" >&2; exit 1; }
   remove_groups "/db$n"
   rm -f "$dir"/{init,wired}
-  (enter "db$n" && exec setsid unshare --mount --net --uts --ipc --cgroup --pid --fork "$self" boot "$n") < /dev/null &> "$dir/log" &
+  (enter "db$n" && raise_share && exec setsid unshare --mount --net --uts --ipc --cgroup --pid --fork "$self" boot "$n") < /dev/null &> "$dir/log" &
   until init=$(pgrep -P $! -f "boot $n"); do kill -0 $! || { cat "$dir/log" >&2; exit 1; }; sleep 0.02; done
   note "$init" "$dir/init"
   switch ip link del "db$n" 2> /dev/null || true
