@@ -72,7 +72,7 @@ pub struct Args {
 pub async fn run(session: &mut Session, args: Args) -> Result {
     let printer = TemplatePrinter::of_option(args.format.as_ref(), session)?;
     if let Some(template) = args.format.as_ref().filter(|_| args.keys_only) {
-        template.refuse("v", "--keys-only")?;
+        template.refuse("vT", "--keys-only")?;
     }
     session.output.refuse_special_formats()?;
     if session.output.options.sort.is_some() {

@@ -61,6 +61,7 @@ fn code_that_a_command_cannot_fill_is_a_usage_error() {
         "scan -f %e",
         "scan -f %h",
         "scan -f %v --keys-only",
+        "scan -f %T --keys-only",
         "scan -f %k --count",
         "scan -f %k -o json",
         "scan --format json",
