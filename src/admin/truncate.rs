@@ -66,10 +66,10 @@ pub(super) async fn serve(
             }
         }
     }
-    let mut is_changed = !done.is_empty();
+    let mut has_deleted_keys = false;
     if !is_forwarded {
         let starts = partitions.iter().map(|cut| (cut.number, cut.log_start)).collect();
-        is_changed |= Box::pin(lineage::follow_truncation(
+        has_deleted_keys = Box::pin(lineage::follow_truncation(
             &context.node,
             &route.collection,
             &starts,
@@ -78,7 +78,6 @@ pub(super) async fn serve(
         .await
         .map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
     }
-    context.note_changed(is_changed);
     if !done.is_empty() && !is_forwarded {
         // The first offset of a split's child, and the gap of a recovery, stay until a user's record after them is removed.
         let after = forward::figures::resolve_all(&context.node, &asked).await;
@@ -88,6 +87,7 @@ pub(super) async fn serve(
             (cut.log_start, cut.trimmed) = (cut.log_start - kept, cut.trimmed - kept);
         }
     }
+    context.note_changed(has_deleted_keys || partitions.iter().any(|cut| cut.trimmed > 0));
     Ok(v1::TruncateCollectionReply { partitions })
 }
 

@@ -66,11 +66,11 @@ fn truncation_that_deletes_only_inherited_keys_is_a_change() {
     node.must("collection create r --partitioner range --colocate");
     ["a", "x"].iter().for_each(|key| drop(node.must(&format!("put -c r {key} v"))));
     node.must("partition split r:0 --at m --wait --yes");
-    (0..3)
+    (0..2)
         .for_each(|_| drop(node.must("collection truncate r --partition 1 --before latest --yes")));
-    // The second truncation removes the tombstones of the first.
     let log = audit_log(node, "Truncate");
-    assert_eq!([&log[0], &log[2]], ["collection 'r' x1", "collection 'r', unchanged x1"]);
+    let is_unchanged: Vec<_> = log.iter().map(|line| line.contains("unchanged")).collect();
+    assert_eq!(is_unchanged, [false, true], "{log:?}");
 }
 
 #[test]

@@ -235,9 +235,9 @@ fn revert_over_a_quota_prints_no_undo_command_and_does_not_suggest_a_retention()
     let node = Node::secured();
     node.must("collection create c --partitions 1");
     node.must("put -c c a 1");
-    node.write("pairs", format!("a,{}\n", "2".repeat(2000)));
+    node.write("pairs", "a,2\n");
     let loaded: Value = serde_json::from_str(&node.must("batch-put -c c pairs -o json")).unwrap();
-    node.must("quota set --collections c --space 1KiB");
+    node.must("quota set --collections c --space 50B");
     wait_until("the quota is used up", || {
         node.must("collection describe c -o json").contains(r#""full_quota":"c""#)
     });
