@@ -142,6 +142,7 @@ fn warnings_and_errors_have_a_priority_only_if_stderr_is_the_journal() {
     let refused = ["--tls-key", "key"];
     assert!(lines_with(0, &refused).starts_with("<3>prkdb: --tls-key needs"));
     assert!(lines_with(1, &refused).starts_with("prkdb: --tls-key needs"));
+    assert!(lines_with(0, &["--kafka", "0.0.0.0:0", "--check"]).contains("\n<3>hint: "));
 
     fs::write(dir.join("server.toml"), "").unwrap();
     let stream = fs::metadata(&log).unwrap();

@@ -64,7 +64,9 @@ impl Stderr {
         if let Some(hint) = failure.hint_text()
             && !self.is_quiet
         {
-            self.line("hint:", None, &hint);
+            // A filter of the journal that selects the error should select its hint too.
+            let line = self.styled("hint:", None, &hint);
+            write(&with_priority(line.as_bytes(), Some(Priority::Error)));
         }
         if self.is_json
             && let Ok(mut json) = serde_json::to_vec(&failure.to_json())
@@ -109,7 +111,11 @@ impl Stderr {
     }
 
     fn line(self, label: &str, priority: Option<Priority>, message: &str) {
-        let line = if self.is_coloured {
+        write(&with_priority(self.styled(label, priority, message).as_bytes(), priority));
+    }
+
+    fn styled(self, label: &str, priority: Option<Priority>, message: &str) -> String {
+        if self.is_coloured {
             let color = match priority {
                 Some(Priority::Error) => AnsiColor::Red,
                 Some(Priority::Warning) => AnsiColor::Yellow,
@@ -119,8 +125,7 @@ impl Stderr {
             format!("{style}{label}{style:#} {message}\n")
         } else {
             format!("{label} {message}\n")
-        };
-        write(&with_priority(line.as_bytes(), priority));
+        }
     }
 }
 
