@@ -181,7 +181,8 @@ fn holes_of_compaction_are_accepted_only_while_the_node_knows_that_the_load_is_w
     assert_eq!(plan(&node, &format!("{wrong} --between -1m -0s")), 7);
     wait_until("the load is too old", || plan(&node, &wrong) == 7);
     node.done("collection alter c --compaction-lag 1d");
-    assert_eq!(plan(&node, &load(&node, "newest,1\n", "")), 7);
+    let newest = load(&node, "newest,1\n", "");
+    refuses(&node, &format!("{newest} --yes"), 7, "the compaction lag that it was created with");
 }
 
 // The lock was deleted, so a second job started.
