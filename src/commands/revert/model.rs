@@ -49,7 +49,7 @@ struct Record {
     has_header: bool,
     /// It is selected, or is the expiry of a selected record.
     is_wrong: bool,
-    /// It only writes the current value again, as `persist` does.
+    /// It only writes a wrong value again, as `persist` does.
     is_renewal: bool,
     /// Its value has expired, but the tombstone may not be written yet.
     has_expired: bool,
@@ -250,13 +250,10 @@ impl Log {
             4..8 => self.expire(key, |_| true),
             8..11 => self.write_tombstones(),
             11 => {
-                if let Some(value) = self.live(key).map(|it| it.value) {
-                    self.append(Record {
-                        key: [key],
-                        value,
-                        is_renewal: true,
-                        ..Record::default()
-                    });
+                // The renewal of a right value is a right record, which outlasts its original under a retention.
+                let live = self.live(key).map(|it| (it.value, it.is_wrong || it.is_renewal));
+                if let Some((value, is_renewal)) = live {
+                    self.append(Record { key: [key], value, is_renewal, ..Record::default() });
                 }
             }
             12..44 if may_be_wrong => {
