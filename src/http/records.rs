@@ -185,6 +185,21 @@ async fn known_offsets(
     })
 }
 
+/// Returns the offsets of `until`, and warns if it omits a partition that is read.
+fn requested_ends(call: &Call, items: &[Item]) -> Result<BTreeMap<u32, u64>> {
+    let until =
+        call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
+    let until = until.map(|(until, _)| until.0);
+    let is_unbounded =
+        |it: &&Item| until.as_ref().is_some_and(|ends| !ends.contains_key(&it.partition));
+    if let Some(Item { partition, .. }) = items.iter().find(is_unbounded) {
+        call.warnings.add(format!(
+            "'until' has no offset for partition {partition}, which is read to its end; 'until' is a position such as 0:100,1:80, not a time"
+        ));
+    }
+    Ok(until.unwrap_or_default())
+}
+
 /// Returns where a read begins, and where it ends.
 async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
@@ -222,17 +237,7 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
         });
         items = client.latest().list_offsets(&call.name, asked.collect()).await?;
     }
-    let until =
-        call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
-    let until = until.map(|(until, _)| until.0);
-    let is_unbounded =
-        |it: &&Item| until.as_ref().is_some_and(|ends| !ends.contains_key(&it.partition));
-    if let Some(Item { partition, .. }) = items.iter().find(is_unbounded) {
-        call.warnings.add(format!(
-            "'until' has no offset for partition {partition}, which is read to its end; 'until' is a position such as 0:100,1:80, not a time"
-        ));
-    }
-    let until = until.unwrap_or_default();
+    let until = requested_ends(call, &items)?;
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());
     // If records of a new partition were removed before its reader saw it, that is reported as for any other partition.
     let route = call.api.node.route(&call.name).ok();

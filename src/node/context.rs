@@ -118,7 +118,7 @@ impl Context {
                 self.node.security().audit(&self.caller, &audited.call, &object, Some(failure));
             }
             (_, Action::Manage | Action::Reset | Action::Delete) => {
-                self.changes(self.audited_name(resource))
+                self.changes(self.audited_name(resource));
             }
             (_, Action::Administer | Action::BackUp) => self.note(|_| {}),
             _ => {}

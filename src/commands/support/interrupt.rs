@@ -32,7 +32,7 @@ pub(crate) fn listen() -> io::Result<()> {
     static ONCE: Once = Once::new();
     let mut result = Ok(());
     ONCE.call_once(|| {
-        result = signal_hook::flag::register(SIGINT, Arc::clone(&IS_RECEIVED)).map(drop)
+        result = signal_hook::flag::register(SIGINT, Arc::clone(&IS_RECEIVED)).map(drop);
     });
     result
 }

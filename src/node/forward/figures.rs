@@ -146,7 +146,7 @@ pub(crate) async fn ages_ms(node: &Node, asked: &[(PartitionPlace, Position)]) -
     };
     let last: BTreeMap<u32, _> =
         asked.iter().filter_map(item).map(|it| (it.1.partition, it)).collect();
-    let found = look_up(node, last.values().cloned().collect(), &mut 0).await;
+    let found = look_up(node, last.values().copied().collect(), &mut 0).await;
     let age_ms = |asked: &(PartitionPlace, Position)| {
         let partition = item(asked).filter(|it| last.get(&it.1.partition) == Some(it))?.1.partition;
         Some(
