@@ -545,17 +545,23 @@ enum Holes {
     Other,
 }
 
-async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
-    let mut rng = Rng::new(seed);
+/// Draws the settings of a collection, and its records before the reverts.
+fn draw_history(rng: &mut Rng) -> Log {
     let mut log = Log {
         bounds: vec![Bounds::default(); 1 + rng.below(2)],
-        settings: Settings::draw(&mut rng),
+        settings: Settings::draw(rng),
         wrong_lanes: rng.pick(&WRONG),
         ..Log::default()
     };
     for (steps, may_be_wrong) in [(24, false), (12, true), (12, false)] {
-        (0..=rng.below(steps)).for_each(|_| log.step(&mut rng, may_be_wrong));
+        (0..=rng.below(steps)).for_each(|_| log.step(rng, may_be_wrong));
     }
+    log
+}
+
+async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
+    let mut rng = Rng::new(seed);
+    let log = draw_history(&mut rng);
     let selection = draw_selection(&log, &mut rng);
     let allowances = Allowances {
         restart_ttl: rng.below(4) > 0,
