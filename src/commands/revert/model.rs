@@ -426,8 +426,9 @@ impl Store for Connection<'_> {
         let log = self.world.log.borrow();
         let asked = log.records.iter().filter(|it| records.contains(&(it.partition, it.offset)));
         let age_ms = asked.map(|it| log.now_ms.abs_diff(it.appended_ms)).max();
-        // A node does not know the ages from before its start.
-        Ok(age_ms.filter(|_| self.world.rng.borrow_mut().below(10) > 0))
+        // A node does not know the ages from before its start. It does not restart between the last runs.
+        let has_restarted = self.world.is_busy.get() && self.world.rng.borrow_mut().below(10) == 0;
+        Ok(age_ms.filter(|_| !has_restarted))
     }
 
     fn now_ms(&self) -> i64 {
