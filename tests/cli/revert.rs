@@ -240,7 +240,7 @@ fn revert_over_a_quota_prints_no_undo_command_and_does_not_suggest_a_retention()
     let loaded: Value = serde_json::from_str(&node.must("batch-put -c c pairs -o json")).unwrap();
     node.must("quota set --collections c --space 50B");
     wait_until("the quota is used up", || {
-        node.must("collection describe c -o json").contains(r#""full_quota":"c""#)
+        node.must("collection describe c -o json").contains(r#""full_quota": "c""#)
     });
     assert!(!node.must("collection describe default -o json").contains("full_quota"));
     let refused =
