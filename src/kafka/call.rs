@@ -2,7 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
-    sync::{Arc, OnceLock},
+    io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use kafka_protocol::{messages::TopicName, protocol::StrBytes};
@@ -20,7 +24,7 @@ use uuid::Uuid;
 
 use super::{
     connection::Session,
-    errors::{Code, Error, Result, Role},
+    errors::{Closed, Code, Error, Result, Role},
 };
 
 /// How long a request waits for the current catalogue.
@@ -36,11 +40,21 @@ pub(super) struct Call {
     /// The first failure, for the metrics.
     pub(super) failure: OnceLock<Failure>,
     pub(super) catalog_is_current: OnceCell<bool>,
+    /// The connection is closed instead of the response being sent.
+    pub(super) closes_connection: AtomicBool,
 }
 
 impl Call {
     pub(super) fn node(&self) -> &Arc<Node> {
         &self.context.node
+    }
+
+    /// Fails if the handler has decided to close the connection.
+    pub(super) fn check_open(&self) -> Result<(), Closed> {
+        if self.closes_connection.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the client must look for another coordinator").into());
+        }
+        Ok(())
     }
 
     /// Returns the error code of a result; 0 for success.

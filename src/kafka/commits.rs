@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
 };
 
 use kafka_protocol::messages::{
@@ -270,10 +270,30 @@ async fn fetch_group(
                 .with_partitions(partitions.collect()),
         );
     }
+    make_retriable(call, &mut response);
     if response.error_code != 0 && call.version >= 2 {
         response.topics.clear();
     }
     response
+}
+
+/// librdkafka does not retry an `OffsetFetch` after the two errors that send other clients to a new coordinator, and then never
+/// reads. Every client retries after `COORDINATOR_LOAD_IN_PROGRESS`, and looks for the coordinator after a closed connection.
+fn make_retriable(call: &Call, response: &mut OffsetFetchResponseGroup) {
+    let (failed, node) = (response.error_code, call.node());
+    if ![Code::NotCoordinator.code(), Code::CoordinatorNotAvailable.code()].contains(&failed) {
+        return;
+    }
+    let is_elsewhere =
+        node.coordinator_of(&response.group_id).is_some_and(|it| it != node.node_id());
+    if is_elsewhere || node.cluster().is_cut_off() {
+        call.closes_connection.store(true, Ordering::Relaxed);
+    }
+    response.error_code = Code::CoordinatorLoadInProgress.code();
+    let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    partitions
+        .filter(|it| it.error_code == failed)
+        .for_each(|it| it.error_code = response.error_code);
 }
 
 fn committed_partitions(call: &Call, group: &Group) -> Vec<(TopicName, Vec<i32>)> {

@@ -201,6 +201,7 @@ impl Request {
             role: api.role,
             failure: OnceLock::new(),
             catalog_is_current: OnceCell::new(),
+            closes_connection: false.into(),
         };
         if let Some(client) = call.context.client().filter(|_| !is_login) {
             client.set_name(call.client_id.as_bytes());
@@ -236,7 +237,7 @@ impl Request {
                 }
                 message.answer(&call, &mut frame).await?;
                 count(&call);
-                Ok(Some(frame))
+                call.check_open().map(|()| Some(frame))
             }));
         };
         let wants_answer = request.acks != 0;
