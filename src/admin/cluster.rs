@@ -44,6 +44,7 @@ fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
             is_voter: replica.is_voter,
             is_leader,
             disk_is_full: node.cluster().has_full_disk(id),
+            disk_is_stalled: node.cluster().has_stalled_disk(id),
             is_unavailable: !node.cluster().is_up(id),
             lacks_room: node.cluster().lacks_room(id),
             lag: match replica.matched {
@@ -141,7 +142,8 @@ impl Members for MembersService {
             context.changes(format_args!("node {node}, demoted nodes {demoted:?}{suffix}"));
             let demoted = demoted.into_iter().collect();
             let voters = context.node.cluster().switch_roles(node, &demoted, dry_run).await?;
-            Ok(v1::SwitchRolesReply { voters: Some(to_message(voters)) })
+            let warnings = context.node.cluster().other_write_options(node, &demoted);
+            Ok(v1::SwitchRolesReply { voters: Some(to_message(voters)), warnings })
         };
         context.answer(Method::SwitchRoles, Box::pin(switched)).await
     }
@@ -242,16 +244,15 @@ impl Members for MembersService {
         request: Request<v1::DrainRequest>,
     ) -> Result<Response<v1::DrainReply>, Status> {
         let context = self.admission.of(&request);
-        let v1::DrainRequest { undo } = request.into_inner();
+        let request = request.into_inner();
         let drained = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
-            note_member(&context, context.node.node_id(), false);
-            if undo {
+            let node = if request.node == 0 { context.node.node_id() } else { request.node };
+            note_member(&context, node, false);
+            if request.undo {
                 context.changes("undo");
-                context.node.cluster().undrain().await;
-            } else {
-                Box::pin(context.node.cluster().drain()).await?;
             }
+            Box::pin(context.node.cluster().drain_member(request)).await?;
             Ok(v1::DrainReply {})
         };
         context.answer(Method::Drain, drained).await

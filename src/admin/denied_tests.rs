@@ -96,6 +96,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Peer/Vote", &["replicate cluster"]),
     ("Peer/TakeOver", &["replicate cluster"]),
     ("Peer/HandOver", &["replicate cluster"]),
+    ("Peer/ForwardDrain", &["replicate cluster"]),
     // Another node forwards requests that it has admitted.
     ("Peer/BatchPut", &["replicate cluster", "write collection"]),
     ("Peer/Produce", &["replicate cluster", "write collection"]),
@@ -172,7 +173,7 @@ fn request(method: &str) -> Bytes {
         }
         "Kv/BatchPut" | "Peer/BatchPut" | "Peer/Produce" | "Stream/Produce" => opening(),
         "Members/Rebalance" => bytes(&v1::RebalanceRequest { dry_run: true, ..Default::default() }),
-        "Members/Drain" => bytes(&v1::DrainRequest { undo: true }),
+        "Members/Drain" => bytes(&v1::DrainRequest { undo: true, node: 0 }),
         "Txn/Commit" => {
             let change = v1::commit_txn_request::Change { key: "key".into(), ..Default::default() };
             let part = v1::commit_txn_request::Part {

@@ -173,8 +173,9 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::StatusReply>, Status> {
         let context = self.admission.of(&request);
         let read = async {
-            status::authorise(&context)?;
-            Ok(status::status(&context))
+            status::authorise(&context, request.get_ref())?;
+            let view = Box::pin(context.node.cluster().view(&request.get_ref().probe)).await;
+            Ok(status::status(&context, view))
         };
         context.answer_read(Method::Status, read).await
     }

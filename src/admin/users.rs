@@ -147,7 +147,7 @@ fn add_token(
 
 pub(super) fn who_am_i(context: &Context) -> Result<v1::WhoAmIReply, Failure> {
     // `status` asks this too, for the certificates.
-    crate::status::authorise(context)?;
+    crate::status::authorise(context, &v1::StatusRequest::default())?;
     let (security, principal) = (context.node.security(), context.principal());
     let roles = match security.users().by_name.get(principal.name()) {
         Some(user) => user.row.roles.clone(),

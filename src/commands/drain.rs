@@ -1,9 +1,12 @@
 //! `prkdb drain`: moves all leaderships away from a node.
 
-use prkdb_client::{Client, ClientOptions, Endpoint, ErrorCode};
+use prkdb_client::{
+    Client, ErrorCode,
+    latest::wire::{DrainRequest, Node, StatusRequest},
+};
 use prkdb_documents::{
     failure::{Failure, Result},
-    status::check_sender,
+    status::{ask, ask_with, check_sender},
 };
 
 use crate::support::{
@@ -26,7 +29,7 @@ pub struct Args {
 /// Runs `drain`.
 ///
 /// # Errors
-/// 3 if the node is no member, 4 if it does not answer, 7 if a shard needs it or no other node can lead.
+/// 3 if the node is no member, 4 if neither the client nor another node reaches it, 7 if a shard needs it or no other node can lead.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     let Args { node, undo } = args;
@@ -35,8 +38,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let failed = |error| session::failure(&error);
     let client = session.client().await?;
-    let known = client.status().await.map_err(failed)?.nodes;
-    let address = known.into_iter().find(|known| known.id == node).map(|known| known.address);
+    let known = client.latest().status().await.map_err(failed)?.nodes;
+    let address = known.iter().find(|known| known.id == node).map(|known| known.address.clone());
     let address = address.ok_or_else(|| {
         let failure = Failure::of(
             ErrorCode::NodeNotFound,
@@ -44,13 +47,15 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         );
         failure.hint("prkdb member list")
     })?;
-    let server = Endpoint::parse(&address).map_err(failed)?;
-    // A retry could reach another node.
-    let options = ClientOptions { retries: 0, ..session.options.for_server(&server) };
-    let own = Client::connect(options).await.map_err(failed)?;
-    let status = own.latest().status().await.map_err(failed)?;
-    check_sender(node, &status).map_err(|failure| failure.hint("prkdb status"))?;
-    session.writing(own.drain(undo)).await.map_err(failed)?;
+    let receiver = match ask(&session.options, &address).await {
+        Ok((own, status)) => {
+            check_sender(node, &status).map_err(|failure| failure.hint("prkdb status"))?;
+            own
+        }
+        Err(failure) => forwarder(session, &known, node).await.ok_or(failure)?,
+    };
+    let drained = receiver.latest().drain(DrainRequest { undo, node });
+    session.writing(drained).await.map_err(failed)?;
     if !undo {
         warn_of_two_voters(session, &client, node).await;
     }
@@ -63,6 +68,21 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         format!("node {node} leads no shard until it restarts, or until: {undo}")
     };
     session.output.done(&document, &text)
+}
+
+/// Returns a client of another member that reaches the node, and can forward a drain. An older release would drain itself
+/// instead, but does not report which nodes it reaches.
+async fn forwarder(session: &Session, members: &[Node], node: u64) -> Option<Client> {
+    let request = StatusRequest { probe: vec![node], even_if_starting: false };
+    for other in members.iter().filter(|it| it.id != node) {
+        if let Ok((client, status)) =
+            ask_with(&session.options, &other.address, request.clone()).await
+            && status.view.is_some_and(|view| !view.reached.is_empty())
+        {
+            return Some(client);
+        }
+    }
+    None
 }
 
 /// Warns of the shards that stop with the node. A drain is allowed there, because two voters never survive a stop.

@@ -2,7 +2,10 @@
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode};
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    status::check_lost,
+};
 use prkdb_proto::v1::{DiagnoseRequest, RecoverReply, RecoverRequest, recover_reply::Shard};
 
 use crate::support::{
@@ -56,6 +59,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let Args { lost, give_up, dry_run, confirm } = args;
     let mut asks = RecoverRequest { lost, give_up, dry_run: true, ..RecoverRequest::default() };
     let (client, plan) = find_plan(session, &asks).await?;
+    Box::pin(check_lost(&session.options, &client.server(), &plan.removed)).await?;
     if !plan.shards.is_empty() {
         check_version(session, &client).await?;
     }

@@ -140,7 +140,11 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             wait(&client, id, lag, limit).await?;
             let mut document = Object::document("prkdb.replication-wait/1");
             document.add("node", id).add("lag_limit", lag);
-            session.output.done(&document, "the standbys have all entries")
+            let text = match lag {
+                0 => "the standbys have all entries".to_owned(),
+                _ => format!("the lag of the standbys is at most {lag}"),
+            };
+            session.output.done(&document, &text)
         }
     }
 }
@@ -265,6 +269,7 @@ fn state(member: &ClusterMember) -> &'static str {
     match member.silent_ms {
         // After a recovery, a standby can lead until a voter has caught up.
         _ if member.is_leader => "leading",
+        _ if member.disk_is_stalled => "disk_stalled",
         _ if member.lacks_room && !member.disk_is_full && !member.is_unavailable => "no_room",
         _ if member.is_getting_snapshot => "snapshot",
         None => "connecting",

@@ -4,6 +4,7 @@ mod reasons;
 mod servers;
 mod summary;
 mod tolerance;
+mod views;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ pub use self::{
     reasons::{reasons, says_no_leader},
     summary::summary,
     tolerance::{check_safe_to_stop, failure_tolerance, node_list},
+    views::check_lost,
 };
 use super::{
     Listing,
@@ -79,6 +81,8 @@ pub struct Asked {
     pub answer: Result<wire::StatusReply, Failure>,
     /// A node of another cluster answers at its address.
     is_foreign: bool,
+    /// Set if it does not respond to the client, but to another node.
+    reached: Option<wire::node_view::Reached>,
     /// When its certificates expire, by name.
     pub certificates: BTreeMap<String, i64>,
     /// The voters of all shards, if it leads shard 0.
@@ -90,7 +94,15 @@ impl Asked {
     pub fn new(id: u64, address: String, answer: Result<wire::StatusReply, Failure>) -> Self {
         let answer = answer.and_then(|reply| check_sender(id, &reply).map(|()| reply));
         let certificates = BTreeMap::new();
-        Self { id, address, answer, is_foreign: false, certificates, shard_voters: None }
+        Self {
+            id,
+            address,
+            answer,
+            is_foreign: false,
+            reached: None,
+            certificates,
+            shard_voters: None,
+        }
     }
 
     /// Asks for the certificates, too. A node of an earlier release does not know that call.
@@ -153,6 +165,7 @@ pub async fn ask_others(
     let own = Asked { shard_voters, ..Asked::new(own.id, address, Ok(first)) };
     asked.push(own.with_certificates(client).await);
     asked.sort_by_key(|asked| asked.id);
+    Box::pin(views::probe_silent(options, &mut asked)).await;
     asked
 }
 
@@ -166,9 +179,18 @@ pub async fn ask(
     options: &ClientOptions,
     address: &str,
 ) -> Result<(Client, wire::StatusReply), Failure> {
+    ask_with(options, address, wire::StatusRequest::default()).await
+}
+
+/// Returns the status of one node, and a client that uses only that node.
+pub async fn ask_with(
+    options: &ClientOptions,
+    address: &str,
+    request: wire::StatusRequest,
+) -> Result<(Client, wire::StatusReply), Failure> {
     let failed = |error| client_error::failure(&error);
     let client = connect(options, address).await.map_err(failed)?;
-    let reply = client.latest().status().await.map_err(failed)?;
+    let reply = client.latest().status_with(request).await.map_err(failed)?;
     Ok((client, reply))
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use tracing::warn;
 
-use super::signal::lock;
+use super::{signal::lock, syncs::Syncs};
 
 /// A sync that takes this long is logged as a warning. The alert `PrkdbSyncSlow` has the same threshold.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
@@ -57,6 +57,8 @@ pub struct Activities {
     ends: AtomicU64,
     jobs: Mutex<BTreeMap<Activity, Jobs>>,
     warnings: Mutex<Warnings>,
+    /// The syncs with which the jobs compete.
+    pub syncs: Syncs,
 }
 
 /// The jobs of one activity.

@@ -24,6 +24,7 @@ mod preparer;
 mod rate;
 mod room;
 mod sidecars;
+mod syncs;
 mod threads;
 mod unread;
 mod waiters;
@@ -36,5 +37,6 @@ pub use self::{
     ballast::Ballast,
     checkpoints::{Checkpointer, NoCheckpoint},
     cleaner::{Cleaner, CleanerParts, Metadata, Purge},
+    syncs::{DiskCall, SyncTimes, Syncs},
     threads::{Driver, DriverParts, FlushMode, Flusher, Observer, Reserve},
 };

@@ -43,10 +43,12 @@ impl GroupWriter {
             FlushMode::Adaptive => self.unread.count(job.bytes(), has_reader, begun),
             mode => mode == FlushMode::Direct,
         };
+        let call = activities.syncs.begin(begun);
         let direct = self.write(job, may_be_direct)?;
         let written = clock.monotonic();
         job.sync()?;
         let synced = clock.monotonic();
+        call.synced(synced);
         let micros = |from, to: Duration| {
             u64::try_from(to.saturating_sub(from).as_micros()).unwrap_or(u64::MAX)
         };

@@ -26,12 +26,25 @@ pub async fn serve(port: Port, number: usize) {
     let accepting = async {
         // Connections wait until then. Some clients take a closed one for a wrong setting, and give up.
         let _serves = node.phases().wait_for(|phase| *phase != Phase::Replaying).await.map(drop);
+        let mut open = stop.child_token();
         loop {
-            let accepted = listener.accept().await;
+            let accepted = tokio::select! {
+                biased;
+                // librdkafka keeps asking a node that responds, even if that node cannot serve it.
+                () = node.wait_until_aside_is(!open.is_cancelled()) => {
+                    if open.is_cancelled() {
+                        open = stop.child_token();
+                    } else {
+                        open.cancel();
+                    }
+                    continue;
+                }
+                accepted = listener.accept() => accepted,
+            };
             while connections.try_join_next().is_some() {}
             let (socket, from) = match accepted {
                 // A closed connection makes the client try another node.
-                Ok(_) if node.phase() != Phase::Serving => continue,
+                Ok(_) if node.phase() != Phase::Serving || open.is_cancelled() => continue,
                 Ok(accepted) => accepted,
                 Err(error) => {
                     warn!(%error, "cannot accept a Kafka connection");
@@ -43,7 +56,7 @@ pub async fn serve(port: Port, number: usize) {
                 node.metrics().limit(names::CONNECTIONS);
                 continue;
             };
-            let (admission, closing) = (admission.clone(), stop.child_token());
+            let (admission, closing) = (admission.clone(), open.child_token());
             let node = Arc::clone(node);
             connections.spawn(async move {
                 node.cluster().kafka_connections().fetch_add(1, Relaxed);

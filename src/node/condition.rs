@@ -4,10 +4,22 @@ use prkdb_proto::v1;
 
 use super::{
     core::{Node, Phase},
+    health::Standing,
     shards::ShardHandle,
 };
 
 impl Node {
+    /// Returns whether this node sends its clients to other nodes, because of its disk or its links.
+    pub fn is_aside(&self) -> bool {
+        self.health.standing().is_aside()
+    }
+
+    /// Waits until [`Node::is_aside`] has this value.
+    pub async fn wait_until_aside_is(&self, is_aside: bool) {
+        let mut standing = self.health.standing.subscribe();
+        let _sender_lives = standing.wait_for(|it| it.is_aside() == is_aside).await.is_ok();
+    }
+
     /// Returns a reason of this node for `status`.
     pub(crate) fn reason(
         &self,
@@ -38,6 +50,9 @@ pub(crate) fn not_ready_for_reads(node: &Node) -> Option<String> {
         Phase::Stopping => Some("stopping".to_owned()),
         Phase::Serving if let Err(claimed) = node.cluster().check_unclaimed() => {
             Some(claimed.message.into_owned())
+        }
+        Phase::Serving if let Standing::Aside(ailment) = node.health.standing() => {
+            Some(format!("the node has stepped aside, because {ailment}"))
         }
         Phase::Serving if !*node.has_caught_up.borrow() => Some(node.awaited()),
         // A shard that is on some nodes only must not take all nodes out of a load balancer.

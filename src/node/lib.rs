@@ -34,6 +34,7 @@ pub mod forward;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod groups;
+mod health;
 mod janitor;
 pub mod last_backup;
 mod layout;
@@ -88,6 +89,7 @@ pub use server::{
     Checked, CheckedLog, HttpAdmission, HttpApi, HttpBody, HttpResponse, Listener, Listeners, Port,
     Process, Ready, Services, Stopped, check, check_fence, owner, run, serve_grpc, serve_http,
 };
+pub use threads::log_queue::LogQueue;
 
 /// The version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -48,6 +48,14 @@ struct Peer {
     misses: Option<BTreeSet<u64>>,
     /// Since when it can lead, and reaches every member that this node does and more.
     better_since: Option<Instant>,
+    /// When it last called this node, or responded to it.
+    heard_at: Option<Instant>,
+    /// Since when its responses say that it cannot reach this node.
+    misses_own_since: Option<Instant>,
+    /// It runs, but does not receive the large messages of this node.
+    loses_large: bool,
+    /// One large message has not reached it.
+    is_suspected: bool,
     /// Its Kafka addresses, and when it last answered at its advertised address.
     broker: Option<(Vec<String>, Instant)>,
 }
@@ -63,7 +71,8 @@ impl Peer {
                 led.replicas.iter().map(|it| (led.shard, led.term, it.replica, it.is_voter))
             });
             let (replicas, led): (Vec<_>, Vec<_>) = (replicas.collect(), led.collect());
-            (said.incarnation, said.ready_ms > 0, said.is_drained, replicas, led)
+            let health = said.health.map(|it| (it.is_stalled, it.avoids_leading));
+            (health, said.incarnation, said.ready_ms > 0, said.is_drained, replicas, led)
         });
         (self.is_down, self.level, self.misses.clone(), report)
     }
@@ -123,12 +132,17 @@ impl Peers {
     }
 
     pub(crate) fn set_down(&self, node: u64, is_down: bool) {
-        self.update(node, |peer| peer.is_down = is_down);
+        self.update(node, |peer| {
+            peer.is_down = is_down;
+            peer.misses_own_since.take_if(|_| is_down);
+        });
     }
 
     /// Keeps the introduction of a member that calls this node.
     pub(crate) fn note_call(&self, said: Introduction) {
-        self.update(said.node_id, |peer| peer.report = Some(Arc::new(said)));
+        self.update(said.node_id, |peer| {
+            (peer.report, peer.heard_at) = (Some(Arc::new(said)), Some(Instant::now()));
+        });
     }
 
     /// Keeps the answer of a node of this cluster. `down` has the members that this node does not reach.
@@ -139,8 +153,52 @@ impl Peers {
             let is_better = said.ready_ms > 0 && peer.misses.as_ref().is_some_and(misses_fewer);
             peer.better_since = is_better.then(|| peer.better_since.unwrap_or_else(Instant::now));
             peer.level = said.level;
-            peer.report = Some(Arc::new(said));
+            (peer.report, peer.heard_at) = (Some(Arc::new(said)), Some(Instant::now()));
         });
+    }
+
+    /// Records whether a node has just responded that it cannot reach this node.
+    pub(crate) fn note_misses_own(&self, node: u64, misses: bool) {
+        self.update(node, |peer| {
+            peer.misses_own_since =
+                misses.then(|| peer.misses_own_since.unwrap_or_else(Instant::now));
+        });
+    }
+
+    /// Returns whether a node responds to this one, but has been unable to reach it for some time.
+    pub(crate) fn misses_own_for(&self, node: u64, time: Duration) -> bool {
+        self.read(node, |peer| peer.misses_own_since).is_some_and(|since| since.elapsed() >= time)
+    }
+
+    /// Returns whether a node has recently called this one, or responded to it.
+    pub(crate) fn is_heard_within(&self, node: u64, time: Duration) -> bool {
+        self.read(node, |peer| peer.heard_at).is_some_and(|at| at.elapsed() <= time)
+    }
+
+    pub(crate) fn set_loses_large(&self, node: u64, loses_large: bool) {
+        self.update(node, |peer| peer.loses_large = loses_large);
+    }
+
+    /// Returns the running nodes that do not receive the large messages of this node.
+    pub(crate) fn losing_large(&self) -> Vec<u64> {
+        lock(&self.table).iter().filter(|(_, peer)| peer.loses_large).map(|(id, _)| *id).collect()
+    }
+
+    /// Sets whether the link to a node should be tested, and returns the previous value.
+    pub(crate) fn replace_suspicion(&self, node: u64, is_suspected: bool) -> bool {
+        let mut peers = lock(&self.table);
+        peers.get_mut(&node).is_some_and(|it| std::mem::replace(&mut it.is_suspected, is_suspected))
+    }
+
+    /// Returns the report of the node that is up and accepts writes of a shard, in the highest term, with that replica. Unlike
+    /// [`Peers::leader_of`], it covers every shard, but no node before version 0.1.9.
+    pub(crate) fn writer_of(&self, shard: u32) -> Option<(Arc<Introduction>, ReplicaReport)> {
+        let peers = lock(&self.table);
+        let up = peers.values().filter(|peer| !peer.is_down).filter_map(|it| it.report.as_ref());
+        let claims = up.filter_map(|said| {
+            Some((said, *said.replicas.iter().find(|it| it.shard == shard && it.led_term > 0)?))
+        });
+        claims.max_by_key(|(_, replica)| replica.led_term).map(|(said, it)| (Arc::clone(said), it))
     }
 
     /// Forgets the report of a lost node, such as which shards it leads.
@@ -225,9 +283,13 @@ impl Peers {
         }
     }
 
-    /// Returns the address of one Kafka listener of each node that has it.
+    /// Returns the address of one Kafka listener of each node that has it, and has not stepped aside.
     pub(crate) fn brokers(&self, listener: usize) -> BTreeMap<u64, String> {
-        let address = |peer: &Peer| peer.broker.as_ref()?.0.get(listener).cloned();
+        let address = |peer: &Peer| {
+            let is_aside =
+                peer.report.as_ref().and_then(|it| it.health).is_some_and(|it| it.is_aside);
+            peer.broker.as_ref().filter(|_| !is_aside)?.0.get(listener).cloned()
+        };
         lock(&self.table).iter().filter_map(|(node, peer)| Some((*node, address(peer)?))).collect()
     }
 }

@@ -40,6 +40,13 @@ impl Node {
         let Some(handle) = self.shards().get(shard) else {
             return self.cluster().reported_leader(shard);
         };
+        // Raft does not learn of a new leader while it waits for the disk, or while no leader reaches it.
+        if !handle.is_leading()
+            && self.health.standing().ailment().is_some()
+            && let Some(leader) = self.cluster().reported_writer(shard)
+        {
+            return Some(leader);
+        }
         let (replica, member) = Some(&handle).filter(|it| !it.is_leading())?.group.leader()?;
         let is_gone = replica == handle.vanished_leader.load(Ordering::Relaxed);
         (replica != handle.group.replica() && !is_gone && !handle.group.is_cut_off())

@@ -1,5 +1,6 @@
 //! The problems of a node. `prkdb status` and the metric `prkdb_problem` report the same reasons.
 
+mod health;
 mod members;
 mod outage;
 mod space;
@@ -64,6 +65,11 @@ pub const PROBLEMS: &[Problem] = &[
         severities: &["critical", "degraded"],
         advice: "Free space on the node's disk. It is critical only if a shard refuses writes.",
     },
+    Problem {
+        code: "disk_stalled",
+        severities: &["critical", "degraded"],
+        advice: "A sync has taken more than five seconds: [check the node's disk](../guide/runbooks.md#a-disk-hangs). It is critical only while a shard needs the node.",
+    },
     degraded("repairing", "Wait while the node [rebuilds a replica](../guide/repair.md). `prkdb status` reports the cause."),
     degraded("no_room", "There is not enough disk space for [a new copy of a shard](../guide/repair.md#when-two-copies-do-not-fit). Free disk space, or fix the cause that `prkdb status` reports."),
     degraded("under_replicated", "Start the node that is down, or restart the node that has stopped replicating. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
@@ -73,7 +79,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("disk_low", "Free disk space is below `serve --disk-low-percent`, which is 10 % by default. Free disk space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that cannot reach the node report this reason."),
     degraded("duplicate_address", "Two members have the same address. [Remove the member](../guide/runbooks.md#two-members-have-the-same-address) that `prkdb status` reports."),
-    degraded("link_down", "Two running nodes cannot reach each other. Fix the network. Meanwhile, a node that reaches both is the leader."),
+    degraded("link_down", "The [link between two running nodes](../guide/runbooks.md#a-link-is-broken) is broken, perhaps only in one direction or for large packets. Check firewalls and the MTU."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
     degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) is blocked or falls behind. Fix the cause that `prkdb status` reports, or cancel the move."),
     degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) is still open after its timeout. Fix the shard that `prkdb status` reports."),
@@ -157,7 +163,8 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
             let (message, hint) = outage::describe(node, number, &finding, may_see);
             reasons.push(node.reason(Critical, "leaderless_shard", shard, message, &hint));
         }
-        if handle.lacks_quorum() {
+        // A former leader whose disk hangs cannot store that it was replaced.
+        if handle.lacks_quorum() && node.leader_elsewhere(number).is_none() {
             let finding = format!("shard {number}: a majority of its voters does not respond");
             let (message, hint) = outage::describe(node, number, &finding, may_see);
             reasons.push(node.reason(Critical, "no_quorum", shard, message, &hint));
@@ -173,8 +180,10 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         }
         reasons.extend(members::full_quorum(node, &handle));
         reasons.extend(members::blocked_quorum(node, &handle));
-        reasons.extend(members::stalled_leader(node, &handle));
-        let stalled = lock(&handle.stalls).nodes();
+        let mut stalled = lock(&handle.stalls).nodes();
+        stalled.retain(|it| {
+            !node.cluster().has_stalled_disk(*it) && !node.cluster().has_bad_link_to(*it)
+        });
         for other in stalled {
             let message = format!(
                 "node {other} responds, but has not accepted entries of shard {number} for 30 seconds"
@@ -200,6 +209,8 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
             reasons.push(node.reason(Degraded, usage.resource, None, message, hint));
         }
     }
+    reasons.extend(health::stalled_disk(node));
+    reasons.extend(health::bad_links(node));
     report_node(node, space, &mut reasons);
     report_tasks(node, may_see, &mut reasons);
     report_layout(node, may_see, &mut reasons);

@@ -1,6 +1,8 @@
 //! Keeps blocking work off the runtimes, and avoids needless wake-ups of their threads.
 
+pub(crate) mod log_queue;
 pub(crate) mod repoll;
+pub(crate) mod resolver;
 
 use std::{io, thread};
 

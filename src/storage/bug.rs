@@ -239,6 +239,14 @@ pub enum Bug {
     OpeningTakenForEmpty,
     /// A follower confirms a read after it has voted in a newer term.
     ReadConfirmedAfterVote,
+    /// A thread that logs waits until its line is written.
+    LogBlocksCaller,
+    /// An idle node does not measure its disk.
+    IdleDiskNotProbed,
+    /// A stalled node steps aside although the other voters are no better.
+    AsideWithoutMajority,
+    /// A leader keeps its shards although its entries do not reach a quorum.
+    BadLinksIgnored,
 }
 
 #[cfg(debug_assertions)]

@@ -112,6 +112,37 @@ fn every_destination_leads_to_an_offset_that_is_there() {
 }
 
 #[test]
+fn reset_warns_of_a_copy_that_omits_records_and_of_an_undo_to_removed_records() {
+    let node = with_days();
+    let warnings = |line: &str| -> Vec<String> {
+        let said = node.reset(line);
+        assert_eq!(said.code, 0, "{}", said.stderr);
+        said.stderr
+            .lines()
+            .filter_map(|it| it.strip_prefix("warning: "))
+            .map(str::to_owned)
+            .collect()
+    };
+    node.write("at.csv", "t,0,1\n");
+    let undo = "reset-offset old --from-file at.csv --allow-new";
+    assert!(warnings(undo).iter().all(|it| !it.contains("removed")));
+    // Partition 2 is empty, so only partition 1 has records that the copy could skip.
+    let copy = warnings("reset-offset new --to-group old --all-topics --allow-new --dry-run");
+    assert!(
+        copy.iter().any(|it| it.starts_with("group 'new' gets no offset in t/1, because")),
+        "{copy:?}"
+    );
+    assert_eq!(
+        warnings("reset-offset new --to-group old --topic t:0,2 --allow-new --dry-run"),
+        [""; 0]
+    );
+
+    node.done("collection truncate t --partition 0 --before 2 --yes");
+    let removed = warnings(&format!("{undo} --dry-run"));
+    assert!(removed.iter().any(|it| it.contains("were removed from 't'")), "{removed:?}");
+}
+
+#[test]
 fn a_reset_is_undone_by_the_file_it_wrote() {
     let node = with_days();
     node.write("at.csv", "t,0,1\n");

@@ -80,6 +80,8 @@ fn a_replaced_standby_stays_a_standby_if_it_returns_with_join() {
     let voter = cluster.addresses[0].to_string();
     cluster.start_alone(1, &["--join", &voter]);
     done(&cluster, 0, "replication wait 2");
+    let near = cluster.must(0, "replication wait 2 --lag 100 -o table");
+    assert_eq!(near, "the lag of the standbys is at most 100");
     cluster.kill(&[1]);
     done(&cluster, 0, "put k v");
 }

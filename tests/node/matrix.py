@@ -117,6 +117,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Peer/Vote": ("be a node", "cluster", ""),
     "Peer/TakeOver": ("be a node", "cluster", ""),
     "Peer/HandOver": ("be a node", "cluster", ""),
+    "Peer/ForwardDrain": ("be a node", "cluster", ""),
     "Peer/BatchPut": ("be a node", "cluster", ""),
     "Peer/Produce": ("be a node", "cluster", ""),
     "Peer/ReadIndex": ("be a node", "cluster", ""),

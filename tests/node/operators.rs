@@ -53,7 +53,7 @@ async fn metadata_says_where_things_are() {
 #[tokio::test]
 async fn a_healthy_node_leads_its_shards_and_has_no_reasons() {
     let rig = Rig::with(|settings| settings.shards = 2).await;
-    let reply = rig.admin().status(StatusRequest {}).await.unwrap().into_inner();
+    let reply = rig.admin().status(StatusRequest::default()).await.unwrap().into_inner();
     assert_eq!(reply.reasons, []);
     assert_eq!(reply.nodes.len(), 1);
     let node = reply.node.unwrap();

@@ -56,7 +56,8 @@ async fn the_number_of_shards_is_that_of_the_first_start() {
     let mut stopped = rig.stop().await;
     stopped.settings.shards = 5;
     let rig = stopped.start().await;
-    let reply = rig.admin().status(prkdb_proto::v1::StatusRequest {}).await.unwrap().into_inner();
+    let reply =
+        rig.admin().status(prkdb_proto::v1::StatusRequest::default()).await.unwrap().into_inner();
     assert_eq!(reply.node.unwrap().shards, 3, "two and the one of metadata");
     rig.stop().await;
 }

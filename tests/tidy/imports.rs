@@ -7,7 +7,7 @@ use super::{root, rust_files, shown};
 /// The lowest layer first. A module imports only from its own layer and from those below, so a cycle stays in one layer.
 const LAYERS: &[&[&str]] = &[
     &["append_notifier", "error", "layout", "log_time", "machine", "metrics", "outcome", "wake"],
-    &["config", "fatal", "peers", "router", "tasks", "threads", "timeouts"],
+    &["config", "fatal", "health", "peers", "router", "tasks", "threads", "timeouts"],
     &["budget", "cold", "fence", "read_memory", "rows"],
     &["raft"],
     &["proposer"],

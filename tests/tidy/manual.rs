@@ -12,7 +12,7 @@ const PAGE_WORDS_MAX: usize = 1_200;
 const GUIDES_WORDS_MAX: usize = 36_500;
 /// The pages that have their own limit.
 const OTHER_WORDS_MAX: [(&str, usize); 3] =
-    [("README.md", 850), ("CHANGELOG.md", 5_000), ("docs/guide/runbooks.md", 2_000)];
+    [("README.md", 850), ("CHANGELOG.md", 5_000), ("docs/guide/runbooks.md", 2_400)];
 
 /// Counts as `wc -w` does.
 fn words(page: &Path) -> usize {

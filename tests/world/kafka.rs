@@ -36,7 +36,7 @@ pub(crate) fn text<T: From<StrBytes>>(text: &'static str) -> T {
     StrBytes::from_static_str(text).into()
 }
 
-async fn exchange<R: Request>(
+pub(crate) async fn exchange<R: Request>(
     socket: &mut TcpStream,
     version: i16,
     request: &R,
@@ -56,7 +56,7 @@ async fn exchange<R: Request>(
 }
 
 /// Connects as real clients do: no other request is sent before the node has answered one.
-async fn connect(host: u8) -> Option<TcpStream> {
+pub(crate) async fn connect(host: u8) -> Option<TcpStream> {
     let mut socket = TcpStream::connect(hosts::kafka_address(host)).await.ok()?;
     exchange(&mut socket, 0, &ApiVersionsRequest::default()).await?;
     Some(socket)

@@ -5,7 +5,7 @@ use std::{io, sync::Mutex};
 use tokio::sync::Notify;
 use tracing_subscriber::EnvFilter;
 
-use crate::{deadlines, membership, scheduler};
+use crate::{deadlines, half, membership, scheduler};
 
 static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static ADDED: Notify = Notify::const_new();
@@ -21,6 +21,7 @@ impl io::Write for Writer {
         }
         membership::observe(text.trim());
         deadlines::observe(text.trim());
+        half::write_log(line);
         Ok(line.len())
     }
 

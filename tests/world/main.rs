@@ -20,6 +20,7 @@ mod disks;
 mod expiry;
 mod faults;
 mod groups;
+mod half;
 #[path = "../cluster/history.rs"]
 mod history;
 mod hosts;
@@ -92,10 +93,12 @@ const REWINDS: &str = "rewinds-";
 const RUNBOOKS: &str = "runbooks-";
 /// Switches between voters and standbys, which are interrupted.
 const SWITCHES: &str = "switches-";
+/// One disk, link or process that half works for a minute.
+const HALF: &str = "half-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 14] = [
+    const KINDS: [&str; 15] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -110,8 +113,9 @@ fn kind_of(seed: u64) -> &'static str {
         REWINDS,
         RUNBOOKS,
         SWITCHES,
+        HALF,
     ];
-    KINDS[usize::try_from(seed % 14).unwrap()]
+    KINDS[usize::try_from(seed % 15).unwrap()]
 }
 
 fn print(text: &str) {
@@ -150,6 +154,7 @@ fn one_seed() {
         REWINDS => Story::Rewinds,
         RUNBOOKS => Story::Runbooks,
         SWITCHES => Story::Switches,
+        HALF => Story::Half,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -189,6 +194,11 @@ fn one_cluster_acknowledges_writes_while_emptied_copied_and_full_nodes_are_repla
 #[test]
 fn interrupted_switches_to_a_standby_lose_nothing_and_can_be_finished() {
     assert_seeds_pass(SWITCHES, 4).assert_counted(&roles::switches::SITUATIONS);
+}
+
+#[test]
+fn clients_continue_and_status_names_the_cause_during_half_failures() {
+    assert_seeds_pass(HALF, prkdb_testkit::sweep(half::SEEDS_FOR_ALL_FAULTS));
 }
 
 #[test]

@@ -60,6 +60,22 @@ impl LateRequests {
     }
 }
 
+/// A fault that leaves a part of a host's traffic with the other nodes working.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Partial {
+    /// Nothing passes on the connections that other nodes have opened to the host.
+    Port,
+    /// No new connection is opened, in either direction.
+    NewConnections,
+    /// A connection stalls at its first piece that is larger than a packet.
+    LargePackets,
+    /// Each connection carries only [`SLOW_BYTES_PER_MS`].
+    Bandwidth,
+}
+
+const PACKET_BYTES: usize = 1400;
+const SLOW_BYTES_PER_MS: u64 = 120;
+
 /// What is wrong with the network.
 #[derive(Default)]
 struct Faults {
@@ -72,6 +88,9 @@ struct Faults {
     aimed: BTreeMap<u8, (Range<Instant>, Duration)>,
     /// No node can connect to this host, as if its name still had an old address.
     hidden: Option<u8>,
+    partial: Option<(u8, Partial)>,
+    /// The only host whose link has that fault.
+    partial_to: Option<u8>,
     /// The clients' connections up to this port hold back the bytes of one direction.
     held: Option<(u16, Direction)>,
     /// Hosts without power.
@@ -88,6 +107,22 @@ impl Faults {
             | (Some((last, Direction::Responses)), (_, 0)) => port <= last,
             _ => false,
         }
+    }
+
+    /// Returns whether a link between two nodes has a partial fault.
+    fn has(&self, fault: Partial, (from, to): (u8, u8)) -> bool {
+        let is_meant = self.partial_to.is_none_or(|other| [from, to].contains(&other));
+        is_meant
+            && from != 0
+            && to != 0
+            && [from, to].iter().any(|it| self.partial == Some((*it, fault)))
+    }
+
+    /// Returns whether some bytes arrive on a connection that was opened to `callee`.
+    fn delivers(&self, link: (u8, u8), callee: u8, bytes: usize) -> bool {
+        let is_blocked = self.has(Partial::Port, link) && self.partial.unzip().0 == Some(callee);
+        let is_too_large = self.has(Partial::LargePackets, link) && bytes > PACKET_BYTES;
+        self.passes(link.0, link.1) && !is_blocked && !is_too_large
     }
 
     fn passes(&self, from: u8, to: u8) -> bool {
@@ -154,6 +189,7 @@ pub(crate) fn is_healthy() -> bool {
     faults.cut.is_empty()
         && faults.slow.is_empty()
         && faults.hidden.is_none()
+        && faults.partial.is_none()
         && faults.held.is_none()
         && faults.off.is_empty()
 }
@@ -207,6 +243,18 @@ pub(crate) fn hide(host: Option<u8>) {
     deadlines::note_fault();
     FAULTS.send_modify(|faults| faults.hidden = host);
     host.into_iter().for_each(reset);
+}
+
+/// Gives the links between a host and the other nodes a partial fault. `None` ends that.
+pub(crate) fn impair(fault: Option<(u8, Partial)>) {
+    deadlines::note_fault();
+    FAULTS.send_modify(|faults| (faults.partial, faults.partial_to) = (fault, None));
+}
+
+/// Makes only the link between two hosts lose large packets.
+pub(crate) fn impair_pair(one: u8, other: u8) {
+    impair(Some((one, Partial::LargePackets)));
+    FAULTS.send_modify(|faults| faults.partial_to = Some(other));
 }
 
 /// Breaks the connections that a host has now.
@@ -293,7 +341,11 @@ pub(crate) fn connect(fd: RawFd, to: SocketAddrV4) -> bool {
     sockets.ends.insert(fd, (from, to));
     let passes = move |faults: &Faults| {
         let is_found = caller.host == 0 || faults.hidden != Some(host);
-        is_found && faults.passes(caller.host, host) && faults.passes(host, caller.host)
+        let link = (caller.host, host);
+        is_found
+            && !faults.has(Partial::NewConnections, link)
+            && faults.delivers(link, host, 0)
+            && faults.passes(host, caller.host)
     };
     let is_whole = passes(&FAULTS.borrow());
     if is_whole && !sockets.listeners.contains_key(&to) {
@@ -334,8 +386,10 @@ async fn join(ends: [(UnixStream, Process); 2], port: u16) {
     let (caller, callee) = (near.split(), far.split());
     let mut held_requests = Vec::new();
     let mut held_responses = Vec::new();
-    let there = carry(caller.0, callee.1, (one.host, other.host), port, &mut held_requests);
-    let back = carry(callee.0, caller.1, (other.host, one.host), port, &mut held_responses);
+    let there =
+        carry(caller.0, callee.1, (one.host, other.host), (port, other.host), &mut held_requests);
+    let back =
+        carry(callee.0, caller.1, (other.host, one.host), (port, other.host), &mut held_responses);
     tokio::select! {
         biased;
         _ = breaks => {}
@@ -371,7 +425,7 @@ async fn carry(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     link: (u8, u8),
-    port: u16,
+    (port, callee): (u16, u8),
     held: &mut Vec<u8>,
 ) -> io::Result<()> {
     let (mut bytes, mut faults) = (vec![0; 32 << 10], FAULTS.subscribe());
@@ -386,8 +440,8 @@ async fn carry(
         tokio::select! {
             biased;
             () = sleep_until(due.unwrap_or(lags_until)), if due.is_some() => {
-                drop(faults.wait_for(|faults| faults.passes(link.0, link.1)).await);
                 let (_, piece) = underway.pop_front().unwrap();
+                drop(faults.wait_for(|faults| faults.delivers(link, callee, piece.len())).await);
                 if piece.is_empty() {
                     return to.shutdown().await;
                 }
@@ -409,7 +463,10 @@ async fn carry(
                     let end = &mut sockets().lag_end;
                     *end = (scheduler::now() + lag).max(*end);
                 }
-                let slow = faults.slow.get(&link).copied().unwrap_or_default();
+                let mut slow = faults.slow.get(&link).copied().unwrap_or_default();
+                if faults.has(Partial::Bandwidth, link) {
+                    slow += Duration::from_millis(piece.len() as u64 / SLOW_BYTES_PER_MS);
+                }
                 if !(lag + slow).is_zero() {
                     deadlines::note_delay(lag + slow);
                 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, FAULTS, MEMBERS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE, print, run,
-    second_failure,
+    ARCHIVE, FAULTS, HALF, MEMBERS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE, print,
+    run, second_failure,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -178,6 +178,12 @@ planted! {
     planted_full_nodes_that_keep_their_shards_are_caught: RUNBOOKS, "FullNodesKeepShards", "", ["does not become a voter"];
     planted_switch_without_a_quorum_is_caught: SWITCHES, "SwitchWithoutQuorum", "", ["a switch leaves no quorum"];
     planted_unconfirmed_demotion_is_caught: SWITCHES, "DemotesUnconfirmed", "", ["the old voters have lost their quorum"];
+    planted_log_that_blocks_its_caller_is_caught: HALF, "LogBlocksCaller", "", ["no write has succeeded", "status does not name"];
+    planted_idle_disk_without_a_probe_is_caught: HALF, "IdleDiskNotProbed", "", ["status does not name"];
+    planted_step_aside_without_a_better_majority_is_caught: HALF, "AsideWithoutMajority", "", ["without a better majority"];
+    planted_leader_that_ignores_bad_links_is_caught: HALF, "BadLinksIgnored", "", ["no write has succeeded"];
+    planted_status_from_one_view_is_caught: HALF, "ViewsIgnored", "", ["treats a working node as lost"];
+    planted_recovery_that_trusts_one_node_is_caught: HALF, "LostNodesNotAsked", "", ["declares working nodes lost"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     archive::{self, Archived},
     bursts::Bursts,
-    chance, disaster, disks, faults,
+    chance, disaster, disks, faults, half,
     hosts::{self, Hosts},
     keys::Keys,
     log, membership, mistakes, network,
@@ -56,6 +56,8 @@ pub(crate) enum Story {
     Runbooks,
     /// Switches between voters and standbys.
     Switches,
+    /// One disk, link or process that half works.
+    Half,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -132,6 +134,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Members { .. } => roles::sizes(seed),
             Story::Rewinds => rewinds::sizes(seed),
             Story::Runbooks => &[3],
+            Story::Half => half::sizes(seed),
             Story::Switches => roles::switches::sizes(seed),
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes | Story::Resets => &[1, 1, 3],
@@ -148,6 +151,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Rewinds => rewinds::live(&run, seed).boxed_local(),
             Story::Runbooks => runbooks::live(&run).boxed_local(),
             Story::Switches => roles::switches::live(&run).boxed_local(),
+            Story::Half => half::live(&run, seed).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),

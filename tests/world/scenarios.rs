@@ -1,6 +1,7 @@
 //! Scenarios: fixed sequences of faults and commands. They need no luck, so they outlast changes of the code.
 
 mod backlog;
+mod half;
 mod limits;
 mod members;
 mod reads;
@@ -105,6 +106,16 @@ scenarios! {
     voter_with_a_hanging_disk_does_not_count_for_a_stop: 107, 3, members::hanging_disk;
     leader_with_a_hanging_disk_transfers_its_shards: 108, 3, members::hanging_disk_of_leader;
     leader_with_a_hanging_disk_and_no_successor_is_reported: 109, 2, members::hanging_disk_of_needed_leader;
+    stalled_leader_stays_if_its_followers_sync_too_slowly_for_an_election: 110, 3, half::slow_followers;
+    stalled_follower_sends_clients_away_only_while_the_others_are_a_quorum: 111, 3, half::stalled_follower;
+    follower_that_gets_no_entries_sends_clients_away: 112, 3, half::follower_without_entries;
+    silent_leader_resumes_if_no_other_node_is_elected: 113, 3, half::failed_election;
+    leader_whose_threads_wait_for_reads_is_replaced: 114, 3, half::hanging_reads;
+    standby_is_checked_before_a_switch_and_has_a_status_without_its_voters: 115, 1, half::standby;
+    offset_fetch_is_retriable_for_librdkafka_without_a_coordinator: 116, 3, half::offset_fetch;
+    forgotten_standby_stops_all_nodes_of_an_unused_cluster: 117, 3, half::emptied_voters, false;
+    forgotten_standby_does_not_stop_three_nodes_in_use: 118, 3, half::emptied_voters, true;
+    old_copy_of_a_standby_is_rebuilt_at_a_new_address: 119, 1, half::old_copy_of_a_standby;
     a_replaced_first_node_does_not_bootstrap_a_second_cluster: 32, 3, members::replaced_first_node;
     the_id_of_a_removed_node_is_not_assigned_to_another_address: 28, 3, members::former_ids;
     a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;

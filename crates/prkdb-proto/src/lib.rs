@@ -7,6 +7,8 @@
 pub mod membership;
 #[doc(hidden)]
 pub mod scan_page;
+#[doc(hidden)]
+pub mod tally;
 
 /// The package `prkdb.v1`.
 #[allow(

@@ -47,13 +47,15 @@ pub(super) async fn run(
     }
     // The answer may have taken longer than the timeout.
     let client = client.with_deadline(session.deadline());
+    let stderr = session.stderr;
     let switched = session.writing(async {
         let request = SwitchRolesRequest { node, demoted: demoted.clone(), dry_run };
-        let voters = client.latest().switch_roles(request).await.map_err(|it| failure(&it))?;
+        let reply = client.latest().switch_roles(request).await.map_err(|it| failure(&it))?;
+        reply.warnings.iter().for_each(|warning| stderr.warning(warning));
         if !dry_run {
             await_demotion(&client, node, &demoted).await?;
         }
-        Result::Ok(voters)
+        Result::Ok(reply.voters.unwrap_or_default())
     });
     let voters = switched.await?;
     let role = if count == 1 { "is a standby" } else { "are standbys" };

@@ -2,7 +2,7 @@
 
 use prkdb_client::{ErrorCode, latest::wire};
 
-use super::{Asked, State};
+use super::{Asked, State, views};
 
 /// Code of the problem that too few nodes run.
 pub(super) const NO_QUORUM: &str = "no_quorum";
@@ -30,7 +30,8 @@ impl<'a> LostMajority<'a> {
         let roles = roles(asked);
         let voters =
             asked.iter().filter(|it| roles.is_none_or(|roles| roles.voters.contains(&it.id)));
-        let (up, down): (Vec<_>, Vec<_>) = voters.partition(|it| it.answer.is_ok());
+        let (up, down): (Vec<_>, Vec<_>) =
+            voters.partition(|it| it.answer.is_ok() || it.is_working());
         let all = up.len() + down.len();
         let kind = if all == asked.len() { "nodes" } else { "voters" };
         let share = format!("{} of {all} {kind}", up.len());
@@ -41,7 +42,11 @@ impl<'a> LostMajority<'a> {
 /// Returns what to do if a node has lost its data. That depends on its role, and on whether the other voters are a quorum.
 fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
     let is_down = |it: &&Asked| {
-        it.answer.as_ref().is_err_and(|failure| failure.code() != ErrorCode::Replaying.name())
+        !it.is_working()
+            && it
+                .answer
+                .as_ref()
+                .is_err_and(|failure| failure.code() != ErrorCode::Replaying.name())
     };
     let down: Vec<u64> = asked.iter().filter(is_down).map(|it| it.id).collect();
     match roles(asked) {
@@ -64,10 +69,26 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
     }
 }
 
+/// Returns what to do about a node that only other nodes reach.
+fn remedy_for_clients(node: &Asked) -> String {
+    let remedy = format!(
+        "make {} reachable for clients: check firewalls and serve --advertise",
+        node.address
+    );
+    match node.reached {
+        Some(reached) if reached.leads => {
+            format!("{remedy}. Until then, run: prkdb drain {}", node.id)
+        }
+        _ => remedy,
+    }
+}
+
 /// Returns the problem of a node that is not running, or is still starting.
 fn node_down(node: &Asked, failure: &crate::failure::Failure, asked: &[Asked]) -> wire::Reason {
     let (state, hint) = if failure.code() == ErrorCode::Replaying.name() {
         ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
+    } else if node.is_working() {
+        ("responds to other nodes, but not to this client", remedy_for_clients(node))
     } else {
         (
             "does not respond",
@@ -90,7 +111,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     let mut all: Vec<wire::Reason> = Vec::new();
     for node in asked {
         let found = match &node.answer {
-            Ok(reply) => reply.reasons.clone(),
+            Ok(reply) => reply.reasons.iter().filter_map(|it| views::correct(it.clone(), node, asked)).collect(),
             Err(failure) if node.is_foreign => vec![wire::Reason {
                 severity: wire::Severity::Critical.into(),
                 code: "another_cluster".to_owned(),
@@ -107,6 +128,10 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
             }
         }
     }
+    let replies: Vec<_> = asked.iter().flat_map(|node| &node.answer).collect();
+    let mut fenced = views::of_fenced(&replies);
+    fenced.retain(|reason| !all.contains(reason));
+    all.extend(fenced);
     // The hint for a node that is down would be wrong while another member has its address.
     let displaced = all.iter().filter(|reason| reason.code == "duplicate_address");
     let displaced: Vec<Option<u64>> = displaced.map(|reason| reason.node).collect();
@@ -188,15 +213,19 @@ fn unled(asked: &[Asked]) -> Option<wire::Reason> {
         return None;
     }
     let (count, silent) = (shards - led, silent.join(", "));
+    let hint = match asked.iter().find(|node| node.reached.is_some_and(|it| it.leads)) {
+        Some(leader) => remedy_for_clients(leader),
+        None => {
+            format!("start the nodes that are down, or make them reachable for clients: {silent}")
+        }
+    };
     Some(wire::Reason {
         severity: wire::Severity::Critical.into(),
         code: "leader_unreachable".to_owned(),
         message: format!(
             "{count} of {shards} shards have no reachable leader: clients cannot use them"
         ),
-        hint: format!(
-            "start the nodes that are down, or make them reachable for clients: {silent}"
-        ),
+        hint,
         ..Default::default()
     })
 }

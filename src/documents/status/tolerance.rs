@@ -12,14 +12,6 @@ fn doubt(reasons: &[wire::Reason]) -> Option<&wire::Reason> {
     reasons.iter().find(|reason| DOUBTS.contains(&reason.code.as_str()))
 }
 
-fn quorum(shard: &wire::ShardVoters) -> usize {
-    shard.voters.len() / 2 + 1
-}
-
-fn available(shard: &wire::ShardVoters, stopped: &[u64]) -> usize {
-    shard.voters.iter().filter(|it| it.fault.is_empty() && !stopped.contains(&it.node)).count()
-}
-
 /// Asks a node for the voters of all shards, if its status shows that it leads shard 0.
 pub(super) async fn ask_leader(
     options: &ClientOptions,
@@ -33,7 +25,8 @@ pub(super) async fn ask_leader(
 /// Returns how many more nodes may fail, or `None` if no leader has reported the voters.
 pub fn failure_tolerance(asked: &[Asked], reasons: &[wire::Reason]) -> Option<u64> {
     let shards = asked.iter().filter_map(|node| node.shard_voters.as_ref()).flatten();
-    let lowest = shards.map(|shard| available(shard, &[]).saturating_sub(quorum(shard))).min()?;
+    let lowest =
+        shards.map(|shard| shard.tally(shard.voters.len(), |_| true).spare().unwrap_or(0)).min()?;
     Some(if doubt(reasons).is_some() { 0 } else { lowest as u64 })
 }
 
@@ -66,23 +59,18 @@ pub fn check_safe_to_stop(
             let message = format!("shard {number} may need {names}: its voters are changing");
             return Err(refused(message).hint("start the nodes that are down, and wait until the change has ended: prkdb shard list"));
         }
-        let left = available(shard, nodes);
-        if left >= quorum(shard) {
+        let all = shard.voters.len();
+        let Some(shortfall) = shard.tally(all, |node| !nodes.contains(&node)).shortfall("are")
+        else {
             continue;
-        }
+        };
         let subject = match needed.len() {
             0 => format!("shard {number} cannot accept writes:"),
             1 => format!("shard {number} needs {names}: without it,"),
             _ => format!("shard {number} needs {names}: without them,"),
         };
-        let faults = others.iter().filter(|voter| !voter.fault.is_empty());
-        let faults: Vec<_> = faults.map(|it| format!("; node {} {}", it.node, it.fault)).collect();
-        let all = shard.voters.len();
-        let failure = refused(format!(
-            "{subject} {left} of {all} voters are available, which is not a quorum{}",
-            faults.concat()
-        ));
-        return Err(failure.hint(if others.len() >= quorum(shard) {
+        let failure = refused(format!("{subject} {shortfall}"));
+        return Err(failure.hint(if others.len() > all / 2 {
             "fix the unavailable voters first: prkdb status"
         } else if needed.len() > 1 && all > 2 {
             "stop fewer nodes at a time"

@@ -95,6 +95,7 @@ impl<'a> Cluster<'a> {
     /// Waits for the lock that allows one membership change at a time.
     pub(super) async fn take_turn(self) -> Result<MutexGuard<'a, ()>, Failure> {
         self.node.check_leads(0)?;
+        self.check_disks()?;
         // The leader's own membership changes also take the lock, but only briefly.
         timeout(self.node.timeouts().of(TURN_TIME_MAX), self.member_changes.lock()).await.map_err(
             |_| {
@@ -522,6 +523,12 @@ impl<'a> Cluster<'a> {
         if self.has_full_disk(node_id) {
             return Err(refused(format!("node {node_id} cannot become a voter: its disk is full"))
                 .with_hint("free disk space on that node, and then promote it"));
+        }
+        if self.has_stalled_disk(node_id) {
+            return Err(refused(format!(
+                "node {node_id} cannot become a voter: its disk is stalled"
+            ))
+            .with_hint("check the disk of that node, and then promote it"));
         }
         // Only a shard's leader knows how far a replica is.
         let everywhere = self.node.shards().everywhere()?.into_iter();

@@ -68,7 +68,10 @@ impl Cluster<'_> {
             level: LEVEL,
             kafka_address: self.kafka_address().to_owned(),
             further_kafka_addresses: self.kafka_addresses().iter().skip(1).cloned().collect(),
-            links: Some(v1::Links { down: self.down().into_iter().collect() }),
+            links: Some(v1::Links {
+                down: self.down().into_iter().collect(),
+                losing_large: self.losing_large(),
+            }),
             ready_ms: self.ready_ms(),
             replicas: self.own_reports(),
             rack: self.node.config().rack.clone(),
@@ -82,6 +85,10 @@ impl Cluster<'_> {
             process: self.process_number(),
             archive: Some(crate::archive::options(self.node)),
             stalled: self.stalled_voters(),
+            health: Some(self.node.health.report()),
+            write_options: Some(super::switch::write_options(self.node.config())),
+            has_bootstrapped: self.has_bootstrapped(),
+            has_client_writes: self.has_client_writes(),
         }
     }
 
@@ -162,9 +169,9 @@ impl Cluster<'_> {
     /// As [`Cluster::introduce`], at the last address of a member. The node there learns that this cluster expects it.
     pub(super) async fn probe(self, member: &Member) -> Result<v1::IntroduceReply, Unanswered> {
         let request = v1::IntroduceRequest {
-            from: None,
             member_address: member.address.clone(),
             is_from_leader: self.node.check_leads(0).is_ok(),
+            ..Default::default()
         };
         self.exchange(&self.node.connections().address(member), request).await
     }
@@ -187,6 +194,7 @@ impl Cluster<'_> {
             reply.from.as_ref().filter(|peer| *peer.cluster_id == self.node.cluster_id())
         {
             self.node.peers().note_answer(peer.clone(), &self.down());
+            self.note_own_reachability(peer);
         }
         Ok(reply)
     }

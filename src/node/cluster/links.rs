@@ -2,16 +2,196 @@
 //!
 //! If only the link between two nodes is broken, each shard keeps its majority. But neither of the two gets the entries
 //! of the shards that the other leads, and so cannot serve reads. A third node that reaches both takes the leaderships.
+//!
+//! A link can also half work: it drops large packets, or only one end can open connections. Heartbeats and probes are small, so a
+//! leader tests the link with a large message when a follower makes no progress.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::ready,
+    sync::Arc,
+    time::Duration,
+};
 
-use super::Cluster;
+use bytes::Bytes;
+use prkdb_proto::v1;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+use tracing::{info, warn};
+
+use super::{Cluster, lead::eligibility::has_responded};
+use crate::{
+    Node,
+    core::Phase,
+    health::STALL_LIMIT,
+    raft::Member,
+    tasks::{Next, Task, Tasks},
+    timeouts::PeerTimeout,
+};
+
+/// The size of a test message, which exceeds a jumbo frame.
+static PADDING: [u8; 16 << 10] = [0; 16 << 10];
+/// The time limit of a test, including its new connection.
+const TEST_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
+/// A link loses large messages if its tests have failed for this long.
+const FAILING_TIME: PeerTimeout = PeerTimeout::from_secs(4);
+/// A node that has been silent for longer is down, and not behind a bad link. It is shorter than [`FAILING_TIME`].
+const SILENCE_MAX: PeerTimeout = PeerTimeout::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A link is tested when its follower has been missing the same entry for so many checks.
+const LAGGING_CHECKS: u32 = 4;
+/// The pause after a test that has succeeded, and after one that has failed.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(500));
+
+/// Tests the links to followers that make no progress, and keeps testing a bad link until it works again.
+pub(crate) fn probe_links(tasks: &mut Tasks) {
+    tasks.repeat(Task::new("test the links", CHECK_INTERVAL), Tests::default(), |node, tests| {
+        Box::pin(ready(Ok(tests.step(node))))
+    });
+}
+
+#[derive(Debug, Default)]
+struct Tests {
+    /// By shard and node, the last entry of each lagging follower, and how many checks have found it there.
+    lags: BTreeMap<(u32, u64), (Option<u64>, u32)>,
+    links: BTreeMap<u64, TestedLink>,
+    /// Each returns its node, when it began, and whether it has succeeded.
+    running: JoinSet<(u64, Instant, bool)>,
+}
+
+#[derive(Debug, Default)]
+struct TestedLink {
+    is_running: bool,
+    not_before: Option<Instant>,
+    failing_since: Option<Instant>,
+    loses_large: bool,
+}
+
+impl TestedLink {
+    fn note_result(&mut self, began: Instant, has_succeeded: bool, failing_time: Duration) {
+        self.is_running = false;
+        self.not_before = Some(Instant::now() + if has_succeeded { PAUSES.0 } else { PAUSES.1 });
+        self.failing_since = (!has_succeeded).then(|| self.failing_since.unwrap_or(began));
+        self.loses_large = self.failing_since.is_some_and(|since| since.elapsed() >= failing_time);
+    }
+
+    fn is_due(&self, is_suspected: bool) -> bool {
+        !self.is_running
+            && (is_suspected || self.failing_since.is_some())
+            && self.not_before.is_none_or(|at| at <= Instant::now())
+    }
+}
+
+impl Tests {
+    fn step(&mut self, node: &Arc<Node>) -> Next {
+        while let Some(Ok((id, began, has_succeeded))) = self.running.try_join_next() {
+            let failing_time = node.timeouts().of(FAILING_TIME);
+            self.links.entry(id).or_default().note_result(began, has_succeeded, failing_time);
+        }
+        let (responding, peers) = (self.check_followers(node), node.peers());
+        let (others, known) = (node.other_replicas(), peers.losing_large());
+        let has_peers = !others.is_empty();
+        for member in others.into_iter().map(|it| it.member) {
+            let id = member.node_id;
+            let link = self.links.entry(id).or_default();
+            let is_lagging =
+                |(key, lag): (&(u32, u64), &(_, u32))| key.1 == id && lag.1 >= LAGGING_CHECKS;
+            let is_suspected =
+                peers.replace_suspicion(id, false) || self.lags.iter().any(is_lagging);
+            if !responding.contains(&id)
+                && !peers.is_heard_within(id, node.timeouts().of(SILENCE_MAX))
+            {
+                (link.failing_since, link.loses_large) = (None, false);
+            } else if link.is_due(is_suspected) {
+                link.is_running = true;
+                let (node, began) = (Arc::clone(node), Instant::now());
+                self.running
+                    .spawn(async move { (id, began, node.cluster().send_large(&member).await) });
+            }
+            if link.loses_large != known.contains(&id) {
+                peers.set_loses_large(id, link.loses_large);
+                if link.loses_large {
+                    warn!(
+                        node = id,
+                        "a running node does not receive large messages: check firewalls and the MTU"
+                    );
+                } else {
+                    info!(
+                        node = id,
+                        "the link to a node is no longer reported as losing large messages"
+                    );
+                }
+            }
+        }
+        Next::pause_if(has_peers)
+    }
+
+    /// Records the progress of the followers of this node's shards. Returns the nodes that respond to heartbeats.
+    fn check_followers(&mut self, node: &Node) -> BTreeSet<u64> {
+        let (before, mut responding) = (std::mem::take(&mut self.lags), BTreeSet::new());
+        for handle in node.shards().local().filter(|handle| handle.leads_group()) {
+            let last = handle.group.last_index();
+            for replica in handle.replicas().iter().filter(|it| node.is_other(&it.member)) {
+                let key = (handle.number, replica.member.node_id);
+                responding.extend(has_responded(node, replica).then_some(key.1));
+                if replica.matched < Some(last) {
+                    let same = before.get(&key).filter(|(matched, _)| *matched == replica.matched);
+                    let checks = same.map_or(1, |(_, checks)| checks.saturating_add(1));
+                    self.lags.insert(key, (replica.matched, checks));
+                }
+            }
+        }
+        responding
+    }
+}
 
 impl Cluster<'_> {
     /// Returns the members that do not answer this node.
     pub(crate) fn down(self) -> BTreeSet<u64> {
         let members = self.members().into_iter().map(|member| member.node_id);
         members.filter(|id| self.node.peers().is_down(*id)).collect()
+    }
+
+    /// Returns whether a large message reaches a member. It uses a new connection, because a lost packet blocks all later ones.
+    pub(super) async fn send_large(self, member: &Member) -> bool {
+        let connections = self.node.connections();
+        let Ok(mut peer) = connections.apart(&connections.address(member)) else { return false };
+        let request =
+            v1::IntroduceRequest { padding: Bytes::from_static(&PADDING), ..Default::default() };
+        let sent = timeout(self.node.timeouts().of(TEST_TIME_MAX), peer.introduce(request)).await;
+        matches!(sent, Ok(Ok(_)))
+    }
+
+    /// Returns the members that run, but do not receive the large messages of this node.
+    pub(crate) fn losing_large(self) -> Vec<u64> {
+        let mut nodes = self.node.peers().losing_large();
+        nodes.retain(|id| self.members().iter().any(|member| member.node_id == *id));
+        nodes
+    }
+
+    /// Records whether a node that has just responded can reach this one.
+    pub(super) fn note_own_reachability(self, peer: &v1::Introduction) {
+        let is_listed = peer.links.iter().any(|links| links.down.contains(&self.node.node_id()));
+        // A node with a new replica counts as down until that replica is a member.
+        let is_settled = self.node.phase() == Phase::Serving && self.repairs.of(0).is_none();
+        self.node.peers().note_misses_own(peer.node_id, is_listed && is_settled);
+    }
+
+    /// Returns whether a node that responds to this one has been unable to reach it for the stall limit.
+    pub(crate) fn is_unreached_by(self, node_id: u64) -> bool {
+        self.node.peers().misses_own_for(node_id, self.node.timeouts().of(STALL_LIMIT))
+    }
+
+    /// Returns whether the link to a running node half works, in either direction.
+    pub(crate) fn has_bad_link_to(self, node_id: u64) -> bool {
+        let (peers, own) = (self.node.peers(), self.node.node_id());
+        let loses_own =
+            |it: Arc<v1::Introduction>| it.links.iter().any(|it| it.losing_large.contains(&own));
+        peers.losing_large().contains(&node_id)
+            || self.is_unreached_by(node_id)
+            || (!peers.is_down(node_id) && peers.report(node_id).is_some_and(loses_own))
     }
 
     /// Returns whether this node reaches no majority of the voters.
@@ -27,5 +207,31 @@ impl Cluster<'_> {
     /// Returns whether a node misses a member that this one reaches. It is then given no leadership.
     pub(super) fn is_worse_connected(self, node: u64) -> bool {
         self.node.peers().is_worse_connected(node, &self.down())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn link_loses_large_messages_only_after_repeated_failures_and_until_one_success() {
+        let (mut link, second) = (TestedLink::default(), Duration::from_secs(1));
+        assert!(link.is_due(true) && !link.is_due(false));
+        for (has_succeeded, loses_large) in
+            [(false, false), (false, true), (true, false), (false, false)]
+        {
+            let began = Instant::now();
+            link.is_running = true;
+            assert!(!link.is_due(true));
+            advance(2 * second).await;
+            link.note_result(began, has_succeeded, 4 * second);
+            assert_eq!(link.loses_large, loses_large);
+            assert!(!link.is_due(true));
+            advance(second).await;
+            assert_eq!(link.is_due(false), !has_succeeded);
+        }
     }
 }

@@ -31,6 +31,7 @@ pub(crate) mod shard_list;
 mod spare;
 mod survey;
 mod switch;
+mod view;
 
 pub(super) use addresses::probe_members;
 pub use changes::{Added, Removal, Voters};
@@ -44,8 +45,10 @@ pub(super) use join::{
     lone::{check_lone, warn_of_ignored_option},
     twins::check_logged_address,
 };
+pub(super) use lead::aside::step_aside;
 pub(super) use lead::leaders::{hand_over, keep_leaderships, leave};
 pub(super) use levels::{check_stored_level, keep_level};
+pub(super) use links::probe_links;
 pub(super) use place::layout_upkeep::keep_layout;
 pub use place::placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};

@@ -43,7 +43,7 @@ use self::{
     plan::{Action, Plan, Survivor, Survivors},
     steps::ask,
 };
-use super::changes::refused;
+use super::{changes::refused, introduction::member_of};
 use crate::{Node, catalog::levels::LEVEL, outcome::Failure, raft::Member};
 
 /// Pause before the next round, if a step has to wait.
@@ -127,6 +127,7 @@ impl Recovery<'_> {
         if self.reply.is_none() {
             self.probe(&survivors).await?;
         }
+        self.await_rejoining(&survivors).await?;
         let wall_ms = self.node.clock().wall_ms();
         let plan = Plan::of(&survivors, &silent, &self.lost, &self.asks.give_up, wall_ms)?;
         let (node, fence) = (self.node, survivors.fence().number);
@@ -190,6 +191,24 @@ impl Recovery<'_> {
             }
             next = Survivors::new(answers.clone()).members().into_values().collect();
         }
+    }
+
+    /// Waits for a member that has no part in the survey, but responds with an empty disk. The plan would suggest declaring it
+    /// lost, which is refused.
+    async fn await_rejoining(&self, survivors: &Survivors) -> Result<(), Failure> {
+        let cluster = self.node.cluster();
+        let is_missing = |id: &u64| {
+            !self.lost.contains(id) && survivors.all().all(|it| it.member.node_id != *id)
+        };
+        for id in cluster.reported_voters(0).empty.into_iter().filter(is_missing) {
+            let Some(report) = cluster.introduction_of(id) else { continue };
+            if cluster.ask_member(&member_of(&report)).await.is_some() {
+                return Err(waiting(format!(
+                    "node {id} is rejoining with an empty data directory"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Returns what the recovery will lose and change. Refuses to serve an incomplete partition without `--give-up`.

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     Node,
+    health::Standing,
     placement::Leader,
     raft::{Member, Replica},
     shards::{Cause, ShardHandle},
@@ -62,7 +63,7 @@ pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64>
 }
 
 /// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have, and when one of
-/// its replicas becomes damaged or full, or recovers from that.
+/// its replicas becomes damaged or full, or recovers from that. The same applies when it steps aside.
 pub(crate) fn announce_changes(tasks: &mut Tasks) {
     let task = Task::new("announce changes", PAUSE).delayed();
     tasks.repeat(task, Announced::default(), |node, last| Box::pin(ready(Ok(last.renew(node)))));
@@ -70,8 +71,8 @@ pub(crate) fn announce_changes(tasks: &mut Tasks) {
 
 #[derive(Debug, Default)]
 struct Announced {
-    /// The led shards with their terms, the damaged shards, and whether the disk is full.
-    news: (Vec<(u32, u64)>, Vec<u32>, bool),
+    /// The led shards with their terms, the damaged shards, whether the disk is full, and the node's standing.
+    news: (Vec<(u32, u64)>, Vec<u32>, bool, Standing),
     /// A node that does not answer must not delay the next announcement.
     calls: JoinSet<()>,
 }
@@ -83,7 +84,8 @@ impl Announced {
         let led = led.map(|handle| (handle.number, handle.term())).collect();
         let damaged = node.shards().local().filter(|handle| handle.group.is_damaged());
         let is_full = node.shards().local().any(|handle| handle.shard.disk_is_full());
-        let news = (led, damaged.map(|handle| handle.number).collect(), is_full);
+        let news =
+            (led, damaged.map(|handle| handle.number).collect(), is_full, node.health.standing());
         if news != self.news {
             self.news = news;
             let node = Arc::clone(node);
@@ -110,6 +112,8 @@ impl Cluster<'_> {
                     is_full: handle.shard.disk_is_full(),
                     is_blocked: handle.is_blocked(),
                     is_truncated: handle.group.is_truncated(),
+                    led_term: handle.term(),
+                    applied_index: handle.shard.revision(),
                     lacks_room: self.repairs.of(handle.number).is_some_and(|repair| {
                         repair.finding.cause == Cause::NoRoom && repair.obstacle.is_some()
                     }),
@@ -182,6 +186,12 @@ impl Cluster<'_> {
     /// Returns the other node that leads a shard, by the reports.
     pub(crate) fn reported_leader(self, shard: u32) -> Option<Leader> {
         self.reported_shard(shard, |peer, _| self.holder(peer, shard))?
+    }
+
+    /// As [`Cluster::reported_leader`], for a shard that runs here too.
+    pub(crate) fn reported_writer(self, shard: u32) -> Option<Leader> {
+        let (peer, replica) = self.node.peers().writer_of(shard)?;
+        Some(self.node.leader_at(replica.replica, member_of(&peer)))
     }
 
     /// Returns some other node that is up and serves a shard, by the reports.

@@ -10,7 +10,12 @@ use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, Survey, changes::refused, lead::eligibility::is_full, survey::has_log};
+use super::{
+    Cluster, Survey,
+    changes::refused,
+    lead::eligibility::{is_full, is_stalled},
+    survey::has_log,
+};
 use crate::{outcome::Failure, timeouts::PeerTimeout};
 
 /// A voter that lacks more committed entries than this would hold up the writes of its shard.
@@ -37,8 +42,11 @@ enum Fault {
     Empty,
     Full,
     Behind,
-    /// It responds, but does not store entries, as with a disk that hangs.
+    DiskStalled,
+    /// It responds, but does not store entries.
     Stalled,
+    /// It responds only to small messages, or only on existing connections.
+    Unlinked,
     /// The node is about to be stopped.
     Drained,
 }
@@ -51,6 +59,8 @@ impl Fault {
             Self::Full => "has a full disk",
             Self::Behind => "is far behind",
             Self::Stalled => "does not accept entries",
+            Self::DiskStalled => "has a stalled disk",
+            Self::Unlinked => "does not receive large messages on a new connection",
             Self::Drained => "is drained",
         }
     }
@@ -75,36 +85,44 @@ impl Votes {
         }
         // A node that leaves takes part in the move of its replica.
         let moves = self.is_placed && absence == Absence::Removal;
-        let counted = self.voters.iter().filter(|(voter, _)| moves || **voter != node);
-        let faults = counted.clone().filter_map(|(voter, fault)| {
-            let fault = (*fault)?;
-            let matters = match fault {
-                Fault::Silent | Fault::Empty => true,
-                // Full voters still confirm a change of members, and the shard has no fewer voters with space afterwards.
-                Fault::Full => absence != Absence::Removal || !self.has(node, Fault::Full),
-                Fault::Behind | Fault::Stalled | Fault::Drained => absence == Absence::Stop,
-            };
-            matters.then(|| format!("; node {voter} {}", fault.words()))
-        });
-        let faults: Vec<String> = faults.collect();
-        let working = counted.count() - faults.len();
-        let of = if self.is_placed || absence == Absence::Stop { all } else { all - 1 };
-        let (shard, faults) = (self.shard, faults.concat());
-        let what = if moves {
-            format!("shard {shard} cannot move from node {node}:")
-        } else {
-            format!("shard {shard} needs node {node}: without it,")
+        let matters = |fault| match fault {
+            Fault::Silent
+            | Fault::Empty
+            | Fault::DiskStalled
+            | Fault::Stalled
+            | Fault::Unlinked => true,
+            // Full voters still confirm a change of members, and the shard has no fewer voters with space afterwards.
+            Fault::Full => absence != Absence::Removal || !self.has(node, Fault::Full),
+            Fault::Behind | Fault::Drained => absence == Absence::Stop,
         };
-        (working <= of / 2).then(|| {
-            format!("{what} {working} of {of} voters are available, which is not a quorum{faults}")
+        let of = if self.is_placed || absence == Absence::Stop { all } else { all - 1 };
+        let tally = self.to_message(matters).tally(of, |voter| moves || voter != node);
+        let (shard, shortfall) = (self.shard, tally.shortfall("are")?);
+        Some(if moves {
+            format!("shard {shard} cannot move from node {node}: {shortfall}")
+        } else {
+            format!("shard {shard} needs node {node}: without it, {shortfall}")
         })
+    }
+
+    /// Lists the voters with those of their faults that matter.
+    fn to_message(&self, matters: impl Fn(Fault) -> bool) -> v1::ShardVoters {
+        let voters = self.voters.iter().map(|(node, fault)| v1::ShardVoter {
+            node: *node,
+            fault: fault.filter(|it| matters(*it)).map_or("", Fault::words).to_owned(),
+        });
+        v1::ShardVoters { shard: self.shard, voters: voters.collect(), is_changing: false }
     }
 
     /// Returns what to do so that the shard can do without a node.
     fn hint(&self, node: u64) -> String {
         let other = |fault| self.voters.keys().find(|it| **it != node && self.has(**it, fault));
-        if let Some(stalled) = other(Fault::Stalled).filter(|_| other(Fault::Full).is_none()) {
-            return format!("check the disk and the log of node {stalled}: prkdb status");
+        let stalled =
+            [Fault::DiskStalled, Fault::Stalled, Fault::Unlinked].into_iter().find_map(other);
+        if let Some(stalled) = stalled.filter(|_| other(Fault::Full).is_none()) {
+            return format!(
+                "check the disk, the links and the log of node {stalled}: prkdb status"
+            );
         }
         match (other(Fault::Full), other(Fault::Drained)) {
             (Some(full), _) => format!("free disk space on node {full}: prkdb status"),
@@ -150,7 +168,9 @@ fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64)
     let mut own = node.replicas.iter().filter(|replica| replica.shard == view.shard);
     match own.find(|own| own.replica == id || (id == 0 && has_log(node, own))) {
         None => Some(Fault::Empty),
+        Some(_) if is_stalled(node) => Some(Fault::DiskStalled),
         Some(_) if is_full(node) => Some(Fault::Full),
+        Some(_) if node.health.is_some_and(|it| it.is_aside) => Some(Fault::Stalled),
         Some(_) if node.is_drained => Some(Fault::Drained),
         // Older releases report no index.
         Some(own) => (own.last_index > 0 && own.last_index + BEHIND_ENTRIES_MAX < view.committed)
@@ -178,7 +198,12 @@ impl Cluster<'_> {
         let voters = view.replicas.iter().filter(|replica| replica.is_voter);
         let voters = voters.map(|it| {
             let stalled = survey.is_stalled(shard, it.node).then_some(Fault::Stalled);
-            (it.node, fault_of(survey.of(it.node), &view, it.replica).or(stalled))
+            let stuck = stalled.or(survey.loses_large(it.node).then_some(Fault::Unlinked));
+            let fault = match fault_of(survey.of(it.node), &view, it.replica) {
+                mild @ (None | Some(Fault::Behind | Fault::Drained)) => stuck.or(mild),
+                severe => severe,
+            };
+            (it.node, fault)
         });
         Some(Votes { shard, is_placed: row.is_some(), voters: voters.collect() })
     }
@@ -189,32 +214,44 @@ impl Cluster<'_> {
     /// [`prkdb_types::ErrorCode::NotLeader`] unless this node leads the metadata shard.
     pub async fn list_voters(self) -> Result<v1::ListVotersReply, Failure> {
         self.node.check_leads(0)?;
-        Ok(v1::ListVotersReply { shards: self.shard_voters(&self.survey().await) })
+        Ok(v1::ListVotersReply {
+            shards: self.shard_voters(&self.survey().await.with_links().await),
+        })
     }
 
     pub(super) fn shard_voters(self, survey: &Survey<'_>) -> Vec<v1::ShardVoters> {
         let layout = self.node.shards().layout().unwrap_or_default();
         let shards = self.node.shards().numbers().filter_map(|shard| {
-            let Votes { voters, .. } = self.votes(survey, shard)?;
+            let votes = self.votes(survey, shard)?;
+            let voters = &votes.voters;
             let is_pending = voters.keys().any(|node| self.is_standby(*node))
                 || layout.rows.get(&shard).is_some_and(|row| row.nodes.iter().ne(voters.keys()));
-            let voters = voters.into_iter().map(|(node, fault)| v1::ShardVoter {
-                node,
-                fault: fault.map_or("", Fault::words).to_owned(),
-            });
             // After the voters: those of a change that is not applied yet must not look final.
             let is_changing = is_pending
                 || self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
-            Some(v1::ShardVoters { shard, voters: voters.collect(), is_changing })
+            Some(v1::ShardVoters { is_changing, ..votes.to_message(|_| true) })
         });
         shards.collect()
+    }
+
+    /// Refuses a command that would wait for a hanging disk: that of this leader, or of a voter that shard 0 needs.
+    pub(super) fn check_disks(self) -> Result<(), Failure> {
+        let voters = self.node.voters_of_shard(0);
+        let working = voters.iter().filter(|id| self.is_up(**id) && !self.has_hanging_disk(**id));
+        let lacks_quorum = working.count() <= voters.len() / 2;
+        let is_needed = |id: &&u64| lacks_quorum || **id == self.node.node_id();
+        match voters.iter().filter(is_needed).find(|id| self.has_hanging_disk(**id)) {
+            None => Ok(()),
+            Some(id) => Err(refused(format!("shard 0 needs node {id}, whose disk is stalled"))
+                .with_hint(format!("check the disk of node {id}: prkdb status"))),
+        }
     }
 
     /// Refuses if some shard would have no majority without a node.
     pub(super) async fn check_spare(self, node: u64, absence: Absence) -> Result<(), Failure> {
         let until = Instant::now() + self.node.timeouts().of(ANSWER_TIME_MAX);
         loop {
-            let survey = self.survey().await;
+            let survey = self.survey().await.with_links().await;
             let asked =
                 self.node.shards().numbers().filter(|it| *it == 0 || !bug!(OnlyShardZeroAsked));
             let mut shards = asked.filter_map(|it| self.votes(&survey, it));
@@ -277,6 +314,13 @@ mod tests {
             assert_eq!(spares(is_placed, &[Some(Silent), None, None]), [true; 3]);
             assert_eq!(spares(is_placed, &[None, Some(Behind), None]), [false, true, true]);
             assert_eq!(spares(is_placed, &[None, Some(Drained), None]), [false, true, true]);
+            for stuck in [DiskStalled, Stalled, Unlinked] {
+                assert_eq!(
+                    spares(is_placed, &[None, Some(stuck), None]),
+                    [false, is_placed, false]
+                );
+                assert_eq!(spares(is_placed, &[Some(stuck), None, None]), [true; 3]);
+            }
             assert_eq!(spares(is_placed, &[None, Some(Full), None]), [false, is_placed, false]);
             assert_eq!(spares(is_placed, &[Some(Silent), Some(Silent), None]), [false; 3]);
             let outgrown = [Some(Full), Some(Full), Some(Full), None, None];

@@ -20,6 +20,8 @@ pub struct Survey<'a> {
     cluster: Cluster<'a>,
     /// This node is the last one.
     nodes: Vec<v1::Introduction>,
+    /// The responding nodes that a large message has not reached.
+    losing_large: Vec<u64>,
 }
 
 /// Where the best replica of a shard is.
@@ -43,7 +45,7 @@ impl<'a> Cluster<'a> {
         let asked = others.values().map(|member| self.ask_member(member));
         let nodes =
             join_all(asked).await.into_iter().flatten().chain([self.introduction()]).collect();
-        Survey { cluster: self, nodes }
+        Survey { cluster: self, nodes, losing_large: Vec::new() }
     }
 }
 
@@ -53,6 +55,24 @@ pub(super) fn has_log(node: &v1::Introduction, replica: &v1::ReplicaReport) -> b
 }
 
 impl Survey<'_> {
+    /// Also sends a large message to each responding member, because no entry tests the links of an idle cluster.
+    pub(super) async fn with_links(mut self) -> Self {
+        let cluster = self.cluster;
+        let members = cluster.node.other_replicas().into_iter().map(|replica| replica.member);
+        let tests = members.filter(|it| self.of(it.node_id).is_some()).map(|member| async move {
+            (!cluster.send_large(&member).await).then_some(member.node_id)
+        });
+        self.losing_large = join_all(tests).await.into_iter().flatten().collect();
+        for node in &self.losing_large {
+            cluster.node.peers().replace_suspicion(*node, true);
+        }
+        self
+    }
+
+    pub(super) fn loses_large(&self, node: u64) -> bool {
+        self.losing_large.contains(&node)
+    }
+
     /// Returns all answers.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &v1::Introduction> {
         self.nodes.iter()

@@ -17,7 +17,7 @@ use super::{
     lead::eligibility::check_report,
 };
 use crate::{
-    archive,
+    Config, archive,
     catalog::levels::LEVEL_OF_FORMER_MEMBERS,
     outcome::Failure,
     raft::{Change, Member, Replica},
@@ -55,7 +55,43 @@ fn check_links(
     Ok(())
 }
 
+/// Returns the options of a node that take effect only while it leads.
+pub(super) fn write_options(config: &Config) -> v1::WriteOptions {
+    v1::WriteOptions {
+        max_key: config.max_key as u64,
+        max_value: config.max_value as u64,
+        max_message: config.max_message as u64,
+        kafka_auto_create: config.kafka.auto_create,
+        group_expiry_ms: config.group_expiry.as_millis().try_into().unwrap_or(u64::MAX),
+    }
+}
+
+/// Returns the name and the value of each option, as `serve` accepts them.
+fn spell_out(options: v1::WriteOptions) -> [(&'static str, String); 5] {
+    [
+        ("--max-key", options.max_key.to_string()),
+        ("--max-value", options.max_value.to_string()),
+        ("--max-message", options.max_message.to_string()),
+        ("--kafka-auto-create", if options.kafka_auto_create { "on" } else { "off" }.to_owned()),
+        ("--group-expiry", format!("{}s", options.group_expiry_ms / 1000)),
+    ]
+}
+
 impl Cluster<'_> {
+    /// Returns a warning for each option in which a new voter differs from an old one, so that it would treat clients differently.
+    pub fn other_write_options(self, new: u64, old: &BTreeSet<u64>) -> Vec<String> {
+        let options = |id: u64| self.introduction_of(id)?.write_options.map(spell_out);
+        let warnings = options(new).into_iter().flatten().filter_map(|(name, value)| {
+            old.iter().find_map(|id| {
+                let (_, other) = options(*id)?.into_iter().find(|it| it.0 == name && it.1 != value)?;
+                Some(format!(
+                    "{name} is {value} on node {new}, but {other} on node {id}: to keep the old behaviour, restart node {new} with that value"
+                ))
+            })
+        });
+        warnings.collect()
+    }
+
     /// Promotes a node, and marks others as standbys. It returns before these have lost their votes.
     ///
     /// # Errors
@@ -72,6 +108,7 @@ impl Cluster<'_> {
             return Err(Failure::new(ErrorCode::InvalidArgument, message));
         }
         self.node.check_leads(0)?;
+        self.check_disks()?;
         // A deposed leader has outdated roles.
         self.node.shard(0)?.read_barrier().await?;
         old.iter().chain([&new]).try_for_each(|id| self.replicas_of(*id).map(drop))?;
@@ -206,22 +243,19 @@ impl Cluster<'_> {
         new: u64,
         rest: &BTreeSet<u64>,
     ) -> Result<(), Failure> {
-        for v1::ShardVoters { shard, voters, .. } in self.shard_voters(survey) {
-            let fault = |id: &u64| match voters.iter().find(|it| it.node == *id) {
-                Some(voter) if !voter.fault.is_empty() => {
-                    Some(format!("; node {id} {}", voter.fault))
-                }
-                None if *id != new => Some(format!("; node {id} does not vote yet")),
-                _ => None,
-            };
-            let faults: Vec<String> = rest.iter().filter_map(fault).collect();
-            let (all, available) = (rest.len(), rest.len() - faults.len());
-            if available <= all / 2 && !bug!(SwitchWithoutQuorum) {
-                let message = format!(
-                    "after the switch, {available} of {all} voters of shard {shard} would be available, which is not a quorum{}",
-                    faults.concat()
+        for mut shard in self.shard_voters(survey) {
+            let voting: BTreeSet<u64> = shard.voters.iter().map(|it| it.node).collect();
+            shard.voters.extend(rest.difference(&voting).map(|node| v1::ShardVoter {
+                node: *node,
+                fault: if *node == new { "" } else { "does not vote yet" }.to_owned(),
+            }));
+            let tally = shard.tally(rest.len(), |node| rest.contains(&node));
+            if let Some(shortfall) = tally.shortfall(&format!("of shard {} would be", shard.shard))
+                && !bug!(SwitchWithoutQuorum)
+            {
+                return Err(
+                    refused(format!("after the switch, {shortfall}")).with_hint("prkdb status")
                 );
-                return Err(refused(message).with_hint("prkdb status"));
             }
         }
         Ok(())

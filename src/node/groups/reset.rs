@@ -48,6 +48,8 @@ struct Planner<'a> {
     group: Group,
     out_of_range: OutOfRange,
     offsets: BTreeMap<(String, u32), v1::PlannedOffset>,
+    /// The partitions with records in which neither this group nor the copied group has an offset.
+    omitted: Vec<String>,
 }
 
 /// Plans a reset.
@@ -79,6 +81,7 @@ pub async fn plan_reset(
         group,
         out_of_range,
         offsets: BTreeMap::new(),
+        omitted: Vec::new(),
     };
     let destination = request.destination.ok_or_else(|| invalid("a destination is missing"))?;
     let timestamp_ms = match &destination {
@@ -106,13 +109,31 @@ pub async fn plan_reset(
         }
         planner.add_scopes(scopes, &destination, timestamp_ms).await?;
     }
+    let warnings = Vec::from_iter(warning_of_omitted(&request.group, &planner.omitted));
     let mut offsets: Vec<_> = planner.offsets.into_values().collect();
     Box::pin(note_expiring(node, &mut offsets)).await?;
     if is_shift {
         Box::pin(note_vacant(node, &mut offsets)).await?;
     }
     Box::pin(count_vacant(node, &mut offsets, figures::COUNTED_BYTES_MAX / 2)).await?;
-    Ok(v1::PlanOffsetResetReply { state, created_ms, offsets, timestamp_ms, kafka_members })
+    Ok(v1::PlanOffsetResetReply {
+        state,
+        created_ms,
+        offsets,
+        timestamp_ms,
+        kafka_members,
+        warnings,
+    })
+}
+
+fn warning_of_omitted(group: &str, partitions: &[String]) -> Option<String> {
+    let (first, others) = partitions.split_first()?;
+    let more =
+        if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    Some(format!(
+        "group '{group}' gets no offset in {first}{more}, because the other group has none there; by default, a Kafka consumer \
+         then skips the stored records"
+    ))
 }
 
 /// Keeps `is_expiring` only for partitions that have reached half of their retention. In the others, a truncation has removed the
@@ -244,6 +265,9 @@ impl Planner<'_> {
                         if self.group.commits.contains_key(&key) {
                             let remark = "the other group has no offset here";
                             self.add(&route, partition, Wanted::Current, Some(remark))?;
+                        } else if found.bounds.log_start < found.bounds.high_watermark {
+                            self.omitted
+                                .push(format!("{}/{partition}", route.collection.name.as_str()));
                         }
                         continue;
                     };

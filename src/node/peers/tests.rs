@@ -6,7 +6,7 @@ use tokio::time::advance;
 use super::*;
 
 fn said(node_id: u64, down: &[u64]) -> Introduction {
-    let links = Some(Links { down: down.to_vec() });
+    let links = Some(Links { down: down.to_vec(), ..Links::default() });
     Introduction { node_id, ready_ms: 1, level: 3, links, ..Introduction::default() }
 }
 

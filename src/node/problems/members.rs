@@ -1,6 +1,5 @@
 //! The problems that a leader finds with other members: shared addresses, and too few voters that can write.
 
-use prkdb_driver::signal::lock;
 use prkdb_proto::v1::{
     self,
     Severity::{Critical, Degraded},
@@ -45,18 +44,6 @@ pub(super) fn full_quorum(node: &Node, handle: &ShardHandle) -> Option<v1::Reaso
         &failure.hint,
     );
     Some(v1::Reason { node: Some(full), ..reason })
-}
-
-/// Reports a shard that this node still leads although its disk hangs, because the other voters cannot take over.
-pub(super) fn stalled_leader(node: &Node, handle: &ShardHandle) -> Option<v1::Reason> {
-    lock(&handle.stalls).is_leader_stalled().then(|| {
-        let (shard, id) = (handle.number, node.node_id());
-        let message = format!(
-            "shard {shard} cannot commit: the disk of its leader, node {id}, has not completed a write for 30 seconds"
-        );
-        let hint = format!("check the disk of node {id}, and start the nodes that are down");
-        node.reason(Critical, "no_quorum", Some(shard), message, &hint)
-    })
 }
 
 /// Reports a shard that this node leads, and whose quorum depends on a voter without disk space for its next entry.

@@ -59,7 +59,12 @@ fn remedy_of(node: &Node, shard: u32) -> String {
     }
     let mut full = voters.up.clone();
     full.retain(|id| node.cluster().has_full_disk(*id));
+    let mut stalled = voters.up.clone();
+    stalled.retain(|id| node.cluster().has_stalled_disk(*id));
     match remedy(&voters, &command(node, &voters)) {
+        hint if hint == WAIT && !stalled.is_empty() => {
+            format!("check the disk of {}", nodes(&stalled))
+        }
         hint if hint == WAIT && !full.is_empty() => {
             format!("free disk space on {}, or enlarge the disk", nodes(&full))
         }

@@ -24,6 +24,7 @@ use super::membership::Member;
 use crate::{
     config::{CONNECTION_STREAMS_MAX, WINDOW_BYTES},
     fence::{Channel, Fencing},
+    health::STALL_LIMIT,
     peers::Peers,
     threads::repoll::ClientTasks,
     timeouts::{PeerTimeout, Timeouts},
@@ -86,6 +87,7 @@ pub(crate) struct PeerConnections {
     silences: Mutex<BTreeMap<String, Instant>>,
     /// Nodes that accept no entries; each is logged once.
     silent: Mutex<BTreeSet<String>>,
+    responsive_at: Mutex<Option<Instant>>,
 }
 
 impl PeerConnections {
@@ -102,6 +104,11 @@ impl PeerConnections {
     /// Returns a client of the node at an address. It connects when it is used.
     pub(crate) fn at(&self, address: &str, purpose: Purpose) -> io::Result<PeerClient<Channel>> {
         self.channel(address, purpose).map(of_peer)
+    }
+
+    /// As [`PeerConnections::at`], with a connection that no other call uses.
+    pub(crate) fn apart(&self, address: &str) -> io::Result<PeerClient<Channel>> {
+        self.new_channel(address, Purpose::Control).map(of_peer)
     }
 
     /// Returns a connection for forwarding a client's request.
@@ -122,6 +129,12 @@ impl PeerConnections {
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
+        let channel = self.new_channel(address, purpose)?;
+        channels.insert(key, channel.clone());
+        Ok(channel)
+    }
+
+    fn new_channel(&self, address: &str, purpose: Purpose) -> io::Result<Channel> {
         let (connection_window, stream_window) = match purpose {
             Purpose::Streams(_) => {
                 (STREAM_WINDOW_BYTES * (CONNECTION_STREAMS_MAX + 1), STREAM_WINDOW_BYTES)
@@ -145,9 +158,18 @@ impl PeerConnections {
             let dialled = Arc::clone(&security).connect(address.clone());
             async { dialled.await.map(TokioIo::new) }
         }));
-        let channel = Channel { inner, fencing: Arc::clone(&self.fencing) };
-        channels.insert(key, channel.clone());
-        Ok(channel)
+        Ok(Channel { inner, fencing: Arc::clone(&self.fencing) })
+    }
+
+    /// Records that the threads which serve requests are running.
+    pub(crate) fn note_responsive(&self) {
+        *lock(&self.responsive_at) = Some(Instant::now());
+    }
+
+    /// Returns whether those threads have been blocked for the stall limit, for example by reads of a hanging disk. Raft has its
+    /// own thread, and must not keep a leadership for a node that responds to nobody.
+    pub(super) fn is_unresponsive(&self) -> bool {
+        lock(&self.responsive_at).is_some_and(|at| at.elapsed() > self.timeouts.of(STALL_LIMIT))
     }
 
     /// Logs when a node stops or resumes accepting entries.

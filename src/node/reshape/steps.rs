@@ -127,7 +127,7 @@ fn separator(below: &[u8], mut key: Vec<u8>) -> Bytes {
 fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
     let (id, number) = (node.node_id(), handle.number);
     let needed = size.disk_bytes.saturating_add(DISK_MARGIN_BYTES);
-    if let Some((free, _)) = node.disk_space().filter(|(free, _)| *free < needed) {
+    if let Some((free, _)) = node.measure_disk_space().filter(|(free, _)| *free < needed) {
         let message = format!(
             "shard {number} does not have enough disk space: the move needs {needed} bytes, and the disk of node {id} has {free} free"
         );

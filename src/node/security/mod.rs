@@ -52,7 +52,7 @@ pub(crate) use warnings::users_without_key;
 pub use warnings::{Warning, open_access};
 
 pub use super::config::SecurityConfig;
-use super::{Config, outcome::Failure};
+use super::{Config, outcome::Failure, threads::resolver::Resolver};
 
 /// The keys, the users and the audit log of a node.
 pub struct Security {
@@ -78,6 +78,7 @@ pub struct Security {
     pub passwords: Passwords,
     audit_log: audit::AuditLog,
     insecure_callers: Mutex<warnings::InsecureCallers>,
+    resolver: Resolver,
     /// Why other nodes are not trusted, by address.
     mismatches: Mutex<BTreeMap<String, String>>,
     /// When refused certificates were last logged, by the client's address.
@@ -104,6 +105,7 @@ impl Security {
             passwords: Passwords::default(),
             audit_log: audit::AuditLog::default(),
             insecure_callers: Mutex::default(),
+            resolver: Resolver::default(),
             mismatches: Mutex::default(),
             refusals_logged: Mutex::default(),
         })

@@ -130,15 +130,34 @@ impl Security {
     /// nodes has no key.
     pub(crate) async fn dial(self: Arc<Self>, address: String) -> Result<Stream, ConnectError> {
         if let Some(keys) = self.keys() {
-            let connected = keys.connector.connect(&address).await;
+            let connector = &keys.connector;
+            let connected =
+                self.connect_to(&address, |at| async move { connector.connect(&at).await }).await;
             if !(keys.config.allow_insecure && matches!(connected, Err(ConnectError::NotEncrypted)))
             {
                 self.note_mismatch(address, connected.as_ref().err());
                 return Ok(connected?.until(self.replaces(keys.cluster_key().fingerprint())));
             }
         }
-        let stream = Stream::new(connect_plain(&address).await?);
-        Ok(stream.until(self.can_encrypt(address)))
+        let tcp =
+            self.connect_to(&address, |at| async move { Ok(connect_plain(&at).await?) }).await?;
+        Ok(Stream::new(tcp).until(self.can_encrypt(address)))
+    }
+
+    /// Tries each IP address of `HOST:PORT`, until one accepts a connection.
+    async fn connect_to<T, F: Future<Output = Result<T, ConnectError>>>(
+        &self,
+        address: &str,
+        connect: impl Fn(String) -> F,
+    ) -> Result<T, ConnectError> {
+        let mut connected = Err(io::Error::from(io::ErrorKind::NotFound).into());
+        for at in self.resolver.resolve(address).await? {
+            connected = connect(at.to_string()).await;
+            if !matches!(connected, Err(ConnectError::Io(_))) {
+                break;
+            }
+        }
+        connected
     }
 
     /// Completes when the node has a key that is no renewal of this one.

@@ -1,6 +1,6 @@
 //! Starts and stops the work of a node: its shards, and the tasks that maintain the cluster.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use prkdb_storage::dir::DataDir;
@@ -89,13 +89,20 @@ pub(crate) async fn start(
         }
     }
     node.cluster().resume_repairs();
-    let tasks = start_tasks(node, directory, fatal);
+    let mut tasks = start_tasks(node, directory, fatal, election_timeout);
+    sync_time::watch_disk(&mut tasks)
+        .map_err(NodeError::io("start a thread that measures", directory.path()))?;
     let scrubber = Scrubber::start(node)
         .map_err(NodeError::io("start a thread that reads logs of", directory.path()))?;
     Ok(Booted { node: Arc::clone(node), tasks, scrubber })
 }
 
-fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tasks {
+fn start_tasks(
+    node: &Arc<Node>,
+    directory: &Arc<DataDir>,
+    fatal: &Fatal,
+    election_timeout: (Duration, Duration),
+) -> Tasks {
     let mut tasks =
         Tasks::new(Arc::clone(node), Arc::clone(&node.failing_tasks), node.wake.clone());
     tasks.spawn(|node, stop| cluster::keep_replicas_sound(node, fatal.clone(), stop));
@@ -106,6 +113,8 @@ fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tas
     crate::groups::expire_idle(&mut tasks);
     cluster::admit_candidates(&mut tasks);
     cluster::keep_leaderships(&mut tasks);
+    cluster::step_aside(&mut tasks, election_timeout);
+    cluster::probe_links(&mut tasks);
     cluster::stay_member(&mut tasks, fatal.clone());
     cluster::probe_members(&mut tasks);
     cluster::keep_level(&mut tasks);

@@ -175,7 +175,8 @@ async fn report_health(
 ) {
     let (mut phases, mut caught_up) = (node.phases(), node.has_caught_up.subscribe());
     loop {
-        let has_caught_up = *caught_up.borrow_and_update();
+        let is_aside = node.is_aside();
+        let has_caught_up = *caught_up.borrow_and_update() && !is_aside;
         let status = if has_caught_up { ServingStatus::Serving } else { ServingStatus::NotServing };
         health.set_service_status(CAUGHT_UP_SERVICE, status).await;
         let status = match *phases.borrow_and_update() {
@@ -188,6 +189,7 @@ async fn report_health(
         tokio::select! {
             changed = phases.changed() => if changed.is_err() { break },
             _changed = caught_up.changed() => {}
+            () = node.wait_until_aside_is(!is_aside) => {}
             () = report_readiness(&node, &health) => {}
             () = stop.cancelled() => break,
         }

@@ -60,6 +60,7 @@ pub struct Stopped {
 pub struct Process<'a> {
     on_ready: Box<dyn FnOnce(&Ready) -> io::Result<()> + Send + 'a>,
     on_stopping: fn(),
+    before_exit: fn(),
     on_reload: Reload,
     machine: Machine,
 }
@@ -76,6 +77,7 @@ impl<'a> Process<'a> {
         Self {
             on_ready: Box::new(on_ready),
             on_stopping: || {},
+            before_exit: || {},
             on_reload: Box::new(|| None),
             machine: Machine::default(),
         }
@@ -91,6 +93,12 @@ impl<'a> Process<'a> {
     #[must_use]
     pub fn on_stopping(self, on_stopping: fn()) -> Self {
         Self { on_stopping, ..self }
+    }
+
+    /// Sets the callback for a second signal, after which the process exits without returning from [`run`].
+    #[must_use]
+    pub fn before_exit(self, before_exit: fn()) -> Self {
+        Self { before_exit, ..self }
     }
 
     /// Handles SIGHUP, on a thread that may block. The handler returns the new security settings, if it could read any.
@@ -151,7 +159,7 @@ async fn live(
     process: Process<'_>,
     listeners: Listeners,
 ) -> Result<Stopped, NodeError> {
-    let Process { on_ready, on_stopping, on_reload, machine } = process;
+    let Process { on_ready, on_stopping, before_exit, on_reload, machine } = process;
     let mut signals = Signals::listen()?;
     let (dump, hangup) = (listen(SignalKind::user_defined1())?, listen(SignalKind::hangup())?);
     check_key(machine.disk.as_ref(), &config)?;
@@ -210,6 +218,7 @@ async fn live(
         error = fatal.failed() => Err(error),
         again = signals.second() => {
             warn!(signal = again, "second signal: stopping at once");
+            before_exit();
             exit_at_once(again)
         }
     }

@@ -124,7 +124,9 @@ impl Context {
     ) -> Result<Response<T>, Status> {
         let began = self.now();
         let _if_dropped = Unanswered(self);
-        let admitted = match self.attempt {
+        // The check needs a read of shard 0, which a node that has stepped aside may be unable to do.
+        let is_local = matches!(method, Method::Drain) && self.node.is_aside();
+        let admitted = match self.attempt.filter(|_| !is_local) {
             // Boxed, or every call would be as large.
             Some(attempt) => Box::pin(repeats::admit(self, attempt)).await,
             None => Ok(()),

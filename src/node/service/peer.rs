@@ -245,6 +245,21 @@ impl Peer for PeerService {
         Ok(Response::new(v1::HandOverReply {}))
     }
 
+    async fn forward_drain(
+        &self,
+        request: Request<v1::DrainRequest>,
+    ) -> Result<Response<v1::DrainReply>, Status> {
+        self.admit(&request)?;
+        let (node, request) = (&self.admission.node, request.into_inner());
+        if request.node != node.node_id() {
+            return Err(Status::failed_precondition("another node responds at its address"));
+        }
+        Box::pin(node.cluster().drain_member(request))
+            .await
+            .map_err(|failure| to_status(&failure))?;
+        Ok(Response::new(v1::DrainReply {}))
+    }
+
     async fn install_snapshot(
         &self,
         request: Request<Streaming<v1::SnapshotRequest>>,

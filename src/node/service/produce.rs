@@ -204,8 +204,11 @@ impl Reader {
             Ok(admitted) => admitted,
             Err(failure) => return responder.send(Err(failure)),
         };
-        // If one node leads all shards, clients find it.
-        if self.sender == Sender::Client && !context.node.catalog().leaders.is_empty() {
+        // If one node leads all shards, clients find it. They also leave a node that has stepped aside.
+        if self.sender == Sender::Client
+            && !context.node.catalog().leaders.is_empty()
+            && !context.node.is_aside()
+        {
             let (elsewhere, in_flight) = forwarder.route(&context.node, (batch.partition, shard));
             if let Some((_, _, kept)) = &mut responder.permits {
                 *kept = Some(in_flight);

@@ -48,6 +48,8 @@ pub struct ShardHandle {
     pub(super) damage: Mutex<ShardDamage>,
     /// The refusal of reads while a sound replica can serve them in place of this damaged one.
     pub(crate) redirect: ArcSwapOption<Failure>,
+    /// The refusal of reads while the node has stepped aside.
+    pub(super) aside: ArcSwapOption<Failure>,
     pub(crate) group: Arc<Group>,
     pub(crate) queue: QueueSender,
     /// The term its sequencer is open in; 0 = closed.
@@ -134,6 +136,7 @@ impl ShardHandle {
         if self.stop.is_cancelled() {
             return Err(super::not_here(self.number));
         }
+        self.check_not_aside()?;
         if self.is_leaderless.load(Ordering::Relaxed) {
             return Err(Failure::new(
                 ErrorCode::NoLeader,
@@ -141,6 +144,18 @@ impl ShardHandle {
             ));
         }
         Ok(())
+    }
+
+    /// Sets the refusal with which a node that has stepped aside sends readers away, and wakes those that wait.
+    pub(crate) fn set_aside(&self, refusal: Option<Failure>) {
+        let is_aside = refusal.is_some();
+        if self.aside.swap(refusal.map(Arc::new)).is_none() && is_aside {
+            self.append_notifier().changed();
+        }
+    }
+
+    fn check_not_aside(&self) -> Result<(), Failure> {
+        self.aside.load().as_deref().map_or(Ok(()), |refusal| Err(refusal.clone()))
     }
 
     /// Notes when the shard has had no leader for a while, and wakes its readers. Also keeps the shard within the
@@ -158,9 +173,7 @@ impl ShardHandle {
             let applied = self.shard.revision();
             let is_blocked = blockage.check(is_full, applied, self.group.last_index());
             self.is_blocked.store(is_blocked && !self.shard.lacks_files(), Ordering::Relaxed);
-            if self.check_stalls(&node, applied, is_full) {
-                node.wake.all();
-            }
+            self.check_stalls(&node, applied, is_full);
             // A report may be older than the replica.
             let vanished = node.cluster().vanished_leader(&self);
             if vanished.is_none() {
@@ -179,8 +192,8 @@ impl ShardHandle {
         }
     }
 
-    /// Records the progress of the voters. Returns whether this replica should give up its leadership.
-    fn check_stalls(&self, node: &Node, applied: u64, is_full: bool) -> bool {
+    /// Records the progress of the voters.
+    fn check_stalls(&self, node: &Node, applied: u64, is_full: bool) {
         let replicas = if self.leads_group() { self.replicas() } else { Vec::new() };
         let (followers, own): (Vec<_>, Vec<_>) =
             replicas.into_iter().partition(|it| node.is_other(&it.member));
@@ -191,7 +204,6 @@ impl ShardHandle {
         let mut stalls = lock(&self.stalls);
         stalls.check(&followers, applied, runs);
         stalls.check_leader(leader, &followers, appended);
-        stalls.is_leader_overtaken()
     }
 
     /// Wakes the node's tasks when the shard's leader or members change, or the catalogue. Runs until the shard stops.
@@ -332,8 +344,10 @@ impl ShardHandle {
     /// A shard with one voter acknowledges only applied writes, so its applied state has all of them.
     ///
     /// # Errors
-    /// [`ErrorCode::NoLeader`]; [`ErrorCode::NotLeader`] if this replica is damaged, and the leader is not.
+    /// [`ErrorCode::NoLeader`]; [`ErrorCode::NotLeader`] if this replica is damaged and the leader is not, or if this node
+    /// has stepped aside.
     pub async fn read_barrier(&self) -> Result<(), Failure> {
+        self.check_not_aside()?;
         if self.group.is_damaged()
             && let Some(redirect) = self.redirect.load_full()
         {

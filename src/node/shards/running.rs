@@ -200,6 +200,7 @@ impl Running {
             begun_for: filling,
             damage: Mutex::default(),
             redirect: ArcSwapOption::empty(),
+            aside: ArcSwapOption::empty(),
             group,
             queue,
             open_term,

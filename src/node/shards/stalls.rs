@@ -78,11 +78,6 @@ impl Stalls {
             && self.leader.as_ref().is_some_and(|it| it.checks >= AVAILABLE_CHECKS_MAX)
     }
 
-    /// Returns whether the leader itself is stalled.
-    pub(crate) fn is_leader_stalled(&self) -> bool {
-        self.leader.as_ref().is_some_and(|it| it.checks >= CHECKS_MAX)
-    }
-
     /// Returns the nodes whose followers are stalled.
     pub(crate) fn nodes(&self) -> Vec<u64> {
         let stalled = self.followers.values().filter(|it| it.checks >= CHECKS_MAX);

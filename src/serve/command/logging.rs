@@ -1,12 +1,27 @@
 //! Sets up the log of a node: on stderr, and its last lines in memory.
 
-use std::{io::IsTerminal as _, sync::Arc};
+use std::{
+    io::IsTerminal as _,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use prkdb_commands::serve::LogFormat;
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_node::LogQueue;
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _};
 
 use super::recent::Recent;
+
+/// How long [`flush`] waits for a blocked standard error.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
+
+static QUEUE: OnceLock<LogQueue> = OnceLock::new();
+
+/// Waits until the lines that were logged so far are on standard error.
+pub(super) fn flush() {
+    QUEUE.get().iter().for_each(|queue| queue.wait_until_written(FLUSH_TIME_MAX));
+}
 
 /// Changes the log filter of a running node.
 pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
@@ -16,9 +31,12 @@ pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
 /// # Errors
 /// Exit 2 for an invalid filter.
 pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter> {
+    let queue = LogQueue::start(std::io::stderr())
+        .map_err(|error| Failure::io("start a thread for the log", &error))?;
+    let queue = QUEUE.get_or_init(|| queue);
     let builder = fmt()
         .with_env_filter(server_filter(level)?)
-        .with_writer(std::io::stderr)
+        .with_writer(|| queue.clone())
         .with_ansi(false)
         // Errors of the logger itself also go to stderr: if that is closed, they would end the node by a panic.
         .log_internal_errors(false);

@@ -33,6 +33,18 @@ pub(crate) fn check_file(path: &Path) -> Result {
 /// As the table of exit codes says.
 pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
     panic::end_process();
+    // The lines before a panic are needed to explain it.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        logging::flush();
+        report(info);
+    }));
+    let result = serve(global, flags, file);
+    logging::flush();
+    result
+}
+
+fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
     let args = with_file(flags, file)?;
     let config = config::config(&args)?;
     let refilter = logging::server(args.log_format.unwrap_or_default(), args.log_level.as_deref())?;
@@ -60,11 +72,13 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
             http: ready.http,
             kafka: ready.kafka,
         };
+        logging::flush();
         announce(&facts, &args, &mut announced)?;
         supervisor::ready();
         Ok(())
     })
     .on_stopping(supervisor::stopping)
+    .before_exit(logging::flush)
     .on_reload(move || reload(&flags, (file.as_deref(), &started_with), &refilter, &in_effect));
     let stopped =
         crate::serve::run_with_api(config, process, move |port| Some(prkdb_http::start(api, port)));

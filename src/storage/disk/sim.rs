@@ -54,6 +54,7 @@ struct Inner {
     /// The bytes that readers have asked to prefetch.
     prefetched_bytes: u64,
     before_sync: fn(),
+    before_call: fn(Calls),
 }
 
 impl Inner {
@@ -106,6 +107,7 @@ impl SimDisk {
             recording: None,
             prefetched_bytes: 0,
             before_sync: || {},
+            before_call: |_| {},
         };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
@@ -127,6 +129,16 @@ impl SimDisk {
     /// Sets a function that each sync calls first, so that it takes time. Images do not keep it.
     pub fn before_each_sync(&self, wait: fn()) {
         self.lock().before_sync = wait;
+    }
+
+    /// As [`SimDisk::before_each_sync`], for reads and writes of files, and for calls that use a name.
+    pub fn before_other_calls(&self, wait: fn(Calls)) {
+        self.lock().before_call = wait;
+    }
+
+    fn wait_for(&self, calls: Calls) {
+        let wait = self.lock().before_call;
+        wait(calls);
     }
 
     fn wait_for_sync(&self) {
@@ -263,10 +275,12 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
+        self.wait_for(Calls::Names);
         self.lock().observe(|state| Ok(state.names(state.find(dir)?)?.keys().cloned().collect()))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.wait_for(Calls::Names);
         let mut inode = ROOT;
         self.lock().change(Call::Create, |state| {
             inode = state.create(path, Node::empty_file())?;
@@ -276,6 +290,7 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Arc<dyn DiskFile>> {
+        self.wait_for(Calls::Names);
         let inode = self.lock().observe(|state| {
             let inode = state.find(path)?;
             // A directory is refused, as opening one for writing is.
@@ -286,10 +301,12 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.wait_for(Calls::Names);
         self.lock().change(Call::Name, |state| state.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        self.wait_for(Calls::Names);
         self.lock().change(Call::Name, |state| state.remove(path))
     }
 
@@ -298,6 +315,7 @@ impl Disk for SimDisk {
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
+        self.wait_for(Calls::Names);
         self.lock().observe(|state| match state.find(path) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -315,6 +333,7 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
+        self.wait_for(Calls::Names);
         self.lock().observe(|state| {
             state.find(dir)?;
             let total = state.capacity.unwrap_or(UNLIMITED_BYTES);

@@ -77,7 +77,7 @@ fn request(rpc: &str, on: &str) -> Vec<u8> {
         "Members/Rebalance" => {
             v1::RebalanceRequest { dry_run: true, ..Default::default() }.encode_to_vec()
         }
-        "Members/Drain" => v1::DrainRequest { undo: true }.encode_to_vec(),
+        "Members/Drain" => v1::DrainRequest { undo: true, node: 0 }.encode_to_vec(),
         "Members/TransferLeader" => v1::TransferLeaderRequest { to: 9 }.encode_to_vec(),
         "Access/ListQuotas" => Vec::new(),
         // All others have the name as their first field, which is how a bare string is encoded.

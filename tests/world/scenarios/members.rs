@@ -313,7 +313,12 @@ pub(super) async fn hanging_disk(run: &Run) {
     disk.before_each_sync(|| ());
     let refusal = client_without_retries(2).await.drain(false).await.unwrap_err();
     assert_eq!(refusal.code(), ErrorCode::MemberRefused);
-    await_reason(1, "under_replicated").await;
+    await_reason(3, "disk_stalled").await;
+    let removal = client.remove_member(2, true).await.unwrap_err();
+    assert!(removal.to_string().contains("node 3 has a stalled disk"), "{removal}");
+    let transfer = client.transfer_leader(Some(3)).await.unwrap_err();
+    assert!(transfer.to_string().contains("its disk is stalled"), "{transfer}");
+    sleep(Duration::from_secs(50)).await;
     assert_soon("a voter does not count again", async || unavailable().await.is_empty()).await;
 }
 
@@ -349,9 +354,13 @@ pub(super) async fn hanging_disk_of_needed_leader(run: &Run) {
     let (client, _put) = put_at_hanging_leader(run).await;
     let is_reported = async || {
         let reasons = operator::reasons_of(1).await.unwrap_or_default();
-        reasons.iter().any(|it| it.code == "no_quorum" && it.message.contains("disk"))
+        reasons
+            .iter()
+            .any(|it| it.code == "disk_stalled" && it.severity() == wire::Severity::Critical)
     };
     assert_soon("a leader with a hanging disk is healthy", is_reported).await;
+    let removal = client.remove_member(2, true).await.unwrap_err();
+    assert!(removal.to_string().contains("needs node 1, whose disk is stalled"), "{removal}");
     run.hosts.disk(1).before_each_sync(|| ());
     sleep(Duration::from_mins(1)).await;
     assert_soon("a working disk is reported", async || !is_reported().await).await;

@@ -504,8 +504,15 @@ impl Latest<'_> {
 
     /// As [`Client::status`].
     pub async fn status(self) -> Result<wire::StatusReply, ClientError> {
+        self.status_with(wire::StatusRequest::default()).await
+    }
+
+    /// As [`Client::status`], with the options of the request.
+    pub async fn status_with(
+        self,
+        message: wire::StatusRequest,
+    ) -> Result<wire::StatusReply, ClientError> {
         let attempts = self.0.attempts("status", Effect::None);
-        let message = wire::StatusRequest {};
         let call = |link: Arc<Link>, request| async move { link.admin().status(request).await };
         self.0.shared.call(attempts, message, call).await
     }

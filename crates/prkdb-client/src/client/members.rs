@@ -138,9 +138,6 @@ impl Client {
     /// # Errors
     /// `Conflict` if no other node takes over.
     pub async fn drain(&self, undo: bool) -> Result<(), ClientError> {
-        let attempts = self.attempts("drain", Effect::Repeatable);
-        let call = |link: Arc<Link>, request| async move { link.members().drain(request).await };
-        let message = wire::DrainRequest { undo };
-        self.shared.call(attempts, message, call).await.map(|_: wire::DrainReply| ())
+        self.latest().drain(crate::latest::wire::DrainRequest { undo, node: 0 }).await
     }
 }

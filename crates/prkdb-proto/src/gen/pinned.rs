@@ -3323,6 +3323,8 @@ pub struct MetadataReply {
     #[prost(string, tag = "6")]
     pub version: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatusRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStatus {
     #[prost(uint64, tag = "1")]
@@ -3542,7 +3544,7 @@ pub mod admin_client {
         }
         pub async fn status(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::StatusRequest>,
+            request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status> {
             self.inner
                 .ready()
@@ -3786,7 +3788,7 @@ pub mod admin_server {
         ) -> std::result::Result<tonic::Response<super::MetadataReply>, tonic::Status>;
         async fn status(
             &self,
-            request: tonic::Request<crate::v1::StatusRequest>,
+            request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status>;
         async fn metrics(
             &self,
@@ -3979,7 +3981,7 @@ pub mod admin_server {
                 "/prkdb.v1.Admin/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<crate::v1::StatusRequest>
+                    impl<T: Admin> tonic::server::UnaryService<super::StatusRequest>
                     for StatusSvc<T> {
                         type Response = super::StatusReply;
                         type Future = BoxFuture<
@@ -3988,7 +3990,7 @@ pub mod admin_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::StatusRequest>,
+                            request: tonic::Request<super::StatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -5552,6 +5554,11 @@ pub struct AddMemberReply {
     pub voters: ::core::option::Option<crate::v1::Voters>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SwitchRolesReply {
+    #[prost(message, optional, tag = "1")]
+    pub voters: ::core::option::Option<crate::v1::Voters>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveMemberReply {
     #[prost(message, optional, tag = "1")]
     pub voters: ::core::option::Option<crate::v1::Voters>,
@@ -5565,6 +5572,11 @@ pub struct RebalanceRequest {
 pub struct RebalanceReply {
     #[prost(message, repeated, tag = "1")]
     pub moves: ::prost::alloc::vec::Vec<crate::v1::LeaderMove>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainRequest {
+    #[prost(bool, tag = "1")]
+    pub undo: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListVotersReply {
@@ -5836,7 +5848,7 @@ pub mod members_client {
         }
         pub async fn drain(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::DrainRequest>,
+            request: impl tonic::IntoRequest<super::DrainRequest>,
         ) -> std::result::Result<tonic::Response<crate::v1::DrainReply>, tonic::Status> {
             self.inner
                 .ready()
@@ -5932,7 +5944,7 @@ pub mod members_server {
         >;
         async fn drain(
             &self,
-            request: tonic::Request<crate::v1::DrainRequest>,
+            request: tonic::Request<super::DrainRequest>,
         ) -> std::result::Result<tonic::Response<crate::v1::DrainReply>, tonic::Status>;
         async fn list_shards(
             &self,
@@ -6288,7 +6300,7 @@ pub mod members_server {
                 "/prkdb.v1.Members/Drain" => {
                     #[allow(non_camel_case_types)]
                     struct DrainSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<crate::v1::DrainRequest>
+                    impl<T: Members> tonic::server::UnaryService<super::DrainRequest>
                     for DrainSvc<T> {
                         type Response = crate::v1::DrainReply;
                         type Future = BoxFuture<
@@ -6297,7 +6309,7 @@ pub mod members_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::DrainRequest>,
+                            request: tonic::Request<super::DrainRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -6687,6 +6699,11 @@ pub mod reshape_request {
         #[prost(message, tag = "7")]
         Read(Read),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Links {
+    #[prost(uint64, repeated, tag = "1")]
+    pub down: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Fence {

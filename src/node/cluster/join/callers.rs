@@ -94,12 +94,25 @@ impl Cluster<'_> {
         };
         // Only a leader can stop a cluster that may be in use, so a forgotten standby cannot.
         // No cluster knows a port that the system has just chosen.
-        self.node.config().listen.port() != 0 && is_lone && (by_leader || self.is_unused())
+        self.node.config().listen.port() != 0 && (self.is_unused() || (is_lone && by_leader))
     }
 
-    /// Returns whether this process has bootstrapped its cluster, and no client has written to it.
+    pub(in crate::cluster) fn has_bootstrapped(self) -> bool {
+        self.callers.has_bootstrapped.load(Relaxed)
+    }
+
+    pub(in crate::cluster) fn has_client_writes(self) -> bool {
+        self.callers.has_client_writes.load(Relaxed)
+    }
+
+    /// Returns whether the process that bootstrapped the cluster has not restarted, and no client has written to any member.
     fn is_unused(self) -> bool {
-        self.callers.has_bootstrapped.load(Relaxed) && !self.callers.has_client_writes.load(Relaxed)
+        let reports = self.node.peers().reports();
+        // An older release does not report writes.
+        let may_have_writes = |it: &v1::Introduction| it.has_client_writes || it.health.is_none();
+        (self.has_bootstrapped() || reports.iter().any(|it| it.has_bootstrapped))
+            && !self.has_client_writes()
+            && !reports.iter().any(|it| may_have_writes(it))
     }
 
     /// Notes the request of a node that introduces itself.
@@ -108,6 +121,10 @@ impl Cluster<'_> {
         let Some(peer) = peer else { return };
         let is_expected = request.member_address == self.node.advertised();
         let is_own_cluster = *peer.cluster_id == self.node.cluster_id();
+        if is_own_cluster && peer.has_client_writes {
+            // The node that accepted the writes forgets them when it restarts.
+            self.callers.has_client_writes.store(true, Relaxed);
+        }
         if is_expected && is_own_cluster {
             self.resume_join(&peer.address);
         }

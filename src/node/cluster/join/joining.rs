@@ -146,6 +146,10 @@ impl Cluster<'_> {
         addresses.sort_unstable();
         addresses.dedup();
         addresses.retain(|address| !address.is_empty() && address != self.node.advertised());
+        if addresses.is_empty() {
+            // A standby has neither `--peers` nor `--join`, so it forgets the members when it sets an old copy of its log aside.
+            addresses.extend(self.reporting_nodes().into_iter().map(|it| it.address));
+        }
         addresses
     }
 

@@ -16,6 +16,7 @@ use crate::{
     cluster::{Cluster, changes::refused, introduction::Unanswered, lead::leaders::hand_over},
     core::Phase,
     forward::replica_address,
+    health::Standing,
     outcome::Failure,
     shards::ShardHandle,
     timeouts::PeerTimeout,
@@ -181,7 +182,10 @@ impl Cluster<'_> {
     /// Returns for how long this node has been able to lead; 0 if it cannot or must not.
     pub(in crate::cluster) fn ready_ms(self) -> u64 {
         let is_fit = |handle: &ShardHandle| !handle.is_drained() && !handle.shard.disk_is_full();
-        if self.node.phase() != Phase::Serving || !self.node.shards().are_all_here(is_fit) {
+        if self.node.phase() != Phase::Serving
+            || self.node.health.standing() != Standing::Normal
+            || !self.node.shards().are_all_here(is_fit)
+        {
             return 0;
         }
         u64::try_from(self.node.uptime().as_millis()).unwrap_or(u64::MAX)

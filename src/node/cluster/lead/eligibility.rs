@@ -1,13 +1,19 @@
 //! Decides whether a node may become the leader of a shard.
 //!
 //! A leader stops serving when it begins a transfer. If the target declines or cannot write, the shard has no leader
-//! until the next election. Every transfer is therefore checked here first.
+//! until the next election. Every transfer is therefore checked here first. For the same reason, a node with a bad disk or bad
+//! links steps aside only if the other voters are a [better majority](better_majority).
+
+use std::{sync::Arc, time::Duration};
 
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 
-use crate::{Node, outcome::Failure, raft::Replica, shards::ShardHandle, timeouts::PeerTimeout};
+use crate::{
+    Node, health::STALL_LIMIT, outcome::Failure, raft::Replica, shards::ShardHandle,
+    timeouts::PeerTimeout,
+};
 
 /// A node that has just returned still counts as down until the next probe, so a recent response to Raft overrules that.
 const RESPONSE_AGE_MAX: PeerTimeout = PeerTimeout::from_millis(500);
@@ -27,6 +33,12 @@ pub(in crate::cluster) enum Ineligible {
     DiskFull,
     #[error("its replica is damaged")]
     Damaged,
+    #[error("its disk is stalled")]
+    DiskStalled,
+    #[error("it has stepped aside in the last 30 seconds, because of its disk or its links")]
+    Aside,
+    #[error("its link to the leader is broken")]
+    BadLink,
     #[error("it does not accept entries")]
     Stalled,
     #[error("it has not caught up")]
@@ -55,6 +67,10 @@ pub(in crate::cluster) fn check_report(
         Err(Ineligible::Drained)
     } else if serving.is_some_and(|replica| replica.is_damaged) {
         Err(Ineligible::Damaged)
+    } else if is_stalled(report) {
+        Err(Ineligible::DiskStalled)
+    } else if report.health.is_some_and(|it| it.avoids_leading) {
+        Err(Ineligible::Aside)
     } else if is_full(report) {
         Err(Ineligible::DiskFull)
     } else {
@@ -67,7 +83,90 @@ pub(in crate::cluster) fn is_full(report: &v1::Introduction) -> bool {
     report.replicas.iter().any(|replica| replica.is_full)
 }
 
+/// Returns whether a node has reported a stalled disk.
+pub(in crate::cluster) fn is_stalled(report: &v1::Introduction) -> bool {
+    report.health.is_some_and(|it| it.is_stalled)
+}
+
+/// Returns whether a follower has just responded to this leader.
+pub(in crate::cluster) fn has_responded(node: &Node, follower: &Replica) -> bool {
+    follower.silence.is_some_and(|it| it <= node.timeouts().of(RESPONSE_AGE_MAX))
+}
+
+/// How fast the disks of a better majority must be.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Speed {
+    /// The majority leads already.
+    Any,
+    /// It must win an election, which takes two syncs within `timeout`. An older release does not report its syncs, so it counts
+    /// only if the followers have stored entries that this leader has not.
+    Election { timeout: Duration, is_leader_overtaken: bool },
+}
+
+/// Returns the other voters of a shard that could lead it, and reach a quorum of healthy voters without this node.
+pub(super) fn better_majority(node: &Node, handle: &ShardHandle, speed: Speed) -> Vec<Replica> {
+    let mut voters = handle.replicas();
+    voters.retain(|it| it.is_voter);
+    let all = voters.len();
+    voters.retain(|it| node.is_other(&it.member));
+    if bug!(AsideWithoutMajority) {
+        return voters;
+    }
+    let responding = voters
+        .iter()
+        .filter(|it| !node.peers().is_down(it.member.node_id) || has_responded(node, it));
+    let reports: Vec<_> =
+        responding.filter_map(|it| node.peers().report(it.member.node_id)).collect();
+    let leaders = possible_leaders(&reports, all, handle.number, speed);
+    voters.retain(|it| leaders.contains(&it.member.node_id));
+    voters
+}
+
+/// Decides [`better_majority`] from the reports of the other responding voters. The shard has `all` voters.
+fn possible_leaders(
+    reports: &[Arc<v1::Introduction>],
+    all: usize,
+    shard: u32,
+    speed: Speed,
+) -> Vec<u64> {
+    let is_fast = |report: &v1::Introduction| match speed {
+        Speed::Any => true,
+        Speed::Election { timeout, is_leader_overtaken } => report
+            .health
+            .map_or(is_leader_overtaken, |it| Duration::from_millis(it.sync_ms) < timeout / 2),
+    };
+    let reaches = |from: &v1::Introduction, to: &v1::Introduction| {
+        from.links
+            .iter()
+            .all(|it| !it.down.contains(&to.node_id) && !it.losing_large.contains(&to.node_id))
+    };
+    let healthy = reports.iter().filter(|it| check_report(it, shard).is_ok() && is_fast(it));
+    let has_quorum = |one: &&Arc<v1::Introduction>| {
+        healthy.clone().filter(|other| reaches(one, other) && reaches(other, one)).count() > all / 2
+    };
+    healthy.clone().filter(has_quorum).map(|it| it.node_id).collect()
+}
+
 impl crate::cluster::Cluster<'_> {
+    /// Returns whether a node had a stalled disk at its last report, and has not gone down since.
+    pub fn has_stalled_disk(self, node_id: u64) -> bool {
+        if node_id == self.node.node_id() {
+            return self.node.health.disk().is_stalled;
+        }
+        let peers = self.node.peers();
+        !peers.is_down(node_id) && peers.report(node_id).is_some_and(|report| is_stalled(&report))
+    }
+
+    /// Returns whether the syncs of a node exceed the stall limit now, and not only in the last 30 seconds.
+    pub(crate) fn has_hanging_disk(self, node_id: u64) -> bool {
+        let health = match self.node.peers().report(node_id) {
+            _ if node_id == self.node.node_id() => self.node.health.report(),
+            report => report.and_then(|it| it.health).unwrap_or_default(),
+        };
+        self.has_stalled_disk(node_id)
+            && Duration::from_millis(health.sync_ms) > self.node.timeouts().of(STALL_LIMIT)
+    }
+
     /// Returns whether a node had a full disk at its last report.
     pub fn has_full_disk(self, node_id: u64) -> bool {
         self.introduction_of(node_id).is_some_and(|report| is_full(&report))
@@ -90,19 +189,21 @@ pub(in crate::cluster) fn check(
     target: &Replica,
 ) -> Result<(), Ineligible> {
     let id = target.member.node_id;
-    let has_responded = target.silence.is_some_and(|it| it <= node.timeouts().of(RESPONSE_AGE_MAX));
     if !target.is_voter {
         return Err(Ineligible::NoVote);
     }
     if node.cluster().is_standby(id) {
         return Err(Ineligible::Standby);
     }
-    if node.peers().is_down(id) && !has_responded {
+    if node.peers().is_down(id) && !has_responded(node, target) {
         return Err(Ineligible::Down);
     }
     match check_last_report(node, id, handle.number) {
         Err(Ineligible::DiskFull) if may_gather_when_full(node, handle, id) => {}
         checked => checked?,
+    }
+    if node.cluster().has_bad_link_to(id) {
+        return Err(Ineligible::BadLink);
     }
     if !node.cluster().has_full_disk(id) && lock(&handle.stalls).unavailable().contains(&id) {
         return Err(Ineligible::Stalled);
@@ -129,6 +230,41 @@ mod tests {
         let replicas = vec![v1::ReplicaReport::default(), v1::ReplicaReport { shard: 1, ..second }];
         let report = v1::Introduction { is_drained, replicas, ..Default::default() };
         [0, 1].map(|shard| check_report(&report, shard))
+    }
+
+    /// Returns the possible leaders among nodes 2 and 3, after a change to the report of node 3.
+    fn leaders(voters: usize, speed: Speed, change: impl Fn(&mut v1::Introduction)) -> Vec<u64> {
+        let health = Some(v1::NodeHealth::default());
+        let mut reports =
+            [2, 3].map(|node_id| v1::Introduction { node_id, health, ..Default::default() });
+        change(&mut reports[1]);
+        possible_leaders(&reports.map(Arc::new), voters, 0, speed)
+    }
+
+    #[test]
+    fn better_majority_needs_a_quorum_of_healthy_voters_that_reach_each_other() {
+        let is_better =
+            |change: fn(&mut v1::Introduction)| !leaders(3, Speed::Any, change).is_empty();
+        assert_eq!(leaders(3, Speed::Any, |_| {}), [2, 3]);
+        assert_eq!(leaders(4, Speed::Any, |_| {}), [0; 0]);
+        assert!(is_better(|it| it.links.get_or_insert_default().down = vec![1]));
+        assert!(!is_better(|it| it.links.get_or_insert_default().down = vec![2]));
+        assert!(!is_better(|it| it.links.get_or_insert_default().losing_large = vec![2]));
+        assert!(!is_better(|it| it.health.get_or_insert_default().is_stalled = true));
+        assert!(!is_better(|it| it.health.get_or_insert_default().avoids_leading = true));
+        assert!(!is_better(|it| it.is_drained = true));
+    }
+
+    #[test]
+    fn election_needs_fast_syncs_or_an_older_release_that_is_ahead_of_the_leader() {
+        let is_better = |sync_ms: Option<u64>, is_leader_overtaken| {
+            let speed =
+                Speed::Election { timeout: Duration::from_millis(500), is_leader_overtaken };
+            let health = sync_ms.map(|sync_ms| v1::NodeHealth { sync_ms, ..Default::default() });
+            !leaders(3, speed, |it| it.health = health).is_empty()
+        };
+        assert!(is_better(Some(249), false) && !is_better(Some(250), true));
+        assert!(is_better(None, true) && !is_better(None, false));
     }
 
     #[test]

@@ -7,8 +7,9 @@ use std::{
 };
 
 use prkdb_driver::signal::lock;
+use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
-use prkdb_types::command::PreferredLeader;
+use prkdb_types::{ErrorCode, command::PreferredLeader};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
@@ -23,8 +24,9 @@ use crate::{
         next_change::of_node,
         spare::Absence,
     },
-    outcome::Failure,
-    raft::Member,
+    forward,
+    outcome::{Failure, from_status},
+    raft::{Member, Replica, of_peer},
     shards::ShardHandle,
     tasks::{Next, Step, Task, Tasks},
     timeouts::PeerTimeout,
@@ -37,7 +39,7 @@ const CHECKS_WITHOUT_LEADER: u32 = 3;
 /// How long a stop waits for others to take over, and the polling interval.
 const LEAVING_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause between handovers of a node whose disk is full or hangs: the other disks may be no better.
+/// Pause between handovers of a node whose disk is full: the other disks may be no better.
 const BAD_DISK_PAUSE: Duration = Duration::from_secs(10);
 /// Time limit of a transfer that an operator requests, and the polling interval.
 const TRANSFER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
@@ -102,12 +104,11 @@ pub(crate) fn keep_leaderships(tasks: &mut Tasks) {
 }
 
 /// Transfers shards that this node leads to their intended leaders: the preferred leader, or else the node that leads the
-/// metadata shard. A node whose disk is full or hangs leads no shard if others can, and neither does one with a broken
+/// metadata shard. A node whose disk is full leads no shard if others can, and neither does one with a broken
 /// link, or with a replica under repair.
 async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     ask_peers_for_time(node).await;
-    let cannot_write = (node.shards().local())
-        .any(|handle| handle.shard.disk_is_full() || lock(&handle.stalls).is_leader_overtaken());
+    let cannot_write = node.shards().local().any(|handle| handle.shard.disk_is_full());
     let has_successor = |it: Arc<ShardHandle>| it.leads_group() && next_leader(node, &it).is_some();
     if cannot_write
         && node.shards().local().any(has_successor)
@@ -283,7 +284,7 @@ impl Cluster<'_> {
     /// # Errors
     /// [`ErrorCode::MemberRefused`] if a shard would have no majority while this node is stopped, or if no other node
     /// takes over: this one keeps leading.
-    pub async fn drain(self) -> Result<(), Failure> {
+    async fn drain(self) -> Result<(), Failure> {
         if self.node.shard(0)?.group.is_alone() {
             return Err(refused("no other node can lead".to_owned()));
         }
@@ -295,6 +296,41 @@ impl Cluster<'_> {
             self.undrain().await;
         }
         drained
+    }
+
+    /// Drains a member, or undoes that. The request is forwarded unless `node` is this node or 0.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::drain`]; [`ErrorCode::NodeNotFound`], [`ErrorCode::NodeUnreachable`].
+    pub async fn drain_member(self, request: v1::DrainRequest) -> Result<(), Failure> {
+        let id = request.node;
+        if id == 0 || id == self.node.node_id() {
+            if request.undo {
+                self.undrain().await;
+                return Ok(());
+            }
+            return self.drain().await;
+        }
+        let Replica { id: replica, member, .. } = self.replicas_of(id)?.swap_remove(0);
+        let unreachable = |reason: &str| {
+            let message = format!("node {} cannot reach node {id}: {reason}", self.node.node_id());
+            Failure::new(ErrorCode::NodeUnreachable, message).with_hint("prkdb status")
+        };
+        let report =
+            self.introduce_to_member(&member).await.map_err(|it| unreachable(&it.to_string()))?;
+        if report.health.is_none() {
+            let message = format!(
+                "node {id} runs an older release, which cannot be drained through another node"
+            );
+            return Err(Failure::new(ErrorCode::Unsupported, message)
+                .with_hint("run the command on a machine that reaches the node"));
+        }
+        let channel = forward::connect(self.node, &self.node.leader_at(replica, member))?;
+        let request = forward::in_cluster(self.node.cluster_id(), tonic::Request::new(request));
+        let drained = of_peer(channel).forward_drain(request).await;
+        drained
+            .map(drop)
+            .map_err(|status| from_status(&status).unwrap_or_else(|| unreachable(status.message())))
     }
 
     /// Checks that every shard keeps a quorum and a leader without this node. It exchanges reports with all members.
@@ -320,7 +356,7 @@ impl Cluster<'_> {
     }
 
     /// Undoes a drain, and tells the other nodes that this node can lead again.
-    pub async fn undrain(self) {
+    async fn undrain(self) {
         self.node.shards().local().for_each(|handle| handle.group.set_drained(false));
         self.refresh_reports().await;
     }
@@ -333,6 +369,7 @@ impl Cluster<'_> {
     /// it may not lead, or does not take over in time.
     pub async fn transfer_leader(self, to: Option<u64>) -> Result<u64, Failure> {
         self.node.check_leads(0)?;
+        self.check_disks()?;
         let metadata = self.node.shard(0)?;
         if to.is_none() {
             self.refresh_reports().await;

@@ -62,7 +62,7 @@ impl Cluster<'_> {
     }
 
     fn free_bytes(self) -> u64 {
-        self.node.disk_space().map_or(u64::MAX, |(free, _)| free)
+        self.node.measure_disk_space().map_or(u64::MAX, |(free, _)| free)
     }
 
     /// Returns what is missing for the new replica of a shard, which may not run yet.

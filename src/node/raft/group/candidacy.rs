@@ -15,6 +15,8 @@ struct Reasons {
     is_drained: bool,
     /// No other replica leads, so this one stands although it is reluctant.
     stands_in: bool,
+    /// The node has a bad disk or bad links, and the shard has another leader.
+    avoids_leading: bool,
 }
 
 impl Group {
@@ -22,7 +24,8 @@ impl Group {
     pub(super) fn update_candidacy(&self) {
         // Held to the end, so that the last change is the one that stays.
         let reasons = lock(&self.candidacy.0);
-        let is_willing = reasons.stands_in || !(reasons.is_drained || self.is_damaged());
+        let is_willing = !reasons.avoids_leading
+            && (reasons.stands_in || !(reasons.is_drained || self.is_damaged()));
         self.raft.runtime_config().elect(is_willing && !self.is_in_doubt() && !self.abstains());
     }
 
@@ -40,7 +43,9 @@ impl Group {
 
     /// Sets whether an operator has asked this replica not to lead.
     pub(crate) fn set_drained(&self, is_drained: bool) {
-        *lock(&self.candidacy.0) = Reasons { is_drained, stands_in: false };
+        let mut reasons = lock(&self.candidacy.0);
+        (reasons.is_drained, reasons.stands_in) = (is_drained, false);
+        drop(reasons);
         self.update_candidacy();
         self.options.wake.all();
     }
@@ -54,6 +59,13 @@ impl Group {
     pub(crate) fn set_stands_in(&self, stands_in: bool) {
         lock(&self.candidacy.0).stands_in = stands_in;
         self.update_candidacy();
+    }
+
+    /// Sets whether this replica stays out of elections because of its node's disk or links.
+    pub(crate) fn set_avoids_leading(&self, avoids: bool) {
+        if std::mem::replace(&mut lock(&self.candidacy.0).avoids_leading, avoids) != avoids {
+            self.update_candidacy();
+        }
     }
 
     /// Sets whether the log has damaged entries. The replica still votes and appends: it has forgotten no vote, and the

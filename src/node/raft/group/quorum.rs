@@ -4,7 +4,7 @@
 //! postpones the election. No fixed pause is long enough: a follower may have a longer election
 //! timeout than the leader, or need a second round of votes.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ServerState;
@@ -55,6 +55,16 @@ impl Group {
             }
             self.raft.runtime_config().heartbeat(true);
         }
+    }
+
+    /// Sends no heartbeats or entries for some time, so that the other replicas elect a leader. If they do not, this replica
+    /// leads again afterwards. A transfer could not be undone, and needs a follower that has every entry.
+    ///
+    /// Cancel safety: the replica stays silent, so cancel this only when it stops.
+    pub(crate) async fn fall_silent(&self, time: Duration) {
+        self.links.is_muted.store(true, Ordering::Relaxed);
+        tokio::time::sleep(time).await;
+        self.links.is_muted.store(false, Ordering::Relaxed);
     }
 
     /// Probes the other voters; returns as soon as a majority has answered, or all have failed.

@@ -151,6 +151,7 @@ impl Replica {
             full_followers: Arc::default(),
             published: Arc::default(),
             is_saturated: Arc::default(),
+            is_muted: Arc::default(),
             members: Arc::default(),
             checkpointer: driven.1.clone(),
         };

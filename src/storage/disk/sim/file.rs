@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use super::{
     SimDisk,
     content::{FILE_BYTES_MAX, byte_count},
-    fault::{Call, Verdict},
+    fault::{Call, Calls, Verdict},
     state::Inode,
 };
 use crate::disk::{Access, DiskFile};
@@ -50,6 +50,7 @@ impl SimFile {
 impl DiskFile for SimFile {
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
         self.check_writable()?;
+        self.disk.wait_for(Calls::Writes);
         let whole = slices.iter().map(|slice| slice.len()).sum();
         let position = place(position, whole)?;
         if whole == 0 {
@@ -70,6 +71,7 @@ impl DiskFile for SimFile {
     }
 
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize> {
+        self.disk.wait_for(Calls::Reads);
         // A position that no file reaches is after the end of this one.
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         self.disk.lock().observe(|state| Ok(state.content(self.inode)?.read(position, into)))

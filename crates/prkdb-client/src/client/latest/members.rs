@@ -33,11 +33,18 @@ impl Latest<'_> {
     pub async fn switch_roles(
         self,
         asks: wire::SwitchRolesRequest,
-    ) -> Result<wire::Voters, ClientError> {
+    ) -> Result<wire::SwitchRolesReply, ClientError> {
         let attempts = self.0.attempts("switch roles", Effect::Repeatable);
         let call =
             |link: Arc<Link>, request| async move { link.members().switch_roles(request).await };
-        Ok(self.0.shared.call(attempts, asks, call).await?.voters.unwrap_or_default())
+        self.0.shared.call(attempts, asks, call).await
+    }
+
+    /// As [`Client::drain`](crate::Client::drain). The server forwards the request if it specifies another node.
+    pub async fn drain(self, asks: wire::DrainRequest) -> Result<(), ClientError> {
+        let attempts = self.0.attempts("drain", Effect::Repeatable);
+        let call = |link: Arc<Link>, request| async move { link.members().drain(request).await };
+        self.0.shared.call(attempts, asks, call).await.map(|_: wire::DrainReply| ())
     }
 
     /// Returns whether no shard counts on the votes of some nodes.
