@@ -11,6 +11,8 @@
 #           of a membership change. Then it repeats seeds and plants defects, which --budget does not end.
 #           [seeds] [twice] [planted] only these parts.
 #   soak    runs three nodes under steady churn for an hour or [MINUTES], and fails if they keep growing. [BINARY] saves the build.
+#   half    makes disks, links and processes of real clusters half work, and prints the longest pause of the clients; needs root.
+#           [--jobs N] so many at a time, [--seconds N] for so long instead of 90, [FAULT@ROLE...] only these.
 #   seeds   runs all tests, those of clusters too, with 3 new seeds or --rounds N.
 # Every run has a new seed, which it prints; PRKDB_SEED=N repeats a run.
 # A tier is a file in tests/long, which gets the budget in seconds and the other options.

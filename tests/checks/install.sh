@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket chart guides upgrade)
+PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket chart guides half upgrade)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -35,6 +35,11 @@ need_crates() {
 need_python() { pip_packages 'ruff==0.17.*' 'mypy==2.5.*'; }
 
 need_root() { debian curl e2fsprogs util-linux mount strace; }
+
+need_half() {
+  debian nftables iproute2 bindfs util-linux mount
+  pip_packages 'confluent-kafka==2.16.*'
+}
 
 need_backups() { debian rclone strace; }
 
