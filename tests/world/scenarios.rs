@@ -116,6 +116,7 @@ scenarios! {
     forgotten_standby_stops_all_nodes_of_an_unused_cluster: 117, 3, half::emptied_voters, false;
     forgotten_standby_does_not_stop_three_nodes_in_use: 118, 3, half::emptied_voters, true;
     old_copy_of_a_standby_is_rebuilt_at_a_new_address: 119, 1, half::old_copy_of_a_standby;
+    stalled_leader_steps_aside_while_a_follower_is_drained: 120, 3, half::drained_follower;
     a_replaced_first_node_does_not_bootstrap_a_second_cluster: 32, 3, members::replaced_first_node;
     the_id_of_a_removed_node_is_not_assigned_to_another_address: 28, 3, members::former_ids;
     a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;

@@ -71,6 +71,21 @@ pub(super) async fn slow_followers(run: &Run) {
     assert_eq!(transfer, None);
 }
 
+/// A drained node does not lead, but it votes and stores entries.
+pub(super) async fn drained_follower(run: &Run) {
+    let client = start(run).await;
+    client_of(3).await.drain(false).await.unwrap();
+    during(run, (1, Fault::HangingSyncs), async {
+        let writer = client_of(2).await;
+        assert_soon("a stalled leader stays", async || {
+            writer.put(Put::new("default", "key", "value")).await.is_ok()
+        })
+        .await;
+    })
+    .await;
+    assert_eq!(leader_of(&client, 1).await, 2);
+}
+
 pub(super) async fn stalled_follower(run: &Run) {
     let client = start(run).await;
     during(run, (3, Fault::HangingSyncs), async {

@@ -18,6 +18,9 @@ use crate::{
 /// A node that has just returned still counts as down until the next probe, so a recent response to Raft overrules that.
 const RESPONSE_AGE_MAX: PeerTimeout = PeerTimeout::from_millis(500);
 
+/// A stalled disk counts toward a quorum again once its syncs are faster than this.
+const RECOVERED_SYNC_MAX: Duration = Duration::from_secs(1);
+
 /// Why a node may not become the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::cluster) enum Ineligible {
@@ -140,11 +143,25 @@ fn possible_leaders(
             .iter()
             .all(|it| !it.down.contains(&to.node_id) && !it.losing_large.contains(&to.node_id))
     };
-    let healthy = reports.iter().filter(|it| check_report(it, shard).is_ok() && is_fast(it));
+    let quorum = reports.iter().filter(|it| stores_entries(it, shard) && is_fast(it));
     let has_quorum = |one: &&Arc<v1::Introduction>| {
-        healthy.clone().filter(|other| reaches(one, other) && reaches(other, one)).count() > all / 2
+        quorum.clone().filter(|other| reaches(one, other) && reaches(other, one)).count() > all / 2
     };
-    healthy.clone().filter(has_quorum).map(|it| it.node_id).collect()
+    let candidates = quorum.clone().filter(|it| check_report(it, shard).is_ok());
+    candidates.filter(has_quorum).map(|it| it.node_id).collect()
+}
+
+/// Returns whether a voter helps another to a quorum. It need not be able to lead: it may be drained, or its disk may have
+/// recovered only just now.
+fn stores_entries(report: &v1::Introduction, shard: u32) -> bool {
+    let health = report.health.unwrap_or_default();
+    let works = if health.is_stalled {
+        Duration::from_millis(health.sync_ms) < RECOVERED_SYNC_MAX
+    } else {
+        !health.avoids_leading
+    };
+    let is_damaged = report.replicas.iter().any(|it| it.shard == shard && it.is_damaged);
+    works && !is_damaged && !is_full(report)
 }
 
 impl crate::cluster::Cluster<'_> {
@@ -250,9 +267,24 @@ mod tests {
         assert!(is_better(|it| it.links.get_or_insert_default().down = vec![1]));
         assert!(!is_better(|it| it.links.get_or_insert_default().down = vec![2]));
         assert!(!is_better(|it| it.links.get_or_insert_default().losing_large = vec![2]));
-        assert!(!is_better(|it| it.health.get_or_insert_default().is_stalled = true));
+        assert!(!is_better(|it| it.health = Some(stalled(1000))));
+        assert!(!is_better(
+            |it| it.replicas = vec![v1::ReplicaReport { is_full: true, ..Default::default() }]
+        ));
+        assert!(!is_better(
+            |it| it.replicas = vec![v1::ReplicaReport { is_damaged: true, ..Default::default() }]
+        ));
         assert!(!is_better(|it| it.health.get_or_insert_default().avoids_leading = true));
-        assert!(!is_better(|it| it.is_drained = true));
+    }
+
+    fn stalled(sync_ms: u64) -> v1::NodeHealth {
+        v1::NodeHealth { is_stalled: true, avoids_leading: true, is_aside: false, sync_ms }
+    }
+
+    #[test]
+    fn drained_or_just_recovered_voter_counts_toward_the_quorum_but_does_not_lead() {
+        assert_eq!(leaders(3, Speed::Any, |it| it.is_drained = true), [2]);
+        assert_eq!(leaders(3, Speed::Any, |it| it.health = Some(stalled(999))), [2]);
     }
 
     #[test]
