@@ -7,7 +7,7 @@
 //! before it uses a key. With `KEYED` alone, a start without a key is refused once the log turns out to have users.
 //! Version 0.1.6 wrote neither file, but only a node with a key writes an audit log, so that file counts as `KEYED`.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::{Arc, atomic::Ordering::Relaxed}};
 
 use prkdb_storage::disk::Disk;
 use tokio::task::spawn_blocking;
@@ -38,6 +38,7 @@ pub fn check_key(disk: &dyn Disk, config: &Config) -> Result<(), NodeError> {
 
 /// As [`check_key`], for a node that has replayed its log and does not serve yet.
 pub(crate) fn check_key_after_replay(node: &Node) -> Result<(), NodeError> {
+    node.security().was_keyed.fetch_or(is_keyed(node), Relaxed);
     if node.security().keys().is_some() || !Users::are_stored(node) {
         return Ok(());
     }
@@ -53,8 +54,13 @@ pub fn missing_key(disk: &dyn Disk, config: &Config) -> Option<&'static str> {
     )
 }
 
-/// Returns whether the node has run with a cluster key.
+/// Returns whether the node has run with a cluster key. `status` calls this, and must respond while the disk hangs, so the
+/// file is only looked for if it has existed.
 pub(super) fn has_had_key(node: &Node) -> bool {
+    node.security().was_keyed.load(Relaxed) && is_keyed(node)
+}
+
+fn is_keyed(node: &Node) -> bool {
     node.disk().exists(&node.config().data_dir.join(KEYED)).unwrap_or(false)
 }
 
@@ -80,6 +86,7 @@ fn require_key_if_exists(disk: &dyn Disk, config: &Config, name: &str) -> Result
 
 /// Creates the file `KEYED`. A failure does not stop the node, which must also start with a full disk.
 pub(crate) async fn record_key(node: &Arc<Node>) {
+    node.security().was_keyed.store(true, Relaxed);
     let node = Arc::clone(node);
     let _stopped = spawn_blocking(move || {
         let data_dir = &node.config().data_dir;

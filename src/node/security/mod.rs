@@ -71,6 +71,8 @@ pub struct Security {
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
     marker: Arc<tokio::sync::Mutex<marker::Marker>>,
+    /// The file `KEYED` has existed since the start.
+    was_keyed: AtomicBool,
     /// Changes of users that have had a conflict retry one at a time.
     retry_turn: tokio::sync::Mutex<()>,
     rights_changed: watch::Sender<()>,
@@ -97,6 +99,7 @@ impl Security {
             loading: Mutex::default(),
             refused_files: Mutex::default(),
             keys_changed: watch::Sender::default(),
+            was_keyed: AtomicBool::new(false),
             users: ArcSwap::default(),
             users_read: Mutex::default(),
             marker: Arc::default(),
