@@ -83,6 +83,8 @@ pub struct Asked {
     is_foreign: bool,
     /// Set if it does not respond to the client, but to another node.
     reached: Option<wire::node_view::Reached>,
+    /// Its view, if it is still starting.
+    starting: Option<wire::NodeView>,
     /// When its certificates expire, by name.
     pub certificates: BTreeMap<String, i64>,
     /// The voters of all shards, if it leads shard 0.
@@ -100,6 +102,7 @@ impl Asked {
             answer,
             is_foreign: false,
             reached: None,
+            starting: None,
             certificates,
             shard_voters: None,
         }
@@ -165,6 +168,7 @@ pub async fn ask_others(
     let own = Asked { shard_voters, ..Asked::new(own.id, address, Ok(first)) };
     asked.push(own.with_certificates(client).await);
     asked.sort_by_key(|asked| asked.id);
+    Box::pin(views::ask_starting(options, &mut asked)).await;
     Box::pin(views::probe_silent(options, &mut asked)).await;
     asked
 }

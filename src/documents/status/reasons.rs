@@ -1,6 +1,6 @@
 //! Problems of a cluster: those that its nodes report, and those that only appear when all nodes are asked.
 
-use prkdb_client::{ErrorCode, latest::wire};
+use prkdb_client::latest::wire;
 
 use super::{Asked, State, views};
 
@@ -31,7 +31,7 @@ impl<'a> LostMajority<'a> {
         let voters =
             asked.iter().filter(|it| roles.is_none_or(|roles| roles.voters.contains(&it.id)));
         let (up, down): (Vec<_>, Vec<_>) =
-            voters.partition(|it| it.answer.is_ok() || it.is_working());
+            voters.partition(|it| it.answer.is_ok() || it.reached.is_some());
         let all = up.len() + down.len();
         let kind = if all == asked.len() { "nodes" } else { "voters" };
         let share = format!("{} of {all} {kind}", up.len());
@@ -41,13 +41,7 @@ impl<'a> LostMajority<'a> {
 
 /// Returns what to do if a node has lost its data. That depends on its role, and on whether the other voters are a quorum.
 fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
-    let is_down = |it: &&Asked| {
-        !it.is_working()
-            && it
-                .answer
-                .as_ref()
-                .is_err_and(|failure| failure.code() != ErrorCode::Replaying.name())
-    };
+    let is_down = |it: &&Asked| it.answer.is_err() && !it.is_working() && !it.is_starting();
     let down: Vec<u64> = asked.iter().filter(is_down).map(|it| it.id).collect();
     match roles(asked) {
         Some(reply) if reply.standbys.contains(&node.id) => format!(
@@ -85,7 +79,7 @@ fn remedy_for_clients(node: &Asked) -> String {
 
 /// Returns the problem of a node that is not running, or is still starting.
 fn node_down(node: &Asked, failure: &crate::failure::Failure, asked: &[Asked]) -> wire::Reason {
-    let (state, hint) = if failure.code() == ErrorCode::Replaying.name() {
+    let (state, hint) = if node.is_starting() {
         ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
     } else if node.is_working() {
         ("responds to other nodes, but not to this client", remedy_for_clients(node))
@@ -120,7 +114,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
                 hint: "stop it before clients write there; then start it with an empty directory and --join".to_owned(),
                 ..Default::default()
             }],
-            Err(failure) => vec![node_down(node, failure, asked)],
+            Err(failure) => vec![views::of_cut_off_start(node, asked).unwrap_or_else(|| node_down(node, failure, asked))],
         };
         for reason in found {
             if !all.contains(&reason) {
@@ -232,6 +226,8 @@ fn unled(asked: &[Asked]) -> Option<wire::Reason> {
 
 #[cfg(test)]
 mod tests {
+    use prkdb_client::ErrorCode;
+
     use super::{
         super::{NODES, row},
         *,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use prkdb_client::{ClientOptions, ErrorCode, latest::wire};
 
-use super::{Asked, ask_with, node_list, says_no_leader};
+use super::{Asked, ask_with, check_sender, node_list, says_no_leader};
 use crate::failure::Failure;
 
 /// How long `recover` waits for a node that is said to be lost.
@@ -13,24 +13,79 @@ const LOST_TIME_MAX: Duration = Duration::from_secs(3);
 
 impl Asked {
     fn view(&self) -> Option<&wire::NodeView> {
-        self.answer.as_ref().ok()?.view.as_ref()
+        self.answer.as_ref().map_or(self.starting.as_ref(), |reply| reply.view.as_ref())
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        self.answer.as_ref().is_err_and(|failure| failure.code() == ErrorCode::Replaying.name())
+    }
+
+    /// Returns the working nodes that this one cannot reach.
+    fn unreached(&self, asked: &[Self]) -> Vec<u64> {
+        let is_missed = |id| self.view().is_some_and(|view| view.unreached.contains(id));
+        asked.iter().filter(|it| it.is_working() && is_missed(&it.id)).map(|it| it.id).collect()
     }
 
     /// Returns whether the node runs with its data, even if only other nodes reach it.
     pub(super) fn is_working(&self) -> bool {
-        self.reached.is_some() || self.view().is_some_and(|view| view.has_data)
+        self.reached.is_some()
+            || self.starting.as_ref().is_some_and(|view| view.has_data)
+            || self.answer.as_ref().is_ok_and(has_data)
     }
+
+    /// Returns whether the node knows that a shard has a leader with a quorum. A node before version 0.1.9 does not list its
+    /// shards, so it must lead shard 0 and miss no leader.
+    fn vouches_for(&self, shard: u32) -> bool {
+        let is_content_leader = |reply: &wire::StatusReply| {
+            reply.node.as_ref().is_some_and(|it| it.role() == wire::Role::Leader)
+                && !reply.reasons.iter().any(says_no_leader)
+        };
+        self.view().map_or_else(
+            || self.answer.as_ref().is_ok_and(is_content_leader),
+            |view| view.led_shards.contains(&shard),
+        )
+    }
+}
+
+fn has_data(reply: &wire::StatusReply) -> bool {
+    reply.view.as_ref().map_or(!reply.voters.is_empty(), |view| view.has_data)
+}
+
+/// Asks the nodes that are starting for their views.
+pub(super) async fn ask_starting(options: &ClientOptions, asked: &mut [Asked]) {
+    let asking = asked.iter_mut().filter(|it| it.is_starting()).map(async |node| {
+        let request = wire::StatusRequest { probe: Vec::new(), even_if_starting: true };
+        let answer = ask_with(options, &node.address, request).await.ok().map(|(_, reply)| reply);
+        node.starting =
+            answer.filter(|it| check_sender(node.id, it).is_ok()).and_then(|it| it.view);
+    });
+    join_all(asking).await;
+}
+
+fn check_links(id: u64, others: &[u64]) -> String {
+    format!("check the firewalls and the MTU between node {id} and {}", node_list(others))
+}
+
+/// Returns the problem of a node whose start waits for working nodes. Its own message would treat them as lost.
+pub(super) fn of_cut_off_start(node: &Asked, asked: &[Asked]) -> Option<wire::Reason> {
+    let (id, unreached) = (node.id, node.unreached(asked));
+    (node.is_starting() && !unreached.is_empty()).then(|| wire::Reason {
+        severity: wire::Severity::Degraded.into(),
+        code: "node_down".to_owned(),
+        node: Some(id),
+        shard: None,
+        message: format!(
+            "node {id} ({}) is not ready: it has no contact with {}",
+            node.address,
+            node_list(&unreached)
+        ),
+        hint: format!("if this lasts, {}", check_links(id, &unreached)),
+    })
 }
 
 /// Finds out which of the nodes that the client cannot reach respond to other nodes.
 pub(super) async fn probe_silent(options: &ClientOptions, asked: &mut [Asked]) {
-    let is_silent = |it: &&Asked| {
-        !it.is_foreign
-            && it
-                .answer
-                .as_ref()
-                .is_err_and(|failure| failure.code() != ErrorCode::Replaying.name())
-    };
+    let is_silent = |it: &&Asked| !it.is_foreign && it.answer.is_err() && !it.is_starting();
     let probe: Vec<u64> = asked.iter().filter(is_silent).map(|it| it.id).collect();
     if probe.is_empty() {
         return;
@@ -38,7 +93,7 @@ pub(super) async fn probe_silent(options: &ClientOptions, asked: &mut [Asked]) {
     let request = wire::StatusRequest { probe, even_if_starting: false };
     let probes = asked
         .iter()
-        .filter(|it| it.view().is_some())
+        .filter(|it| it.answer.is_ok() && it.view().is_some())
         .map(|it| ask_with(options, &it.address, request.clone()));
     let views = join_all(probes).await.into_iter().filter_map(|answer| answer.ok()?.1.view);
     for reached in views.flat_map(|view| view.reached) {
@@ -56,18 +111,12 @@ pub(super) fn correct(
     reporter: &Asked,
     asked: &[Asked],
 ) -> Option<wire::Reason> {
-    let Some((shard, view)) = reason.shard.zip(reporter.view()).filter(|_| says_no_leader(&reason))
-    else {
+    let Some(shard) = reason.shard.filter(|_| says_no_leader(&reason)) else {
         return Some(reason);
     };
     let id = reporter.id;
-    let leader =
-        asked.iter().find(|it| it.view().is_some_and(|view| view.led_shards.contains(&shard)));
-    let is_unreached = |it: &&Asked| it.is_working() && view.unreached.contains(&it.id);
-    let unreached: Vec<u64> = asked.iter().filter(is_unreached).map(|it| it.id).collect();
-    let hint = |others: &[u64]| {
-        format!("check the firewalls and the MTU between node {id} and {}", node_list(others))
-    };
+    let leader = asked.iter().find(|it| it.vouches_for(shard));
+    let unreached = reporter.unreached(asked);
     match leader {
         Some(leader) if leader.id == id => Some(reason),
         Some(leader) => {
@@ -83,14 +132,14 @@ pub(super) fn correct(
                 node: Some(id),
                 shard: None,
                 message: format!("node {id} has no contact with {}, although the cluster has a quorum without it", node_list(&others)),
-                hint: format!("if this lasts, {}", hint(&others)),
+                hint: format!("if this lasts, {}", check_links(id, &others)),
             })
         }
         None if unreached.is_empty() => Some(reason),
         None => {
             let hint = format!(
                 "node {id} cannot reach a node that is running; if this lasts, {}",
-                hint(&unreached)
+                check_links(id, &unreached)
             );
             Some(wire::Reason { hint, ..reason })
         }
@@ -164,9 +213,8 @@ fn still_running(
     survivor: &wire::StatusReply,
     lost: &[u64],
 ) -> Option<u64> {
-    let has_data = reply.view.as_ref().map_or(!reply.voters.is_empty(), |view| view.has_data);
     let is_member =
-        reply.cluster_id == survivor.cluster_id && has_data && !is_fenced(reply, survivor);
+        reply.cluster_id == survivor.cluster_id && has_data(reply) && !is_fenced(reply, survivor);
     reply.node.as_ref().map(|it| it.id).filter(|id| is_member && lost.contains(id))
 }
 
@@ -229,6 +277,35 @@ mod tests {
         );
         let empty = wire::NodeView::default();
         assert_eq!(found(empty, view(&[], &[1]), &["no_quorum"]), only("no_quorum", true));
+    }
+
+    #[test]
+    fn leader_of_an_older_release_shows_that_a_link_is_broken() {
+        let codes = |of_leader: &[&str]| -> Vec<String> {
+            let older =
+                |id, codes| wire::StatusReply { view: None, ..reply(id, view(&[], &[]), codes) };
+            let mut leader = older(1, of_leader);
+            leader.node.as_mut().unwrap().set_role(wire::Role::Leader);
+            let asked = [(1, leader), (2, older(2, &["no_quorum"]))];
+            let asked = asked.map(|(id, reply)| Asked::new(id, String::new(), Ok(reply)));
+            reasons(&asked).into_iter().map(|it| it.code).collect()
+        };
+        assert_eq!(codes(&[]), ["link_down"]);
+        assert_eq!(codes(&["no_quorum"]), ["no_quorum"; 2]);
+    }
+
+    #[test]
+    fn start_that_waits_for_working_nodes_does_not_call_them_lost() {
+        let hints = |unreached: &[u64]| {
+            let waiting = Failure::of(ErrorCode::Replaying, "run: prkdb recover --lost 1");
+            let starting = Some(view(&[], unreached));
+            let second = Asked { starting, ..Asked::new(2, String::new(), Err(waiting)) };
+            let first = Asked::new(1, String::new(), Ok(reply(1, view(&[0], &[]), &[])));
+            let [reason] = &reasons(&[first, second])[..] else { panic!("one reason") };
+            (reason.message.contains("recover"), reason.hint.contains("firewalls"))
+        };
+        assert_eq!(hints(&[1]), (false, true));
+        assert_eq!(hints(&[3]), (true, false));
     }
 
     #[test]
