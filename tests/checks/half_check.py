@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import confluent_kafka  # type: ignore[import-not-found, unused-ignore]
@@ -81,6 +82,9 @@ class Site(contextlib.ExitStack):
         super().__init__()
         self.binary, self.fault, self.options = binary, fault, options
         self.home = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        # Other programs could make the syncs of a real disk slow on all nodes.
+        run("mount", "-t", "tmpfs", "tmpfs", self.home)
+        self.callback(run, "umount", "--lazy", self.home)
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.home)}
         self.machines = [Machine(number, self.home) for number in (1, 2, 3)]
         self.is_over = threading.Event()
@@ -129,7 +133,9 @@ class Site(contextlib.ExitStack):
                 options += ["--log-level", "prkdb=trace"]
                 wrapper = ["sh", "-c", f'exec "$@" 2> {self.pipe_for(machine)}', "sh", *wrapper]
         http = f"{machine.host}:{HTTP_PORT}"
-        machine.node = Node(self.binary, self.home, *options, name=name, listen=machine.address, http=http, env=env, wrapper=wrapper)
+        machine.node = Node(
+            self.binary, self.home, *options, name=name, listen=machine.address, http=http, env=env, wrapper=wrapper
+        )
         self.callback(machine.node.kill)
         machine.node.start()
 
@@ -297,6 +303,11 @@ FAULTS = {
 }
 
 
+def is_after(times: list[float], since: float) -> bool:
+    """Returns whether the last of some times is after another."""
+    return bool(times) and times[-1] > since
+
+
 class Clients:
     """A native writer, and a producer and a consumer of librdkafka. Each records when it succeeds."""
 
@@ -348,7 +359,7 @@ class Clients:
 
     def have_continued(self, since: float) -> bool:
         """Returns whether each client has succeeded after a time."""
-        return all(times and times[-1] > since for times in self.times.values())
+        return all(is_after(times, since) for times in self.times.values())
 
     def longest_pauses(self, since: float) -> dict[str, float]:
         """Returns for each client the longest time without a success."""
@@ -379,7 +390,7 @@ class Operator:
         self.drained_at: float | None = None
 
     def look(self) -> bool:
-        """Returns whether `status` has named the fault, if it must."""
+        """Returns whether `status` has named the fault, if it must, and its hint was followed."""
         fault = FAULTS[self.site.fault]
         # These faults can silence a node, which then counts as down.
         may_be_down = self.site.fault in ("resolver", "data_directory", "stopped") or fault.is_stated_limit
@@ -387,12 +398,16 @@ class Operator:
             hint = str(reason["hint"])
             is_harmful = "prkdb recover" in hint or ("member replace" in hint and not may_be_down)
             expect(not is_harmful, f"a hint treats a working node as lost: {reason}")
-            if reason["code"] in fault.codes and (reason["node"] == self.victim or f"node {self.victim}" in str(reason["message"])):
+            if reason["code"] in fault.codes and (
+                reason["node"] == self.victim or f"node {self.victim}" in str(reason["message"])
+            ):
                 self.named_at = self.named_at or time.monotonic()
             if f"run: prkdb drain {self.victim}" in hint and not self.drained_at and self.site.fault == "clients":
-                self.site.must("drain", str(self.victim))
-                self.drained_at = time.monotonic()
+                is_drained = self.site.attempt("drain", str(self.victim), timeout=100).returncode == 0
+                self.drained_at = time.monotonic() if is_drained else None
         time.sleep(2)
+        if self.site.fault == "clients":
+            return self.drained_at is not None
         return not fault.codes or self.named_at is not None
 
 
@@ -416,7 +431,8 @@ def check(binary: str, name: str, seconds: int) -> str:
         report = operator.named_at - began if operator.named_at else None
         row = " | ".join([fault, role, *(f"{it:.1f}" for it in pauses.values()), f"{report:.1f}" if report else "-"])
         if not seconds:
-            wait_until(f"all clients continue: {row}", lambda: clients.have_continued(now))
+            for client, times in clients.times.items():
+                wait_until(f"the {client} client continues: {row}", partial(is_after, times, now))
         elif not (FAULTS[fault].is_stated_limit and role == "leader"):
             limit = PAUSE_SECONDS_MAX + (operator.drained_at or began) - began
             expect(pauses["native"] <= limit, f"native clients pause for too long: {row}")
@@ -450,7 +466,9 @@ def main() -> None:
     def in_namespaces(name: str) -> bool:
         # The namespace of processes ends the nodes, however the check ends.
         command = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child", sys.executable, "-B", __file__]
-        done = subprocess.run([*command, binary, name, "--seconds", str(args.seconds), "--inside"], capture_output=True, text=True)
+        done = subprocess.run(
+            [*command, binary, name, "--seconds", str(args.seconds), "--inside"], capture_output=True, text=True
+        )
         print(f"| {done.stdout.strip()} |" if done.returncode == 0 else f"{name}: {done.stderr.strip()[-2000:]}", flush=True)
         return done.returncode == 0
 
