@@ -152,7 +152,7 @@ async fn ask(
             Ok(Answer::Unexplained)
         }
         Ok(Answer::Yes) if probe.latest().is_catching_up().await? => Ok(Answer::No(
-            "the node is catching up with its shards: do not stop another node".to_owned(),
+            "the node is catching up with its shards, or has stepped aside: do not stop another node".to_owned(),
         )),
         answer => answer,
     }
