@@ -564,6 +564,8 @@ pub(super) async fn replaced_first_node(run: &Run) {
 pub(super) async fn former_ids(run: &Run) {
     let client = start_with_joins(run).await;
     run.hosts.kill(3, None);
+    // The client may be connected to that node, and must notice its end first.
+    sleep(Duration::from_millis(100)).await;
     client.replace_member(3, false).await.unwrap();
     let mut tail = log::Tail::new();
     for host in [run.hosts.add_member(), 3] {
