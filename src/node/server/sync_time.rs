@@ -225,13 +225,13 @@ mod tests {
 
     #[test]
     fn disk_is_stalled_from_the_limit_until_it_has_worked_for_30_seconds() {
-        assert_eq!(judge(0..99, 16), [vec![], vec![]]);
+        assert!(judge(0..99, 16).iter().all(Vec::is_empty));
         assert_eq!(judge(0..99, 18), [vec![16, 17], (16..47).collect()]);
     }
 
     #[test]
     fn pause_of_the_process_is_not_a_stall() {
-        assert_eq!(judge((0..11).chain(20..99), 22), [vec![], vec![]]);
+        assert!(judge((0..11).chain(20..99), 22).iter().all(Vec::is_empty));
         assert_eq!(judge((0..11).chain(20..99), 27)[0], [26]);
     }
 
