@@ -178,7 +178,7 @@ planted! {
     planted_full_nodes_that_keep_their_shards_are_caught: RUNBOOKS, "FullNodesKeepShards", "", ["does not become a voter"];
     planted_switch_without_a_quorum_is_caught: SWITCHES, "SwitchWithoutQuorum", "", ["a switch leaves no quorum"];
     planted_unconfirmed_demotion_is_caught: SWITCHES, "DemotesUnconfirmed", "", ["the old voters have lost their quorum"];
-    planted_log_that_blocks_its_caller_is_caught: HALF, "LogBlocksCaller", "", ["no write has succeeded", "status does not name"];
+    planted_log_that_blocks_its_caller_is_caught: HALF, "LogBlocksCaller", "", ["no write has succeeded", "treats a working node as lost"];
     planted_idle_disk_without_a_probe_is_caught: HALF, "IdleDiskNotProbed", "", ["status does not name"];
     planted_step_aside_without_a_better_majority_is_caught: HALF, "AsideWithoutMajority", "", ["without a better majority"];
     planted_leader_that_ignores_bad_links_is_caught: HALF, "BadLinksIgnored", "", ["no write has succeeded"];
