@@ -260,8 +260,9 @@ fn to_wire(Member { address, node_id, .. }: Member) -> v1::Member {
 }
 
 fn answers_still(id: u64) -> Failure {
-    refused(format!("node {id} responds, so it is not lost"))
-        .with_hint("leave it out of --lost, even if its disk is empty; if its disk hangs, stop it first")
+    refused(format!("node {id} responds, so it is not lost")).with_hint(
+        "leave it out of --lost, even if its disk is empty; if its disk hangs, stop it first",
+    )
 }
 
 /// Lets all replicas of a shard vote for the best log, and then makes its replica the only voter.

@@ -7,7 +7,11 @@
 //! before it uses a key. With `KEYED` alone, a start without a key is refused once the log turns out to have users.
 //! Version 0.1.6 wrote neither file, but only a node with a key writes an audit log, so that file counts as `KEYED`.
 
-use std::{io, path::Path, sync::{Arc, atomic::Ordering::Relaxed}};
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use prkdb_storage::disk::Disk;
 use tokio::task::spawn_blocking;
