@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket machines kubernetes guides upgrade)
+PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket machines kubernetes guides half upgrade)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -35,6 +35,11 @@ need_crates() {
 need_python() { pip_packages 'ruff==0.17.*' 'mypy==2.5.*' 'tree-sitter==0.27.*' 'tree-sitter-rust==0.24.*'; }
 
 need_root() { debian curl e2fsprogs util-linux mount strace; }
+
+need_half() {
+  debian nftables iproute2 bindfs util-linux mount
+  pip_packages 'confluent-kafka==2.16.*'
+}
 
 need_backups() { debian rclone strace; }
 
@@ -70,11 +75,12 @@ kafka_clients() {
   npm install --prefix "$tools" --silent --no-audit --no-fund --ignore-scripts "$1"
   mvn -q -B -f "$clients/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/jars"
   mvn -q -B -f "$clients/mirror-pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/mirror"
+  mvn -q -B -f "$clients/broker-pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/broker"
 }
 
 need_kafka() {
   local clients=$project/tests/kafka/clients kafkajs=kafkajs@2.2.4
-  debian kcat
+  debian kcat openssl
   once "$kafkajs $(cat "$clients/requirements.txt" "$clients"/*pom.xml | sha256sum)" kafka_clients $kafkajs
   go build -C "$clients" -o "$tools/bin/franz-worker" worker.go
   go build -C "$clients" -o "$tools/bin/go-reader" ./reader

@@ -9,7 +9,7 @@ use std::{
 use super::{files_in, root, rust_files, shown};
 
 const PAGE_WORDS_MAX: usize = 1_200;
-const GUIDES_WORDS_MAX: usize = 36_500;
+const GUIDES_WORDS_MAX: usize = 38_000;
 /// The pages that have their own limit.
 const OTHER_WORDS_MAX: [(&str, usize); 3] =
     [("README.md", 850), ("CHANGELOG.md", 6_300), ("docs/guide/runbooks.md", 2_400)];

@@ -1,8 +1,8 @@
 //! Problems of a cluster: those that its nodes report, and those that only appear when all nodes are asked.
 
-use prkdb_client::{ErrorCode, latest::wire};
+use prkdb_client::latest::wire;
 
-use super::{Asked, State};
+use super::{Asked, State, views};
 
 /// Code of the problem that too few nodes run.
 pub(super) const NO_QUORUM: &str = "no_quorum";
@@ -30,7 +30,8 @@ impl<'a> LostMajority<'a> {
         let roles = roles(asked);
         let voters =
             asked.iter().filter(|it| roles.is_none_or(|roles| roles.voters.contains(&it.id)));
-        let (up, down): (Vec<_>, Vec<_>) = voters.partition(|it| it.answer.is_ok());
+        let (up, down): (Vec<_>, Vec<_>) =
+            voters.partition(|it| it.answer.is_ok() || it.reached.is_some());
         let all = up.len() + down.len();
         let kind = if all == asked.len() { "nodes" } else { "voters" };
         let share = format!("{} of {all} {kind}", up.len());
@@ -40,9 +41,7 @@ impl<'a> LostMajority<'a> {
 
 /// Returns what to do if a node has lost its data. That depends on its role, and on whether the other voters are a quorum.
 fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
-    let is_down = |it: &&Asked| {
-        it.answer.as_ref().is_err_and(|failure| failure.code() != ErrorCode::Replaying.name())
-    };
+    let is_down = |it: &&Asked| it.answer.is_err() && !it.is_working() && !it.is_starting();
     let down: Vec<u64> = asked.iter().filter(is_down).map(|it| it.id).collect();
     match roles(asked) {
         Some(reply) if reply.standbys.contains(&node.id) => format!(
@@ -64,10 +63,26 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
     }
 }
 
+/// Returns what to do about a node that only other nodes reach.
+fn remedy_for_clients(node: &Asked) -> String {
+    let remedy = format!(
+        "make {} reachable for clients: check firewalls and serve --advertise",
+        node.address
+    );
+    match node.reached {
+        Some(reached) if reached.leads => {
+            format!("{remedy}. Until then, run: prkdb drain {}", node.id)
+        }
+        _ => remedy,
+    }
+}
+
 /// Returns the problem of a node that is not running, or is still starting.
 fn node_down(node: &Asked, failure: &crate::failure::Failure, asked: &[Asked]) -> wire::Reason {
-    let (state, hint) = if failure.code() == ErrorCode::Replaying.name() {
+    let (state, hint) = if node.is_starting() {
         ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
+    } else if node.is_working() {
+        ("responds to other nodes, but not to this client", remedy_for_clients(node))
     } else {
         (
             "does not respond",
@@ -90,7 +105,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     let mut all: Vec<wire::Reason> = Vec::new();
     for node in asked {
         let found = match &node.answer {
-            Ok(reply) => reply.reasons.clone(),
+            Ok(reply) => reply.reasons.iter().filter_map(|it| views::correct(it.clone(), node, asked)).collect(),
             Err(failure) if node.is_foreign => vec![wire::Reason {
                 severity: wire::Severity::Critical.into(),
                 code: "another_cluster".to_owned(),
@@ -99,7 +114,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
                 hint: "stop it before clients write there; then start it with an empty directory and --join".to_owned(),
                 ..Default::default()
             }],
-            Err(failure) => vec![node_down(node, failure, asked)],
+            Err(failure) => vec![views::of_cut_off_start(node, asked).unwrap_or_else(|| node_down(node, failure, asked))],
         };
         for reason in found {
             if !all.contains(&reason) {
@@ -107,6 +122,10 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
             }
         }
     }
+    let replies: Vec<_> = asked.iter().flat_map(|node| &node.answer).collect();
+    let mut fenced = views::of_fenced(&replies);
+    fenced.retain(|reason| !all.contains(reason));
+    all.extend(fenced);
     // The hint for a node that is down would be wrong while another member has its address.
     let displaced = all.iter().filter(|reason| reason.code == "duplicate_address");
     let displaced: Vec<Option<u64>> = displaced.map(|reason| reason.node).collect();
@@ -188,21 +207,27 @@ fn unled(asked: &[Asked]) -> Option<wire::Reason> {
         return None;
     }
     let (count, silent) = (shards - led, silent.join(", "));
+    let hint = match asked.iter().find(|node| node.reached.is_some_and(|it| it.leads)) {
+        Some(leader) => remedy_for_clients(leader),
+        None => {
+            format!("start the nodes that are down, or make them reachable for clients: {silent}")
+        }
+    };
     Some(wire::Reason {
         severity: wire::Severity::Critical.into(),
         code: "leader_unreachable".to_owned(),
         message: format!(
             "{count} of {shards} shards have no reachable leader: clients cannot use them"
         ),
-        hint: format!(
-            "start the nodes that are down, or make them reachable for clients: {silent}"
-        ),
+        hint,
         ..Default::default()
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use prkdb_client::ErrorCode;
+
     use super::{
         super::{NODES, row},
         *,

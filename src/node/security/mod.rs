@@ -52,7 +52,7 @@ pub(crate) use warnings::users_without_key;
 pub use warnings::{Warning, open_access};
 
 pub use super::config::SecurityConfig;
-use super::{Config, outcome::Failure};
+use super::{Config, outcome::Failure, threads::resolver::Resolver};
 
 /// The keys, the users and the audit log of a node.
 pub struct Security {
@@ -71,6 +71,8 @@ pub struct Security {
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
     marker: Arc<tokio::sync::Mutex<marker::Marker>>,
+    /// The file `KEYED` has existed since the start.
+    was_keyed: AtomicBool,
     /// Changes of users that have had a conflict retry one at a time.
     retry_turn: tokio::sync::Mutex<()>,
     rights_changed: watch::Sender<()>,
@@ -78,6 +80,7 @@ pub struct Security {
     pub passwords: Passwords,
     audit_log: audit::AuditLog,
     insecure_callers: Mutex<warnings::InsecureCallers>,
+    resolver: Resolver,
     /// Why other nodes are not trusted, by address.
     mismatches: Mutex<BTreeMap<String, String>>,
     /// When refused certificates were last logged, by the client's address.
@@ -96,6 +99,7 @@ impl Security {
             loading: Mutex::default(),
             refused_files: Mutex::default(),
             keys_changed: watch::Sender::default(),
+            was_keyed: AtomicBool::new(false),
             users: ArcSwap::default(),
             users_read: Mutex::default(),
             marker: Arc::default(),
@@ -104,6 +108,7 @@ impl Security {
             passwords: Passwords::default(),
             audit_log: audit::AuditLog::default(),
             insecure_callers: Mutex::default(),
+            resolver: Resolver::default(),
             mismatches: Mutex::default(),
             refusals_logged: Mutex::default(),
         })

@@ -2,7 +2,8 @@
 
 use std::{
     io::{self, IsTerminal as _},
-    sync::Arc,
+    sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use prkdb_commands::{
@@ -13,10 +14,21 @@ use prkdb_commands::{
     },
 };
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_node::LogQueue;
 use tracing::{Level, Metadata, level_filters::LevelFilter};
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _};
 
 use super::recent::Recent;
+
+/// How long [`flush`] waits for a blocked standard error.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
+
+static QUEUE: OnceLock<LogQueue> = OnceLock::new();
+
+/// Waits until the lines that were logged so far are on standard error.
+pub(super) fn flush() {
+    QUEUE.get().iter().for_each(|queue| queue.wait_until_written(FLUSH_TIME_MAX));
+}
 
 /// Changes the log filter of a running node.
 pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
@@ -26,9 +38,12 @@ pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
 /// # Errors
 /// Exit 2 for an invalid filter.
 pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter> {
+    let queue = LogQueue::start(io::stderr())
+        .map_err(|error| Failure::io("start a thread for the log", &error))?;
+    let queue = QUEUE.get_or_init(|| queue);
     let builder = fmt()
         .with_env_filter(server_filter(level)?)
-        .with_writer(EventWriter(None))
+        .with_writer(EventWriter(queue.clone(), None))
         .with_ansi(false)
         // Errors of the logger itself also go to stderr: if that is closed, they would end the node by a panic.
         .log_internal_errors(false);
@@ -61,29 +76,30 @@ pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter>
     })
 }
 
-/// Writes an event to stderr, with its priority for the journal. The logger passes each event in one write.
-#[derive(Clone, Copy)]
-struct EventWriter(Option<Priority>);
+/// Queues an event for stderr, with its priority for the journal. The logger passes each event in one write.
+#[derive(Clone)]
+struct EventWriter(LogQueue, Option<Priority>);
 
 impl fmt::MakeWriter<'_> for EventWriter {
     type Writer = Self;
 
     fn make_writer(&self) -> Self {
-        *self
+        self.clone()
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        Self(match *event.level() {
+        let priority = match *event.level() {
             Level::ERROR => Some(Priority::Error),
             Level::WARN => Some(Priority::Warning),
             _ => None,
-        })
+        };
+        Self(self.0.clone(), priority)
     }
 }
 
 impl io::Write for EventWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(&with_priority(event, self.0)).map(|()| event.len())
+        self.0.write_all(&with_priority(event, self.1)).map(|()| event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
