@@ -87,6 +87,14 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Members/Drain", &["administer cluster"]),
     ("Members/ListShards", &["observe cluster"]),
     ("Members/ListVoters", &["observe cluster"]),
+    ("Mirrors/List", &["observe cluster"]),
+    ("Mirrors/Define", &["manage collection"]),
+    ("Mirrors/Ends", &["manage collection"]),
+    ("Mirrors/Append", &["manage collection"]),
+    ("Mirrors/ReadGroup", &["reset group"]),
+    ("Mirrors/Commit", &["reset group", "manage collection"]),
+    ("Mirrors/Report", &["manage collection"]),
+    ("Mirrors/Promote", &["manage collection"]),
     ("Peer/Introduce", &["replicate cluster"]),
     ("Peer/Admit", &["replicate cluster"]),
     ("Peer/Replace", &["replicate cluster"]),
@@ -174,6 +182,10 @@ fn request(method: &str) -> Bytes {
         "Kv/BatchPut" | "Peer/BatchPut" | "Peer/Produce" | "Stream/Produce" => opening(),
         "Members/Rebalance" => bytes(&v1::RebalanceRequest { dry_run: true, ..Default::default() }),
         "Members/Drain" => bytes(&v1::DrainRequest { undo: true, node: 0 }),
+        "Mirrors/Commit" => {
+            let offsets = vec![v1::MirrorOffset { collection, ..Default::default() }];
+            bytes(&v1::CommitMirrorGroupRequest { group, offsets })
+        }
         "Txn/Commit" => {
             let change = v1::commit_txn_request::Change { key: "key".into(), ..Default::default() };
             let part = v1::commit_txn_request::Part {

@@ -21,6 +21,7 @@ mod debug;
 #[cfg(test)]
 mod denied_tests;
 mod describe;
+mod mirrors;
 mod replication;
 mod services;
 mod settings;

@@ -26,6 +26,7 @@ pub(super) async fn serve(
 ) -> Result<v1::TruncateCollectionReply, Failure> {
     let route = context.current_route(Action::Manage, &request.name).await?;
     route.check_id(request.collection_id)?;
+    route.check_not_mirror()?;
     let position = match request.before {
         Some(Before::Offset(offset)) => Position::Offset(offset),
         Some(Before::TimestampMs(time_ms)) => Position::Time(time_ms),

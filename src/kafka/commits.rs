@@ -131,7 +131,7 @@ pub(super) fn checked(
     }
     let is_earliest = offset == EARLIEST;
     let leader_epoch = leader_epoch.try_into().ok();
-    let note = CommitNote { metadata, leader_epoch, is_earliest, is_unset: false };
+    let note = CommitNote { metadata, leader_epoch, is_earliest, ..CommitNote::default() };
     // Clients read any other negative offset as "none".
     let offset =
         offset.try_into().ok().or_else(|| is_earliest.then(|| log_start(call, route, index)));

@@ -4,7 +4,7 @@ use std::io;
 
 pub(super) use kafka_protocol::ResponseError as Code;
 use prkdb_node::{groups::classic::Refusal, outcome::Failure};
-use prkdb_types::{ErrorCode, ErrorKind};
+use prkdb_types::{ErrorCode, ErrorKind, kafka_shape::Malformed};
 
 /// Why a connection is closed. Kafka's protocol has no answer to a request that cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +28,12 @@ impl Closed {
 impl From<Failure> for Closed {
     fn from(failure: Failure) -> Self {
         Self::new(failure.to_string())
+    }
+}
+
+impl From<Malformed> for Closed {
+    fn from(reason: Malformed) -> Self {
+        Self::new(reason.to_string())
     }
 }
 
@@ -170,7 +176,7 @@ fn code_of(code: ErrorCode, role: Role) -> Code {
         (E::ProducerFenced, _) => Code::InvalidProducerEpoch,
         (E::UnknownProducer, _) => Code::UnknownProducerId,
         (E::DiskFull | E::IndexMemory | E::Corrupt, _) => Code::KafkaStorageError,
-        (E::QuotaExceeded, _) => Code::PolicyViolation,
+        (E::QuotaExceeded | E::ReadOnly, _) => Code::PolicyViolation,
         (E::GroupNotFound, _) => Code::GroupIdNotFound,
         (E::GroupActive, _) => Code::NonEmptyGroup,
         // The table of errors is open to additions: their kind decides.

@@ -12,7 +12,7 @@ use prkdb_node::{
     scrub,
     security::Action,
 };
-use prkdb_storage::{Bounds, Fetch, bug::bug, sequencer::is_gap};
+use prkdb_storage::{Bounds, Fetch, Shard, bug::bug, sequencer::is_gap};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -245,13 +245,16 @@ impl Cursor<'_> {
         self.next_offset = gap_start;
     }
 
-    fn check_in_range(&self, call: &Call, log_start: u64) -> Result<()> {
+    fn check_in_range(&self, call: &Call, shard: &Shard, log_start: u64) -> Result<()> {
         let (from, log_end) = (self.next_offset, self.data.log_end);
         if prkdb_node::read::is_in_range(from, log_start, log_end) {
             return Ok(());
         }
-        // The offset becomes valid when the recovery ends. A reset to the latest offset could skip new records.
-        if from > log_end && call.node().is_recovering_shard(self.place.shard) {
+        // The offset becomes valid when the recovery ends, or when the mirror has copied it. A reset to the latest offset
+        // could skip new records.
+        let is_behind = call.node().is_recovering_shard(self.place.shard)
+            || shard.catalog().is_mirror(self.place.partition);
+        if from > log_end && is_behind {
             return Err(Code::NotLeaderOrFollower.into());
         }
         Err(Failure::new(ErrorCode::OffsetOutOfRange, "the partition has no such offset").into())
@@ -273,14 +276,16 @@ impl Cursor<'_> {
             }
             (self.data.bounds, self.data.log_end) = (Some(bounds), shard.log_end(partition));
             let end = if self.is_committed { bounds.high_watermark } else { self.data.log_end };
-            self.check_in_range(call, bounds.log_start)?;
+            self.check_in_range(call, shard, bounds.log_start)?;
             let unreadable = |error| {
                 let at = (self.route.collection.name.as_str(), number, from);
                 scrub::unreadable(at, shard.offset_behind(partition, from), &error)
             };
             if let Some((first, is_aborted)) = skipped.filter(|_| from >= end) {
                 let is_gap = is_gap(shard.start_of_hidden(partition, from)..from);
-                if is_gap && call.version < PASSES_GAPS {
+                // In a mirror, the marker of a transaction leaves a hole, so such clients would often meet one at the end.
+                let is_copied_hole = self.route.collection.layout.mirror.is_some();
+                if (is_gap || is_copied_hole) && call.version < PASSES_GAPS {
                     self.end_before_gap(first, bounds);
                     return Ok(true);
                 }

@@ -45,7 +45,6 @@ mod records;
 mod requests;
 mod sequences;
 mod settings;
-mod shape;
 mod shapes;
 mod stalls;
 #[cfg(test)]

@@ -43,6 +43,7 @@ pub(super) async fn delete(call: &Call, request: DeleteRecordsRequest) -> Delete
 async fn truncate(call: &Call, topic: &str, asked: &DeleteRecordsPartition) -> Result<u64> {
     let route = call.topic(Action::Manage, topic).await?;
     let place = call.led(&route, asked.partition_index, -1)?;
+    route.check_not_mirror()?;
     if !settings::allows_deletion(&route) {
         return Err(Code::PolicyViolation.into());
     }

@@ -19,6 +19,7 @@ use prkdb_node::{
     quotas::{Direction, REQUEST_BYTES_MIN},
     security::Principal,
 };
+use prkdb_types::kafka_shape::{Field, ItemLimit, Walk};
 use tokio::sync::OnceCell;
 
 use super::{
@@ -30,10 +31,11 @@ use super::{
     fetch,
     frame::{Body as _, Frame},
     groups, list_offsets, login, members, metadata, operations, polled, produce, quorum, quotas,
-    records, settings,
-    shape::{Field, Walk},
-    shapes, topics, transactions,
+    records, settings, shapes, topics, transactions,
 };
+
+/// Elements of all lists of one request.
+const ITEMS_MAX: ItemLimit = (250_000, "kafka-request-items");
 
 /// A row of the table.
 pub(super) struct Api {
@@ -168,7 +170,7 @@ impl Request {
         bytes.get(..length).ok_or_else(Closed::truncated)?;
         self.client_id = StrBytes::from_utf8(bytes.split_to(length)).unwrap_or_default();
         let is_flexible = self.api.key.request_header_version(self.version) >= 2;
-        let mut walk = Walk::new(bytes, self.version, is_flexible);
+        let mut walk = Walk::new(bytes, self.version, is_flexible, ITEMS_MAX);
         walk.structure(&[])?;
         let header_tags = bytes.len() - walk.rest.len();
         walk.structure(self.api.shape)?;
@@ -189,12 +191,9 @@ impl Request {
             session.commits.close();
         }
         let is_login = is_login(api.key);
+        let anonymous = || session.context(Principal::Anonymous.into());
         let call = Call {
-            context: if is_login {
-                session.context(Principal::Anonymous.into())
-            } else {
-                session.admit(api.name).await?
-            },
+            context: if is_login { anonymous() } else { session.admit(api.name).await? },
             session: Arc::clone(session),
             version,
             client_id,

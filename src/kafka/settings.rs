@@ -2,37 +2,20 @@
 //!
 //! Every setting that a client names is stored as a property of the collection and shown again.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::fmt::Write as _;
 
 use prkdb_node::{Node, router::Route};
 use prkdb_types::{
-    Cleanup, CollectionSettings, KeyIndex, Retention,
+    Cleanup, CollectionSettings, KeyIndex,
     topic::{
-        self, CLEANUP_POLICY, DIRTY_RATIO, FORMAT_VERSION, KEY_INDEX, KNOWN, LAG_MS,
-        MAX_MESSAGE_BYTES, RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE, TOMBSTONE_RETENTION_MS,
-        Values, items,
+        self, CLEANUP_POLICY, EFFECTS, FORMAT_VERSION, KEY_INDEX, KNOWN, MAX_MESSAGE_BYTES,
+        RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE, Values, has_policy,
     },
 };
 
 use super::errors::{Code, Error, Result};
 
-pub(super) type Configs = BTreeMap<String, String>;
-
-/// The settings that have an effect, and which.
-const EFFECTS: &[(&str, &str)] = &[
-    (CLEANUP_POLICY, "`delete` applies the retention, `compact` compacts each partition"),
-    (TOMBSTONE_RETENTION_MS, "the minimum time for which compaction keeps a tombstone"),
-    (MAX_MESSAGE_BYTES, "the largest batch of a Kafka client, up to `--max-message`"),
-    (TIMESTAMP_TYPE, "`LogAppendTime` gives the records of Kafka clients the node's time"),
-    (DIRTY_RATIO, "the share of a partition's bytes that must be new before it is compacted again"),
-    (LAG_MS, "the minimum time between the append of a record and its removal by compaction"),
-    (
-        KEY_INDEX,
-        "whether a new topic gets a key index; by default it does only if its policy is exactly `compact`",
-    ),
-    (RETENTION_BYTES, "the size of a partition beyond which its oldest records are removed"),
-    (RETENTION_MS, "the age, since their append, at which records are removed"),
-];
+pub(super) use prkdb_types::topic::Configs;
 
 /// Returns the part of the reference page that lists the settings.
 pub(super) fn reference() -> String {
@@ -74,32 +57,13 @@ pub(super) fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Res
     Ok(())
 }
 
-fn has_policy(configs: &Configs, policy: &str) -> bool {
-    items(configs.get(CLEANUP_POLICY).map_or("delete", String::as_str)).any(|item| item == policy)
-}
-
-/// Returns whether a new topic gets a key index. By default only a table does: a topic that is compacted and no more.
-pub(super) fn wants_key_index(configs: &Configs) -> bool {
-    let is_table = has_policy(configs, "compact") && !has_policy(configs, "delete");
-    configs.get(KEY_INDEX).map_or(is_table, |wanted| wanted == "true")
-}
-
 /// Returns the settings of a collection with the cleanup that `configs` ask for.
 pub(super) fn apply(configs: &Configs, settings: CollectionSettings) -> Result<CollectionSettings> {
     let has_index = settings.key_index == KeyIndex::On;
     if configs.get(KEY_INDEX).is_some_and(|wanted| (wanted == "true") != has_index) {
         return Err(invalid(format!("{KEY_INDEX} can only be chosen when a topic is created")));
     }
-    let deletes = has_policy(configs, "delete");
-    let limit =
-        |name| configs.get(name).filter(|_| deletes)?.parse().ok().map(|limit: u64| limit.max(1));
-    let retention = Retention { ms: limit(RETENTION_MS), bytes: limit(RETENTION_BYTES) };
-    let cleanup = match has_policy(configs, "compact") {
-        true => Cleanup::Compact,
-        false if retention.is_none() => Cleanup::Keep,
-        false => Cleanup::Expire,
-    };
-    Ok(CollectionSettings { cleanup, retention, ..settings })
+    Ok(topic::with_cleanup(configs, settings))
 }
 
 /// Returns the properties of a topic, corrected for what `prkdb collection alter` has changed since they were stored.

@@ -1,6 +1,8 @@
 //! The layout of each request, in the order of Kafka's message definitions. A test compares them with the decoder.
 
-use super::shape::Field::{self, Blob, Fixed, List, Since, Structs, Tagged, Text, Until};
+use prkdb_types::kafka_shape::Field::{
+    self, Blob, Fixed, List, Since, Structs, Tagged, TaggedStruct, Text, Until,
+};
 
 const I8: Field = Fixed(1);
 const I16: Field = Fixed(2);
@@ -30,7 +32,7 @@ pub(super) const FETCH: Shape = &[
     Structs(&[Until(12, &Text), Since(13, &UUID), Structs(FETCH_PARTITION)]),
     Since(7, &Structs(&[Until(12, &Text), Since(13, &UUID), List(&I32)])),
     Since(11, &Text),
-    Tagged(1, 13),
+    TaggedStruct(1, 13),
 ];
 pub(super) const LIST_OFFSETS: Shape =
     &[I32, Since(2, &I8), Structs(&[Text, Structs(&[I32, Since(4, &I32), I64])]), Since(10, &I32)];

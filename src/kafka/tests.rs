@@ -25,11 +25,12 @@ use proptest::{
 };
 use tokio_util::sync::CancellationToken;
 
+use prkdb_types::kafka_shape::Field;
+
 use super::{
     connection::Session,
     fetch_response::empty_batch,
     requests::{APIS, Api, Request},
-    shape::Field,
 };
 
 /// Makes requests from their shapes, with values that often name the topic `t`.
@@ -111,7 +112,7 @@ impl Generator {
             Field::Structs(fields) => (0..self.count()).for_each(|_| self.structure(fields)),
             Field::Since(first, field) if self.version >= first => self.field(*field),
             Field::Until(last, field) if self.version <= last => self.field(*field),
-            Field::Since(..) | Field::Until(..) | Field::Tagged(..) => {}
+            Field::Since(..) | Field::Until(..) | Field::Tagged(..) | Field::TaggedStruct(..) => {}
         }
     }
 }

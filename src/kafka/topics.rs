@@ -14,10 +14,7 @@ use prkdb_node::{
     catalog::{self, Change, Definition, define},
     security::Action,
 };
-use prkdb_types::{
-    CollectionChanges, CollectionName, CollectionSettings, ErrorCode, KeyIndex, Partitioner,
-    Placement,
-};
+use prkdb_types::{CollectionChanges, CollectionName, ErrorCode, KeyIndex};
 use uuid::Uuid;
 
 use super::{
@@ -118,13 +115,8 @@ fn definition(call: &Call, topic: &CreatableTopic, validate_only: bool) -> Resul
     for (name, value) in &properties {
         call.context.changes(format_args!("{name} {value}"));
     }
-    let is_keyed = settings::wants_key_index(&properties);
-    let plain = CollectionSettings {
-        partitioner: Partitioner::Kafka,
-        key_index: if is_keyed { KeyIndex::On } else { KeyIndex::Off },
-        placement: if is_keyed { Placement::Colocated } else { Placement::Spread },
-        ..CollectionSettings::with_partitions(partitions)
-    };
+    let plain = prkdb_types::topic::new_settings(&properties, partitions);
+    let is_keyed = plain.key_index == KeyIndex::On;
     plain.check().map_err(invalid_partitions)?;
     let settings = settings::apply(&properties, plain)?;
     let definition = Definition { name, replaces: None, settings, properties };

@@ -108,7 +108,7 @@ fn checked(
 }
 
 /// Runs `check` with the rules for the keys of a partition.
-fn with_rules<T>(
+pub(crate) fn with_rules<T>(
     node: &Node,
     route: &Route,
     number: u32,

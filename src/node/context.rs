@@ -259,6 +259,23 @@ impl Context {
     /// [`ErrorCode::PermissionDenied`], [`ErrorCode::Replaying`].
     pub fn authorise(&self, action: Action, resource: Resource<'_>) -> Result<(), Failure> {
         self.permits(action, resource)?;
+        self.check_open()
+    }
+
+    /// As [`Context::authorise`], for a call that a mirror repeats all the time. The audit log records only its refusal.
+    pub(crate) fn authorise_routine(
+        &self,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Result<(), Failure> {
+        if self.may(action, resource) {
+            self.check_open()
+        } else {
+            self.authorise(action, resource)
+        }
+    }
+
+    fn check_open(&self) -> Result<(), Failure> {
         if self.node.phase() == Phase::Replaying {
             return Err(self.node.not_open());
         }

@@ -42,6 +42,7 @@ pub mod limits;
 mod log_time;
 mod machine;
 pub mod metrics;
+pub mod mirrors;
 mod monitoring;
 pub mod outcome;
 mod peers;

@@ -228,6 +228,21 @@ impl Route {
             .with_hint("start again with the new collection"))
     }
 
+    /// Refuses a client's change of a mirror that is not promoted.
+    ///
+    /// # Errors
+    /// [`ErrorCode::ReadOnly`].
+    pub fn check_not_mirror(&self) -> Result<(), Failure> {
+        if !self.collection.is_mirror() {
+            return Ok(());
+        }
+        let name = &self.collection.name;
+        let message = format!("collection '{name}' is a mirror, so it is read-only");
+        Err(Failure::new(ErrorCode::ReadOnly, message).with_hint(
+            "make the change at its source, or end the mirror with prkdb mirror promote",
+        ))
+    }
+
     /// Refuses a collection without a key index.
     pub(crate) fn check_keyed(&self) -> Result<(), Failure> {
         if self.is_keyed() {

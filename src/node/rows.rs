@@ -22,6 +22,8 @@ use crate::{Node, outcome::Failure, router::Route};
 pub(crate) const TRANSACTIONS: &str = "__transactions";
 /// The internal collection with the last attempt of each repeated request, by the request's id.
 pub(crate) const REPEATS: &str = "__prkdb_repeats";
+/// The internal collection with the last report of each mirror, by the ID of its collection.
+pub(crate) const MIRRORS: &str = "__prkdb_mirrors";
 /// The internal collection of users, tokens and quotas.
 pub(crate) const ACCESS: &str = "__access";
 

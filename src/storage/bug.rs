@@ -247,6 +247,16 @@ pub enum Bug {
     OpeningTakenForEmpty,
     /// A follower confirms a read after it has voted in a newer term.
     ReadConfirmedAfterVote,
+    /// A mirror accepts an append although the partition does not end where the append begins.
+    MirrorAppendsAnywhere,
+    /// A mirror copies the batches of aborted transactions.
+    MirrorCopiesAborted,
+    /// A mirror continues without comparing its last record with the source.
+    MirrorSkipsComparison,
+    /// The target writes tombstones for the expired keys of a mirror.
+    MirrorExpiresKeys,
+    /// A restore or a recovery leaves a gap in a mirror.
+    MirrorGetsGap,
     /// A thread that logs waits until its line is written.
     LogBlocksCaller,
     /// An idle node does not measure its disk.

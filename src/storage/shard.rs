@@ -24,6 +24,7 @@ mod copy;
 mod damage;
 mod install;
 mod jobs;
+mod mirror;
 mod projection;
 mod read;
 mod renewal;

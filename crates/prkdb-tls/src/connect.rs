@@ -7,9 +7,10 @@ use std::{
 };
 
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error,
+    RootCertStore, SignatureScheme,
     client::{
+        WantsClientCert,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
@@ -21,7 +22,9 @@ use rustls::{
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
 use tokio_rustls::TlsConnector;
 
-use crate::{CLUSTER_NAME, Fingerprint, HTTP2, Identity, Invalid, Stream, stream::buffered};
+use crate::{
+    CLUSTER_NAME, Certificate, Fingerprint, HTTP2, Identity, Invalid, Stream, stream::buffered,
+};
 
 /// Why no encrypted connection was opened.
 #[derive(Debug, thiserror::Error)]
@@ -92,12 +95,7 @@ impl Connector {
             .map_err(Invalid::new)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(ByFingerprint { trusted, algorithms }));
-        let mut config = match identity {
-            None => builder.with_no_client_auth(),
-            Some(Identity(key)) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(key))))
-            }
-        };
+        let mut config = with_identity(builder, identity);
         config.alpn_protocols = vec![HTTP2.to_vec()];
         Ok(Self(Arc::new(config)))
     }
@@ -125,6 +123,38 @@ impl Connector {
             }
             _ => "see the node's log for the reason",
         })
+    }
+}
+
+/// Returns the settings for connections to another kind of server, whose certificate must have its host name and be issued by
+/// one of `authorities`.
+///
+/// # Errors
+/// None of the authorities is usable.
+pub fn foreign_config(
+    authorities: Vec<Certificate>,
+    identity: Option<&Identity>,
+) -> Result<Arc<ClientConfig>, Invalid> {
+    let mut roots = RootCertStore::empty();
+    if roots.add_parsable_certificates(authorities).0 == 0 {
+        return Err(Invalid::new("there is no usable certificate of an authority"));
+    }
+    let builder = ClientConfig::builder_with_provider(crate::provider())
+        .with_safe_default_protocol_versions()
+        .map_err(Invalid::new)?
+        .with_root_certificates(roots);
+    Ok(Arc::new(with_identity(builder, identity)))
+}
+
+fn with_identity(
+    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+    identity: Option<&Identity>,
+) -> ClientConfig {
+    match identity {
+        None => builder.with_no_client_auth(),
+        Some(Identity(key)) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(key))))
+        }
     }
 }
 

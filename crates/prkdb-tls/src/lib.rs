@@ -31,7 +31,7 @@ pub use accept::Acceptor;
 pub use authority::{ClusterKey, Holder, expires_soon, expiry_ms, lifetime_ms};
 #[cfg(feature = "authority")]
 pub use chain::{Validity, flaws, validity};
-pub use connect::{ConnectError, Connector, connect_plain};
+pub use connect::{ConnectError, Connector, connect_plain, foreign_config};
 pub use pem::{Certificate, FileError, Identity, Invalid, certificates, read_file};
 #[cfg(feature = "authority")]
 pub use refusal::Refusal;

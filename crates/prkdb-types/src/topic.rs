@@ -1,5 +1,12 @@
 //! The names and values of Kafka's topic settings, as the command line and the node read them.
 
+use std::collections::BTreeMap;
+
+use crate::{Cleanup, CollectionSettings, KeyIndex, Partitioner, Placement, Retention};
+
+/// The settings of a topic, by name.
+pub type Configs = BTreeMap<String, String>;
+
 /// Whether a topic is compacted, has a retention, or both.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
 /// The retention by age.
@@ -90,6 +97,22 @@ pub const KNOWN: &[(&str, Values, &str)] = &[
     ("unclean.leader.election.enable", FLAG, "false"),
 ];
 
+/// The settings that have an effect, and which.
+pub const EFFECTS: &[(&str, &str)] = &[
+    (CLEANUP_POLICY, "`delete` applies the retention, `compact` compacts each partition"),
+    (TOMBSTONE_RETENTION_MS, "the minimum time for which compaction keeps a tombstone"),
+    (MAX_MESSAGE_BYTES, "the largest batch of a Kafka client, up to `--max-message`"),
+    (TIMESTAMP_TYPE, "`LogAppendTime` gives the records of Kafka clients the node's time"),
+    (DIRTY_RATIO, "the share of a partition's bytes that must be new before it is compacted again"),
+    (LAG_MS, "the minimum time between the append of a record and its removal by compaction"),
+    (
+        KEY_INDEX,
+        "whether a new topic gets a key index; by default it does only if its policy is exactly `compact`",
+    ),
+    (RETENTION_BYTES, "the size of a partition beyond which its oldest records are removed"),
+    (RETENTION_MS, "the age, since their append, at which records are removed"),
+];
+
 /// The settings that a collection has under a name of its own, with that name.
 const NATIVE: &[(&str, &str)] = &[
     (CLEANUP_POLICY, "cleanup"),
@@ -127,6 +150,38 @@ impl Values {
 /// Returns the items of a value that is a list.
 pub fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Returns whether the cleanup policy of a topic includes `compact` or `delete`.
+pub fn has_policy(configs: &Configs, policy: &str) -> bool {
+    items(configs.get(CLEANUP_POLICY).map_or("delete", String::as_str)).any(|item| item == policy)
+}
+
+/// Returns the settings of a new topic, without its cleanup. By default, only a table gets a key index: a topic that is
+/// compacted, and has no retention.
+pub fn new_settings(configs: &Configs, partitions: u32) -> CollectionSettings {
+    let is_table = has_policy(configs, "compact") && !has_policy(configs, "delete");
+    let is_keyed = configs.get(KEY_INDEX).map_or(is_table, |wanted| wanted == "true");
+    CollectionSettings {
+        partitioner: Partitioner::Kafka,
+        key_index: if is_keyed { KeyIndex::On } else { KeyIndex::Off },
+        placement: if is_keyed { Placement::Colocated } else { Placement::Spread },
+        ..CollectionSettings::with_partitions(partitions)
+    }
+}
+
+/// Returns the settings of a collection with the cleanup that `configs` specify.
+pub fn with_cleanup(configs: &Configs, settings: CollectionSettings) -> CollectionSettings {
+    let deletes = has_policy(configs, "delete");
+    let limit =
+        |name| configs.get(name).filter(|_| deletes)?.parse().ok().map(|limit: u64| limit.max(1));
+    let retention = Retention { ms: limit(RETENTION_MS), bytes: limit(RETENTION_BYTES) };
+    let cleanup = match has_policy(configs, "compact") {
+        true => Cleanup::Compact,
+        false if retention.is_none() => Cleanup::Keep,
+        false => Cleanup::Expire,
+    };
+    CollectionSettings { cleanup, retention, ..settings }
 }
 
 /// Returns the values of a setting, and its default.

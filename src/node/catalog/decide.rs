@@ -13,7 +13,7 @@ use prkdb_types::{
 };
 
 use super::{
-    Change, Definition, declaration, levels::LEVEL_OF_PROPERTIES, partitions::ShardChoice,
+    Change, Definition, declaration, levels::LEVEL_OF_PROPERTIES, mirror, partitions::ShardChoice,
 };
 use crate::{
     Node, fence,
@@ -36,6 +36,21 @@ pub(super) fn decide(
     name: &CollectionName,
     change: Change,
 ) -> Result<Decision, Failure> {
+    let is_allowed_for_mirror = matches!(
+        change,
+        Change::Mirror(..) | Change::Promote(_) | Change::MarkMovable | Change::Drop
+    );
+    let decision = decide_for_any(node, name, change)?;
+    if matches!(decision, Decision::Write(..))
+        && !is_allowed_for_mirror
+        && let Ok(route) = node.route(name.as_str())
+    {
+        route.check_not_mirror()?;
+    }
+    Ok(decision)
+}
+
+fn decide_for_any(node: &Node, name: &CollectionName, change: Change) -> Result<Decision, Failure> {
     let (catalog, route) = (node.catalog(), node.route(name.as_str()));
     let known = catalog.by_name(name);
     match change {
@@ -90,6 +105,8 @@ pub(super) fn decide(
                 .then(|| with_renames(route.properties.clone(), route.renames.wrapping_add(1)));
             Ok(Decision::Write(CollectionEntry { name: new_name, ..row }, properties))
         }
+        Change::Mirror(source, original) => mirror::define(node, name, route, source, original),
+        Change::Promote(ending) => mirror::promote(node, &*route?, ending),
         Change::Colocate => colocate(node, &route?.collection),
         Change::Drop => drop_row(&catalog, name, route),
     }
@@ -298,9 +315,9 @@ pub(super) fn next_row(
     let mut choice = (known.is_movable() && !added.is_empty())
         .then(|| ShardChoice::new(node, &known.partitions));
     let mut shard = |number: u32| match settings.placement {
-        // Every node needs users and repeats, and every node has the metadata shard.
+        // Every node needs these rows, and every node has the metadata shard.
         _ if known.name.as_str() == rows::TRANSACTIONS => 0,
-        _ if [rows::ACCESS, rows::REPEATS].contains(&known.name.as_str()) => 0,
+        _ if [rows::ACCESS, rows::REPEATS, rows::MIRRORS].contains(&known.name.as_str()) => 0,
         Placement::Spread if let Some(choice) = &mut choice => choice.take(None),
         Placement::Spread => 1 + number % node.first_shards().max(1),
         Placement::Colocated => 1,

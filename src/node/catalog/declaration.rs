@@ -56,7 +56,11 @@ pub(super) fn decide(
     }
 }
 
-fn create(node: &Node, name: &CollectionName, wanted: Declaration) -> Result<Decision, Failure> {
+pub(super) fn create(
+    node: &Node,
+    name: &CollectionName,
+    wanted: Declaration,
+) -> Result<Decision, Failure> {
     let Declaration { settings, layout, properties, .. } = wanted;
     let mut row = new_row(node, name, settings, layout)?;
     if properties.contains_key(CLIENT_PARTITIONER.0) {
@@ -66,7 +70,7 @@ fn create(node: &Node, name: &CollectionName, wanted: Declaration) -> Result<Dec
     Ok(Decision::Write(row, (!properties.is_empty()).then_some(properties)))
 }
 
-fn alter(node: &Node, route: &Route, wanted: Declaration) -> Result<Decision, Failure> {
+pub(super) fn alter(node: &Node, route: &Route, wanted: Declaration) -> Result<Decision, Failure> {
     let known = &route.collection;
     check_lasting_choices(route, &wanted)?;
     if wanted.properties.contains_key(CLIENT_PARTITIONER.0) {

@@ -3,7 +3,7 @@
 use prkdb_storage::kv::catalog::Catalog;
 
 /// The level of this release.
-pub(crate) const LEVEL: u32 = 9;
+pub(crate) const LEVEL: u32 = 10;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.
@@ -42,6 +42,8 @@ pub(crate) const LEVEL_OF_TOPIC_NAMES: u32 = 9;
 pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
 /// The level whose leader of shard 0 takes a restore point for another node that stops.
 pub(crate) const LEVEL_OF_LAST_POINTS: u32 = 8;
+/// The level that adds mirrors.
+pub(crate) const LEVEL_OF_MIRRORS: u32 = 10;
 
 /// The property of the cluster that has the level.
 pub(crate) const PROPERTY: &str = "level";

@@ -12,6 +12,7 @@ mod declaration;
 mod definition;
 mod forget;
 pub(crate) mod levels;
+mod mirror;
 mod partitions;
 pub(crate) mod shards;
 #[cfg(test)]
@@ -25,9 +26,12 @@ pub use decide::altered;
 pub use declaration::Declaration;
 pub(crate) use definition::define_here;
 pub use definition::{Definition, define};
+pub use mirror::{Ending, Original};
 pub use partitions::range_layout;
 pub(crate) use partitions::{ShardChoice, check_split_key, next_partition, refused};
-use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, layout::Layout};
+use prkdb_storage::kv::{
+    catalog::CollectionEntry, compaction::Properties, layout::Layout, mirror::Mirror,
+};
 use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings};
 pub(crate) use shards::Confirmed;
 pub(crate) use shards::write_commands;
@@ -64,6 +68,10 @@ pub enum Change {
     Declare(Declaration),
     /// Keeps all partitions in the first data shard, where they must be already.
     Colocate,
+    /// Creates a mirror of a source, or gives it the current settings of its original.
+    Mirror(Mirror, Original),
+    /// Ends a mirror, unless it has ended.
+    Promote(Ending),
     Rename(CollectionName),
     Drop,
 }

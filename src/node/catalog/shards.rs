@@ -155,7 +155,7 @@ pub(crate) async fn write_commands(
 /// in which clients still hold offsets.
 fn first_offset(node: &Node, row: &CollectionEntry) -> u64 {
     let loss = node.last_loss(|shard| shard == 0);
-    if row.name.is_system() {
+    if !row.gets_gaps() {
         0
     } else if loss == node.fencing().get().restored {
         // Scripts expect a collection that is created after a restore to start at 0.

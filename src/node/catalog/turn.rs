@@ -18,7 +18,8 @@ use tokio::{sync::MutexGuard, time::Instant};
 
 use super::{
     levels::{
-        LEVEL_OF_ANNEXES, LEVEL_OF_KAFKA_APPLICATIONS, LEVEL_OF_LAYOUTS, LEVEL_OF_PROPERTIES,
+        LEVEL_OF_ANNEXES, LEVEL_OF_KAFKA_APPLICATIONS, LEVEL_OF_LAYOUTS, LEVEL_OF_MIRRORS,
+        LEVEL_OF_PROPERTIES,
     },
     shards,
 };
@@ -38,7 +39,9 @@ pub(super) fn needed_level(
 ) -> Option<(u32, &'static str)> {
     let CollectionSettings { cleanup, key_index, retention, .. } = row.settings;
     // The highest level first.
-    if row.layout.ranges.iter().any(|range| range.has_annex) {
+    if row.layout.mirror.is_some() {
+        Some((LEVEL_OF_MIRRORS, "a mirror"))
+    } else if row.layout.ranges.iter().any(|range| range.has_annex) {
         Some((LEVEL_OF_ANNEXES, "a split"))
     } else if cleanup == Cleanup::Compact && (key_index == KeyIndex::Off || !retention.is_none()) {
         Some((LEVEL_OF_KAFKA_APPLICATIONS, "compaction with a retention, or without a key index,"))

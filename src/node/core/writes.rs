@@ -57,6 +57,9 @@ impl Node {
         if self.quotas().has_full_space() {
             crate::quotas::refuse_if_full(self, &mut write);
         }
+        if let Some(read_only) = write.routes.iter().find_map(|it| it.check_not_mirror().err()) {
+            name_mirror(&mut write, read_only);
+        }
         let refuse = match (self.phase(), self.shard(shard)) {
             (Phase::Stopping, _) => Failure::new(ErrorCode::Stopping, "the node is stopping"),
             (_, Err(failure)) => failure,
@@ -136,4 +139,15 @@ impl Node {
             }
         }
     }
+}
+
+/// Gives the sequencer's refusal of a write to a mirror the name of that mirror, which a data shard does not know.
+fn name_mirror(write: &mut Submission, Failure { message, hint, .. }: Failure) {
+    let reply = std::mem::replace(&mut write.reply, Box::new(|_| {}));
+    write.reply = Box::new(move |written| {
+        reply(written.map_err(|failure| match failure.code {
+            ErrorCode::ReadOnly => Failure { message, hint, ..failure },
+            _ => failure,
+        }));
+    });
 }

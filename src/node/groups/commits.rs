@@ -239,7 +239,7 @@ pub async fn commit(
 }
 
 /// Returns the offsets of a commit by partition. Refuses an offset beyond the end of its partition.
-async fn checked_offsets(
+pub(super) async fn checked_offsets(
     node: &Node,
     route: &Arc<Route>,
     offsets: &[v1::CommittedOffset],

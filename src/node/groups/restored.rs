@@ -64,8 +64,16 @@ async fn lower(node: &Arc<Node>, names: Vec<String>, event: &str) -> Result<Vec<
         if !commits.is_empty() {
             let reason = format!("beyond the end after {event}");
             let reset = Some(ResetRow { time_ms: node.clock().wall_ms(), reason, offsets });
-            commits::write(node, &name, (&group, &[]), Edit { commits, reset, ..Edit::default() })
-                .await?;
+            // A mirror raises its commits again when it has copied the lost records.
+            let mirrored = group.commits.iter().filter(|(_, commit)| commit.note.is_mirrored);
+            let notes = mirrored.map(|(key, commit)| (*key, commit.note.clone())).collect();
+            commits::write(
+                node,
+                &name,
+                (&group, &[]),
+                Edit { commits, notes, reset, ..Edit::default() },
+            )
+            .await?;
         }
     }
     Ok(lines)

@@ -135,6 +135,22 @@ methods! {
     TruncateCollection = "Collections/Truncate";
     /// The removal of a collection.
     DropCollection = "Collections/Drop";
+    /// The list of mirrors.
+    ListMirrors = "Mirrors/List";
+    /// The creation of a mirror, or a change of its settings.
+    DefineMirror = "Mirrors/Define";
+    /// A request for the ends of a mirror's partitions.
+    MirrorEnds = "Mirrors/Ends";
+    /// Records of a mirror's source.
+    AppendMirror = "Mirrors/Append";
+    /// A read of a group's offsets in mirrors.
+    ReadMirrorGroup = "Mirrors/ReadGroup";
+    /// Offsets that a group has at a mirror's source.
+    CommitMirrorGroup = "Mirrors/Commit";
+    /// The progress of mirrors.
+    ReportMirrors = "Mirrors/Report";
+    /// The promotion of a mirror.
+    PromoteMirror = "Mirrors/Promote";
     /// A request for nodes, leaders and partitions.
     Metadata = "Admin/Metadata";
     /// The status of the node.

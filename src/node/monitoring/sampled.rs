@@ -14,6 +14,7 @@ use crate::{
     condition::not_ready,
     last_backup,
     metrics::{Description, process},
+    mirrors,
     quotas::Quotas,
     shards::{Cause, ShardHandle},
 };
@@ -82,6 +83,11 @@ const TABLE: &[Metric] = &[
         |it| it.by_collection(|figures| figures.size_bytes)),
     gauge("prkdb_collection_led_bytes", COLLECTION, "As `prkdb_collection_size_bytes`, in the shards that this node leads; the sum over all nodes is the collection's size",
         |it| it.by_collection(|figures| figures.led_bytes)),
+
+    gauge("prkdb_mirror_lag_offsets", COLLECTION, "Offsets of the source that a mirror had not copied at its last report, at the leader of shard 0",
+        |it| labelled(mirrors::unpromoted(it.node).into_iter().filter_map(|mirror| Some(([mirror.collection], mirror.lag?))))),
+    gauge("prkdb_mirror_synced_timestamp_seconds", COLLECTION, "The latest time at which a mirror had all of its source, at the leader of shard 0",
+        |it| labelled(mirrors::unpromoted(it.node).into_iter().map(|mirror| ([mirror.collection], mirror.synced_ms.unsigned_abs() / 1000)))),
 
     gauge("prkdb_group_lag", &["group"], "Records that a consumer group has not read",
         |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.records)))),

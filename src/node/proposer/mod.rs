@@ -416,6 +416,7 @@ fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) 
                     | Reshape::Lineage { .. }
             )
         }
+        WriteRequest::Mirror { step, .. } => !step.adds_records(),
         WriteRequest::Transaction(transaction) => {
             match transaction.attached.as_ref().map(|attached| attached.on_full_disk) {
                 None | Some(OnFullDisk::Refused) => false,

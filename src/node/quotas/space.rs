@@ -152,6 +152,7 @@ fn adds_records(node: &Node, request: &WriteRequest, route: &Route) -> bool {
             pending.collection == id
                 && !only_deletes(node, &pending.batch, route, pending.partition)
         }
+        WriteRequest::Mirror { step, .. } => step.adds_records(),
         WriteRequest::Transaction(transaction) => {
             let mut events = transaction.attached.iter().flat_map(|attached| &attached.events);
             transaction.changes.iter().any(|it| it.collection == id && it.value.is_some())

@@ -22,7 +22,8 @@ pub const STAYS_MARKED: (&str, &str) = ("compaction", "marked");
 const DIRTY_PERCENT_DEFAULT: u64 = 40;
 
 /// The internal collections that nodes read only through the key index. `__access` is not listed, because nodes follow its log.
-const READ_BY_KEY: [&str; 3] = ["__consumer_offsets", "__prkdb_repeats", "__transactions"];
+const READ_BY_KEY: [&str; 4] =
+    ["__consumer_offsets", "__prkdb_mirrors", "__prkdb_repeats", "__transactions"];
 /// Shortens the default tombstone retention of these collections from a day to a minute.
 const READ_BY_KEY_DIVISOR: u64 = 24 * 60;
 

@@ -12,6 +12,7 @@ use prost::Message;
 use super::{
     catalog::CollectionEntry,
     lineage::{Lineage, annex_of, is_annex, owner_of},
+    mirror::Mirror,
     role::{Given, Phase, Role},
 };
 
@@ -47,6 +48,9 @@ pub struct Layout {
     /// The first offset of an added partition, after a rewind that may have lost one with its number. It needs level 9.
     #[prost(uint64, tag = "8")]
     pub floor: u64,
+    /// Its source, if it is a mirror or was one.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub mirror: Option<Box<Mirror>>,
 }
 
 /// The keys of one partition.
@@ -300,6 +304,7 @@ impl CollectionEntry {
         let parent = parent.filter(|_| is_inheriting).and_then(|parent| self.place(parent));
         let splits = layout.children(number).filter(|child| child.has_annex);
         let last_split = splits.map(|child| child.first_offset).max();
+        let promotion = layout.mirror.as_ref().and_then(|mirror| mirror.promotion.as_ref());
         Role {
             is_split: has_annex || last_split.is_some(),
             first_offset: if has_annex { first_offset } else { 0 },
@@ -310,6 +315,8 @@ impl CollectionEntry {
             parent: parent.map(|parent| parent.partition),
             epoch_base: self.epoch_base(number),
             given: layout.given_by(number),
+            is_mirror: self.is_mirror(),
+            resumes_at: promotion.map_or(0, |promotion| promotion.resumes_at),
         }
     }
 

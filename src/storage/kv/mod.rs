@@ -6,6 +6,7 @@ pub mod compaction;
 pub mod due;
 pub mod layout;
 pub mod lineage;
+pub mod mirror;
 pub mod note;
 pub mod paged;
 pub mod range;

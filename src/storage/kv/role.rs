@@ -58,6 +58,12 @@ pub struct Role {
     /// Its records of the keys that its children have are before this offset, once the splits have ended.
     #[prost(uint64, tag = "9")]
     pub last_split: u64,
+    /// Whether only the appends of a [mirror](super::mirror) write to it. This field and the next need level 10.
+    #[prost(bool, tag = "10")]
+    pub is_mirror: bool,
+    /// When it stops being a mirror, it skips the offsets below this one.
+    #[prost(uint64, tag = "11")]
+    pub resumes_at: u64,
 }
 
 /// Keys that a partition has given to others by splits of level 2, which wrote each key into the child again.

@@ -30,7 +30,15 @@ impl Sequencer {
         self.append_refusal = refusal;
     }
 
+    /// Returns where a write to a partition begins. Refuses the partitions of mirrors.
     pub(super) fn target(&self, state: &State, partition: u32) -> Result<Target, Verdict> {
+        let target = self.served(state, partition)?;
+        super::mirror::check_writable(state, partition)?;
+        Ok(target)
+    }
+
+    /// As [`Sequencer::target`], also for a mirror.
+    pub(super) fn served(&self, state: &State, partition: u32) -> Result<Target, Verdict> {
         if !state.catalog().phase(partition).is_served() {
             return Err(super::reshape::moving());
         }

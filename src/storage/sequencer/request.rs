@@ -10,7 +10,7 @@ use prkdb_types::{
     headers::{Operation, Ttl},
 };
 
-use super::{PendingBatch, PutRun, Reshape, transaction::Transaction};
+use super::{MirrorStep, PendingBatch, PutRun, Reshape, transaction::Transaction};
 use crate::TrimPoint;
 
 /// The condition of a write.
@@ -94,6 +94,15 @@ pub enum WriteRequest {
     End(EndTransaction),
     /// A step of a split or a move. A clone counts a reference.
     Reshape(Arc<Reshape>),
+    /// A change of a mirror that follows its source.
+    Mirror {
+        /// The partition.
+        partition: u32,
+        /// The collection it belongs to.
+        collection: u32,
+        /// The change. A clone counts a reference.
+        step: Arc<MirrorStep>,
+    },
     /// Metadata records.
     Control {
         /// In order, applied as one.
@@ -130,6 +139,7 @@ impl WriteRequest {
             Self::Pending(pending) => pending.batch.producer(),
             Self::End(_)
             | Self::Reshape(_)
+            | Self::Mirror { .. }
             | Self::Sweep { .. }
             | Self::Control { .. }
             | Self::Catalog { .. } => None,
@@ -142,6 +152,7 @@ impl WriteRequest {
             Self::Put { collection, partition, .. }
             | Self::Delete { collection, partition, .. }
             | Self::Batch { collection, partition, .. }
+            | Self::Mirror { collection, partition, .. }
             | Self::Sweep { collection, partition, .. } => vec![(*collection, *partition)],
             Self::Transaction(transaction) => {
                 let keys = transaction.changes_and_rows().map(|it| (it.collection, it.partition));

@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use prkdb_types::{
-    Batch, BatchError, DecompressLimit, ErrorCode, ShardCommand, command::ShardChange,
-};
+use prkdb_types::{Batch, DecompressLimit, ErrorCode, ShardCommand, command::ShardChange};
 
-use super::{Sequencer, Transaction, Verdict, is_after_jump, refused};
+use super::{
+    Sequencer, Transaction, Verdict,
+    frames::{Frames, invalid, outdated},
+    refused,
+};
 use crate::{
     bug::bug,
     kv::{
@@ -20,11 +22,7 @@ use crate::{
         role::{Phase, Role},
         state::{DECOMPRESSED_BYTES_MAX, State},
     },
-    log::entry::{FRAME_HEADER_BYTES, Frame, JUMP_OFFSET_MAX},
 };
-
-/// The most bytes of a step. It may exceed the limit of an entry, since its batch may have filled one by itself.
-const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
 
 /// A step of a split or a move. Partitions are named by their number in frames.
 #[derive(Clone, Debug)]
@@ -103,71 +101,9 @@ pub(crate) struct CopiedTransactions {
     pub(crate) ended: Vec<Outcome>,
 }
 
-/// The frames of one step in one partition.
-struct Frames {
-    partition: u32,
-    next_offset: u64,
-    all: Vec<Frame>,
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "it is an argument of map_err")]
-fn invalid(error: BatchError) -> Verdict {
-    refused(error.code(), error.to_string())
-}
-
 /// The refusal of a partition that this shard does not serve at present. Clients of every release try again.
 pub(super) fn moving() -> Verdict {
     refused(ErrorCode::NoLeader, "the partition is moving to another shard".to_owned())
-}
-
-fn outdated(partition: u32) -> Verdict {
-    refused(
-        ErrorCode::NoLeader,
-        format!("the split or move of partition {partition} is at another step"),
-    )
-}
-
-impl Frames {
-    fn note(&mut self, note: &Note, gap: u32) -> Result<(), Verdict> {
-        self.all.push(note.frame(self.partition, self.next_offset, gap).map_err(invalid)?);
-        self.next_offset += u64::from(gap);
-        Ok(())
-    }
-
-    /// Leaves the offsets up to one without records.
-    fn skip_to(&mut self, offset: u64, is_aborted: bool) -> Result<(), Verdict> {
-        if is_after_jump(offset) && offset.saturating_sub(self.next_offset) > u32::MAX.into() {
-            if offset > JUMP_OFFSET_MAX {
-                let message = format!(
-                    "cannot skip to offset {offset}, limit {JUMP_OFFSET_MAX} (jump-offset)"
-                );
-                return Err(refused(ErrorCode::InvalidArgument, message));
-            }
-            // If Raft removes the entry, the log restores the partition's end from this note.
-            self.note(&Note::default(), 0)?;
-            self.next_offset = offset - 1;
-        }
-        while self.next_offset < offset {
-            self.note(
-                &Note { is_aborted, ..Note::default() },
-                u32::try_from(offset - self.next_offset).unwrap_or(u32::MAX),
-            )?;
-        }
-        if self.next_offset == offset { Ok(()) } else { Err(outdated(self.partition)) }
-    }
-
-    /// As [`Frames::skip_to`], across aborted runs.
-    fn pass_to(&mut self, offset: u64, aborted: &BTreeMap<u64, u64>) -> Result<(), Verdict> {
-        for (from, to) in aborted.range(self.next_offset.min(offset)..offset) {
-            self.skip_to(*from, false)?;
-            self.skip_to(*to, true)?;
-        }
-        self.skip_to(offset, false)
-    }
-
-    fn bytes(&self) -> u64 {
-        self.all.iter().map(|frame| (FRAME_HEADER_BYTES + frame.batch.len()) as u64).sum()
-    }
 }
 
 impl Sequencer {
@@ -242,6 +178,9 @@ impl Sequencer {
             changes_roles |= role.is_some() || state.catalog().role(partition).is_some();
             let is_new = |role: &Role| role.phase().is_served() && !state.has_hosted(partition);
             // A backup may lack the shard of a partition. That one begins empty, with the offsets of its splits.
+            let served = role.as_ref().filter(|role| role.phase().is_served());
+            let resumes_at = served.map_or(0, |role| role.resumes_at);
+            let first_offset = first_offset.max(resumes_at);
             let offsets = role.filter(is_new).and_then(|role| match role.parent {
                 Some(parent) => {
                     let end = self.overlay.next_offset(state, parent).unwrap_or_default();
@@ -251,13 +190,21 @@ impl Sequencer {
                     .filter(|(_, end)| *end > 0),
             });
             if let Some((log_start, end)) = offsets {
-                let mut frames = Frames { partition, next_offset: 0, all: Vec::new() };
+                let mut frames = Frames::new(partition, 0);
                 frames.skip_to(end, false)?;
                 frames.note(&Note { log_start, ..Note::default() }, 0)?;
                 children.push(frames);
             } else if first_offset > 0 && !state.has_hosted(partition) {
-                let mut frames = Frames { partition, next_offset: 0, all: Vec::new() };
+                let mut frames = Frames::new(partition, 0);
                 frames.skip_to(first_offset, true)?;
+                children.push(frames);
+            } else if state.catalog().is_mirror(partition)
+                && let Some(end) =
+                    self.overlay.next_offset(state, partition).filter(|end| *end < resumes_at)
+            {
+                // The entry that promotes a mirror also writes its gap, so that no client writes before it.
+                let mut frames = Frames::new(partition, end);
+                frames.skip_to(resumes_at, true)?;
                 children.push(frames);
             }
         }
@@ -300,13 +247,12 @@ impl Sequencer {
         let listing = Some(piece.listing.clone());
         frames.note(&Note { listing, ended: ended.clone(), ..Note::default() }, 0)?;
         for batch in &piece.batches {
-            let (base_offset, record_count) = (batch.base_offset(), batch.header().offset_count());
+            let base_offset = batch.base_offset();
             frames.pass_to(base_offset, aborted)?;
             if let Some(begin) = open.get(&base_offset) {
                 frames.note(&Note { begins: Some(begin.clone().into()), ..Note::default() }, 0)?;
             }
-            frames.all.push(Frame { partition, record_count, base_offset, batch: batch.clone() });
-            frames.next_offset = batch.next_offset();
+            frames.push(batch.clone());
         }
         frames.pass_to(piece.listing.end, aborted)?;
         if let Some(ending) = &piece.ending {
@@ -314,34 +260,6 @@ impl Sequencer {
         }
         self.check_step_room(frames.bytes())?;
         Ok(self.place_frames(frames))
-    }
-
-    /// Begins the frames of a step, which needs its partition in a phase.
-    fn frames_in(&self, state: &State, partition: u32, phase: Phase) -> Result<Frames, Verdict> {
-        let next = self.overlay.next_offset(state, partition);
-        let next_offset = next.filter(|_| state.catalog().phase(partition) == phase);
-        Ok(Frames {
-            partition,
-            next_offset: next_offset.ok_or_else(|| outdated(partition))?,
-            all: Vec::new(),
-        })
-    }
-
-    fn check_step_room(&self, bytes: u64) -> Result<(), Verdict> {
-        match self.check_room(bytes, "a copied batch") {
-            Err(_) if !self.frames.is_empty() => Err(Verdict::Full),
-            Err(too_large) if bytes > STEP_BYTES_MAX => Err(too_large),
-            _ => Ok(()),
-        }
-    }
-
-    fn place_frames(&mut self, frames: Frames) -> Verdict {
-        let (sequence, frame) = (self.gathering, self.frames.len());
-        let base_offset = frames.all.first().map_or(0, |first| first.base_offset);
-        self.frames_bytes += frames.bytes();
-        self.overlay.place(sequence, frames.partition, frames.next_offset, 0);
-        self.frames.extend(frames.all);
-        Verdict::Accepted { sequence, frame, base_offset }
     }
 }
 

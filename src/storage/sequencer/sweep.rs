@@ -35,7 +35,11 @@ impl Sequencer {
         reason: Operation,
     ) -> Result<Verdict, Verdict> {
         // The tombstone of a key in an annex belongs to the child.
-        let target = self.target(state, owner_of(partition))?;
+        let target = if bug!(MirrorExpiresKeys) {
+            self.served(state, owner_of(partition))
+        } else {
+            self.target(state, owner_of(partition))
+        }?;
         if reason == Operation::Trimmed {
             super::check_trim(state, partition)?;
         }

@@ -172,8 +172,12 @@ impl StreamIndex {
                 continue;
             }
             if copied == Some(frame.partition) {
-                usage.records += u64::from(frame.batch.header().record_count());
+                let header = frame.batch.header();
+                usage.records += u64::from(header.record_count());
                 partition.copied_end = frame.base_offset + u64::from(frame.record_count);
+                if !header.is_dense() {
+                    partition.cleaned_end = partition.copied_end;
+                }
             } else {
                 usage.records += u64::from(frame.record_count);
                 partition.rate.count(write.append_time_ms, frame.record_count);

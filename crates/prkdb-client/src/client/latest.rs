@@ -3,6 +3,7 @@
 //! For the command line and the HTTP API. These types grow with the protocol, so they are not part of the stable API.
 
 mod members;
+mod mirrors;
 
 use std::{collections::BTreeMap, sync::Arc};
 

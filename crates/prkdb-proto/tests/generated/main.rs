@@ -27,6 +27,7 @@ const FILES: &[&str] = &[
     "prkdb/v1/peer.proto",
     "prkdb/v1/quotas.proto",
     "prkdb/v1/access.proto",
+    "prkdb/v1/mirrors.proto",
 ];
 
 #[test]

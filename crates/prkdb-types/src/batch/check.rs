@@ -20,7 +20,7 @@ pub struct InputError {
 }
 
 impl InputError {
-    fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+    pub(super) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
@@ -144,8 +144,8 @@ impl CheckedBatch {
         keys: Option<&KeyRules<'_>>,
         is_from_kafka: bool,
     ) -> Result<Self, InputError> {
-        let mut batch = Batch::parse(bytes)?;
-        let mut header = batch.header();
+        let batch = Batch::parse(bytes)?;
+        let header = batch.header();
         batch.verify_crc()?;
         let allowed =
             if is_from_kafka && header.has_producer() { super::header::TRANSACTIONAL } else { 0 };
@@ -153,28 +153,10 @@ impl CheckedBatch {
         if let Some(rules) = keys {
             rules.check_count(&header)?;
         }
-        let limit = keys.map_or(MAX_DECOMPRESSED_BATCH, |rules| rules.decompressed_bytes_max);
-        let records = batch.records(DecompressLimit::new(limit))?;
-        let mut max_timestamp = i64::MIN;
-        if let Some(rules) = keys {
-            for (number, record) in records.iter().enumerate() {
-                let record = record?;
-                max_timestamp = max_timestamp.max(record.timestamp_ms);
-                let checked = rules.check_record(&record, is_from_kafka);
-                checked.map_err(|error| error.in_record(number))?;
-            }
-        } else {
-            max_timestamp = records.check()?;
-        }
-        if max_timestamp != header.max_timestamp {
-            let mut whole = Vec::from(batch.to_bytes());
-            Batch::seal(&BatchHeader { max_timestamp, ..header }, &mut whole);
-            batch = Batch::parse(whole.into())?;
-            header = batch.header();
-        }
+        let batch = check_records(batch, keys, is_from_kafka)?;
         Ok(Self {
+            header: batch.header(),
             batch,
-            header,
             is_from_kafka,
             has_keys_of_any_partition: false,
             first_sequence: FirstSequence::Zero,
@@ -279,6 +261,34 @@ impl Batch {
         let records = self.records(DecompressLimit::new(MAX_DECOMPRESSED_BATCH));
         records.and_then(|records| records.check()).unwrap_or(header.base_timestamp)
     }
+}
+
+/// Checks every record of a batch, and corrects its largest timestamp.
+pub(super) fn check_records(
+    batch: Batch,
+    keys: Option<&KeyRules<'_>>,
+    is_from_kafka: bool,
+) -> Result<Batch, InputError> {
+    let header = batch.header();
+    let limit = keys.map_or(MAX_DECOMPRESSED_BATCH, |rules| rules.decompressed_bytes_max);
+    let records = batch.records(DecompressLimit::new(limit))?;
+    let mut max_timestamp = i64::MIN;
+    if let Some(rules) = keys {
+        for (number, record) in records.iter().enumerate() {
+            let record = record?;
+            max_timestamp = max_timestamp.max(record.timestamp_ms);
+            let checked = rules.check_record(&record, is_from_kafka);
+            checked.map_err(|error| error.in_record(number))?;
+        }
+    } else {
+        max_timestamp = records.check()?;
+    }
+    if max_timestamp == header.max_timestamp {
+        return Ok(batch);
+    }
+    let mut whole = Vec::from(batch.to_bytes());
+    Batch::seal(&BatchHeader { max_timestamp, ..header }, &mut whole);
+    Ok(Batch::parse(whole.into())?)
 }
 
 /// Returns a copy with epoch and sequence -1 if a batch has others without a producer, which readers would refuse.

@@ -22,6 +22,8 @@ mod batches;
 mod builder;
 mod check;
 mod compress;
+#[doc(hidden)]
+pub mod mirrored;
 mod retain;
 
 pub use batches::Batches;

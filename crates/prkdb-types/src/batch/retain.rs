@@ -54,7 +54,7 @@ impl Batch {
             .map(Retained::Some)
     }
 
-    fn with_records(header: &BatchHeader, plain: &[u8]) -> Result<Self, BatchError> {
+    pub(super) fn with_records(header: &BatchHeader, plain: &[u8]) -> Result<Self, BatchError> {
         let mut whole = Vec::with_capacity(HEADER_LEN + plain.len());
         whole.resize(HEADER_LEN, 0);
         let codec = header.compression()?;

@@ -25,12 +25,12 @@ fn next_offset(log_end: u64, fence: u64) -> u64 {
     if log_end <= usual { usual } else { (log_end / RECOVERY_GAP + 2) * RECOVERY_GAP }
 }
 
-/// Returns the partitions of users' collections in the forced shards.
+/// Returns the partitions in the forced shards that get a gap.
 pub(super) fn at_risk<'a>(
     catalog: &'a Catalog,
     forced: &'a BTreeSet<u32>,
 ) -> impl Iterator<Item = PartitionPlace> + 'a {
-    let rows = catalog.live().filter(|row| !row.name.is_system());
+    let rows = catalog.live().filter(|row| row.gets_gaps());
     rows.flat_map(|row| &row.partitions).filter(|place| forced.contains(&place.shard)).copied()
 }
 

@@ -10,6 +10,7 @@ use prkdb_storage::kv::{
     catalog::{Catalog, CollectionEntry},
     layout::{Layout, Range},
     lineage::{annex_of, is_annex},
+    mirror::Promotion,
     role::{Phase, Role},
 };
 use prkdb_types::{
@@ -187,6 +188,7 @@ impl Follower<'_> {
             if let Some(newest) = newest {
                 self.take_settings(&mut row, &newest.put);
                 self.grow(&mut row, &copies, newest.shard);
+                self.take_promotion(&mut row, &newest.role);
             }
             let numbers = 0..u32::try_from(row.partitions.len()).unwrap_or(u32::MAX);
             let own = |number| copies.get(&number).map_or(&[][..], Vec::as_slice);
@@ -224,6 +226,23 @@ impl Follower<'_> {
                 "collection '{}' takes its retention and expiry from its partitions",
                 row.name
             ));
+        }
+    }
+
+    /// Takes the promotion of a mirror that a shard has from a later row, because clients may have written to that shard.
+    fn take_promotion(&mut self, row: &mut CollectionEntry, role: &Role) {
+        if row.is_mirror()
+            && !role.is_mirror
+            && let Some(mirror) = &mut row.layout.mirror
+        {
+            // Only the catalogue had the final ends.
+            mirror.promotion =
+                Some(Promotion { final_ends: Vec::new(), resumes_at: role.resumes_at });
+            let change = format!(
+                "the catalogue had lost the promotion of mirror '{}', and has it again",
+                row.name
+            );
+            self.agreement.changes.push(change);
         }
     }
 

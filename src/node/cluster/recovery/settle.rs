@@ -64,6 +64,11 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
         contents.agree(node, &node.catalog(), &forced);
     // A shard that was not forced takes records for such a copy as soon as its row is written.
     outdated.retain(|place| !forced.contains(&place.shard));
+    let catalog = node.catalog();
+    let unchanged = catalog.live().filter(|known| rows.iter().all(|row| row.id != known.id));
+    for mirror in rows.iter().chain(unchanged).filter(|row| row.is_mirror()) {
+        outdated.retain(|place| !mirror.partitions.contains(place));
+    }
     let (hosted, new): (Vec<_>, Vec<_>) = outdated
         .into_iter()
         .partition(|place| contents.hosted.iter().any(|it| it.place() == *place));

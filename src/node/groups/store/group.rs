@@ -59,6 +59,8 @@ pub struct CommitNote {
     pub is_earliest: bool,
     /// The client has committed "no offset", and expects that back, so that it applies its own policy.
     pub is_unset: bool,
+    /// No client has committed the offset here: a mirror has copied it, and may replace it.
+    pub is_mirrored: bool,
 }
 
 impl CommitNote {

@@ -101,8 +101,10 @@ pub async fn write(
 }
 
 fn commit_row(offset: u64, committed_ms: i64, by: (String, u64), note: CommitNote) -> CommitRow {
-    let (CommitNote { metadata, leader_epoch, is_earliest, is_unset }, (member, sequence)) =
-        (note, by);
+    let (
+        CommitNote { metadata, leader_epoch, is_earliest, is_unset, is_mirrored },
+        (member, sequence),
+    ) = (note, by);
     CommitRow {
         offset,
         committed_ms,
@@ -112,6 +114,7 @@ fn commit_row(offset: u64, committed_ms: i64, by: (String, u64), note: CommitNot
         leader_epoch,
         is_earliest,
         is_unset,
+        is_mirrored,
     }
 }
 

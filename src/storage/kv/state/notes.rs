@@ -120,8 +120,11 @@ impl State {
     /// Returns whether the tombstone of a key can be appended to the partition of its latest record, or to the child
     /// whose annex has that record.
     pub(crate) fn is_at_home(&self, partition: u32, key: &[u8]) -> bool {
-        self.catalog
-            .role(owner_of(partition))
-            .is_none_or(|role| role.phase().is_served() && role.contains(key))
+        self.catalog.role(owner_of(partition)).is_none_or(|role| {
+            // In a mirror, the tombstone would take one of the source's offsets.
+            role.phase().is_served()
+                && role.contains(key)
+                && (!role.is_mirror || bug!(MirrorExpiresKeys))
+        })
     }
 }
