@@ -48,6 +48,13 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let client = session.client().await?;
     let mut collections = Vec::new();
     for collection in settings::collections(&client).await? {
+        if collection.is_mirror {
+            let name = &collection.name;
+            session.stderr.notice(&format!(
+                "collection '{name}' is left out: it is a mirror, whose settings follow its source"
+            ));
+            continue;
+        }
         if collection.ranges.iter().skip(1).any(|range| range.from.is_empty()) {
             let name = &collection.name;
             session.stderr.warning(&format!("collection '{name}': its split keys are left out, because you may not read its keys"));

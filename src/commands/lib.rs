@@ -46,6 +46,7 @@ pub mod lock;
 pub mod man;
 pub mod member;
 pub mod metrics;
+pub mod mirror;
 mod overview;
 pub mod partition;
 pub mod produce;

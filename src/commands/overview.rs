@@ -9,7 +9,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Events and consumer groups", "produce consume consumer reset-offset transaction"),
     ("Collections and settings", "collection partition apply export"),
     ("Cluster management", "member replication leader drain rebalance shard"),
-    ("Backup and recovery", "backup archive diff snapshot recover wal"),
+    ("Backup and recovery", "backup archive mirror diff snapshot recover wal"),
     ("Monitoring and troubleshooting", "status health top metrics client doctor debug bench"),
     ("Access control", "auth user token quota profile"),
     ("Other commands", "help version completions man"),

@@ -242,6 +242,9 @@ pub fn described(state: &wire::CollectionState, time: TimeStyle) -> Object {
     add_collection(&mut document, &collection);
     Cell::Time(collection.created_ms).add_to(&mut document, &created, time);
     document.add("keys", state.keys);
+    if collection.is_mirror {
+        document.add("mirror", true);
+    }
     if !state.full_quota.is_empty() {
         document.add("full_quota", state.full_quota.as_str());
     }

@@ -124,6 +124,11 @@ impl Failure {
         Self::local("revert_refused", 7, message)
     }
 
+    /// A pattern matches no name.
+    pub fn no_match(message: impl Into<String>) -> Self {
+        Self::local("no_match", exit::NOT_FOUND, message)
+    }
+
     /// A collection is not suitable for an option.
     pub fn unsuitable(message: impl Into<String>) -> Self {
         Self::local("unsuitable", 7, message)

@@ -24,6 +24,7 @@ pub mod json_text;
 pub mod json_value;
 pub mod keys;
 pub mod lenient;
+pub mod mirrors;
 pub mod moment;
 pub mod nearest;
 pub mod object;

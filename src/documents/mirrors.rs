@@ -1,0 +1,35 @@
+//! Mirrors as rows.
+
+use prkdb_client::latest::wire::Mirror;
+
+use super::{
+    Listing,
+    cell::{Cell, Column, Kind},
+};
+
+pub const MIRRORS: Listing = Listing {
+    schema: "prkdb.mirror-list/1",
+    columns: &[
+        Column::new("COLLECTION", "collection", Kind::Text),
+        Column::new("STATE", "state", Kind::Text),
+        Column::new("LAG", "lag", Kind::Number),
+        Column::new("SYNCED", "synced", Kind::Time),
+        Column::new("SOURCE", "source", Kind::Text).minor(),
+        Column::new("ERROR", "error", Kind::Text),
+    ],
+    empty: "(no mirrors)",
+};
+
+pub fn row(mirror: &Mirror) -> Vec<Cell> {
+    vec![
+        Cell::from(mirror.collection.as_str()),
+        Cell::from(mirror.state.as_str()),
+        mirror.lag.map_or(Cell::Absent, Cell::Number),
+        if mirror.state == "promoted" { Cell::Absent } else { Cell::Time(mirror.synced_ms) },
+        mirror
+            .source
+            .as_ref()
+            .map_or(Cell::Absent, |source| Cell::from(source.cluster_id.as_str())),
+        if mirror.error.is_empty() { Cell::Absent } else { Cell::from(mirror.error.as_str()) },
+    ]
+}

@@ -1,0 +1,275 @@
+//! Copies the committed offsets of groups.
+//!
+//! A group is read at the target, then at the source, and the commit is conditional on the first read. So of two processes, the
+//! one with the older offsets cannot overwrite the newer ones.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, stream};
+use prkdb_client::latest::wire;
+use prkdb_documents::failure::Failure;
+use prkdb_types::{ErrorCode, shell};
+use tokio::time::Instant;
+
+use crate::{
+    Observer, Options, REQUESTS_AT_ONCE, Result, Source, Target,
+    copier::state::Copy,
+    errors::{code, is_passing, outdated, refused},
+    source::{Group, Offsets},
+};
+
+/// A group whose permission was denied is left alone for this long, because the target audits each denial.
+const DENIED_TIME: Duration = Duration::from_mins(5);
+
+/// The ID and the ends of the mirrors whose groups are copied, by name. A mirror of a dry run may not exist, and has the ID 0.
+pub(crate) type Mirrors = BTreeMap<String, (u32, Vec<u64>)>;
+
+/// Returns the mirrors that equal their source. The offsets of any other may belong to other records.
+pub(crate) fn mirrors(copies: &BTreeMap<String, Copy>) -> Mirrors {
+    let entry = |copy: &Copy| {
+        (copy.name.clone(), (copy.stored.as_ref().map_or(0, |it| it.id.id), copy.ends().collect()))
+    };
+    copies.values().filter(|copy| copy.is_ready).map(entry).collect()
+}
+
+/// A group with offsets in the mirrors, on both sides.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GroupState {
+    pub(crate) group: Group,
+    /// Its offsets at the source.
+    pub(crate) offsets: Offsets,
+    /// The commits that the target lacks, and accepts.
+    pub(crate) commits: Vec<wire::MirrorOffset>,
+    /// A client has committed at the target.
+    pub(crate) has_own_commits: bool,
+    /// It has members at the target.
+    is_active: bool,
+    /// Why it stays behind the source.
+    pub(crate) obstacle: Option<Failure>,
+}
+
+impl GroupState {
+    /// Decides the commits. `present` was read at the target before `offsets` were read at the source.
+    fn of(
+        group: &Group,
+        offsets: Offsets,
+        present: &wire::ReadMirrorGroupReply,
+        mirrors: &Mirrors,
+    ) -> Self {
+        let at_target: BTreeMap<_, _> =
+            present.offsets.iter().map(|it| ((it.collection_id, it.partition), it)).collect();
+        let mut state =
+            Self { group: group.clone(), is_active: present.is_active, ..Self::default() };
+        state.has_own_commits = present
+            .offsets
+            .iter()
+            .any(|it| !it.is_mirrored && mirrors.contains_key(&it.collection));
+        let mut is_behind = false;
+        for ((name, partition), committed) in &offsets {
+            let (Some((id, ends)), Some((offset, metadata))) = (mirrors.get(name), committed)
+            else {
+                continue;
+            };
+            let Some(end) = ends.get(*partition as usize) else { continue };
+            let known = at_target.get(&(*id, *partition));
+            // Another process may know of a later end.
+            let wanted = (*offset).min(known.map_or(0, |known| known.offset).max(*end));
+            if present.is_active || known.is_some_and(|known| !known.is_mirrored) {
+                is_behind |= known.is_none_or(|known| known.offset < *offset);
+            } else if known
+                .is_none_or(|known| (known.offset, &known.metadata) != (wanted, metadata))
+            {
+                state.commits.push(wire::MirrorOffset {
+                    collection: name.clone(),
+                    collection_id: *id,
+                    partition: *partition,
+                    offset: wanted,
+                    metadata: metadata.clone(),
+                    is_mirrored: true,
+                    continues: known.map(|known| known.offset),
+                });
+            }
+        }
+        state.obstacle = is_behind.then(|| {
+            let (name, reason) = (&group.name, if present.is_active { "it has members" } else { "a client has committed for it" });
+            let delete = shell::name_with(name, "");
+            refused(format!("group '{name}' is further at the source, but is not updated, because {reason} at the target"))
+                .hint(format!("stop its consumers at the target, and run: prkdb consumer delete {delete}; or pass --skip-groups"))
+        });
+        Self { offsets, ..state }
+    }
+
+    /// Returns a warning if consumers use the group at the target, and no obstacle reports that.
+    pub(crate) fn early_use(&self) -> Option<String> {
+        let what = if self.is_active { "members" } else { "its own commits" };
+        ((self.is_active || self.has_own_commits) && self.obstacle.is_none()).then(|| {
+            format!(
+                "group '{}' has {what} at the target before the promotion; if it also runs at the source, records are processed twice",
+                self.group.name
+            )
+        })
+    }
+
+    fn blocked(group: &Group, offsets: Offsets, failure: Failure) -> Self {
+        let obstacle = Some(failure.context(format_args!("group '{}' is not copied", group.name)));
+        Self { group: group.clone(), offsets, obstacle, ..Self::default() }
+    }
+}
+
+/// One pass over all groups.
+pub(crate) struct GroupPass<'a> {
+    pub(crate) source: &'a dyn Source,
+    pub(crate) target: &'a dyn Target,
+    pub(crate) mirrors: &'a Mirrors,
+    pub(crate) options: &'a Options,
+}
+
+impl GroupPass<'_> {
+    /// Returns the groups that are not skipped, and why their list may be incomplete.
+    async fn list(&self) -> Result<(Vec<Group>, Option<Failure>)> {
+        let mut listed = if self.mirrors.is_empty() {
+            return Ok((Vec::new(), None));
+        } else {
+            self.source.groups().await?
+        };
+        listed.groups.retain(|group| !self.options.skipped_groups.has_group(&group.name));
+        listed.groups.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok((listed.groups, listed.failure))
+    }
+
+    async fn offsets(&self, group: &Group) -> Result<Offsets> {
+        let mut offsets = self.source.offsets(group).await?;
+        offsets.retain(|(topic, _), _| self.mirrors.contains_key(topic));
+        Ok(offsets)
+    }
+
+    /// Reads a group on both sides, and with `commits` also updates it. Returns `None` if it has no offsets in the mirrors.
+    async fn visit(&self, group: &Group, commits: bool) -> Result<Option<GroupState>> {
+        if group.is_share_group {
+            return Ok(Some(GroupState { group: group.clone(), ..GroupState::default() }));
+        }
+        let mut offsets = Offsets::new();
+        let visited = async {
+            // Most groups read other topics, and the user may lack the permission for them at the target.
+            offsets = self.offsets(group).await?;
+            if offsets.is_empty() {
+                return Ok(None);
+            }
+            let present = self.target.read_group(&group.name).await?;
+            let state = GroupState::of(group, offsets.clone(), &present, self.mirrors);
+            if state.commits.is_empty() || !commits {
+                return Ok(Some(state));
+            }
+            let state = GroupState::of(group, self.offsets(group).await?, &present, self.mirrors);
+            let request = wire::CommitMirrorGroupRequest {
+                group: group.name.clone(),
+                offsets: state.commits.clone(),
+            };
+            self.target.commit(request).await.map_err(|failure| match code(&failure) {
+                Some(ErrorCode::OffsetsMoved | ErrorCode::GroupActive) => {
+                    outdated(failure.message())
+                }
+                _ => failure,
+            })?;
+            Ok(Some(state))
+        };
+        match visited.await {
+            Err(failure) if !is_passing(&failure) => {
+                Ok(Some(GroupState::blocked(group, offsets, failure)))
+            }
+            visited => visited,
+        }
+    }
+
+    async fn visit_all(&self, groups: &[Group], commits: bool) -> Vec<Result<GroupState>> {
+        let visits =
+            stream::iter(groups).map(|group| self.visit(group, commits)).buffered(REQUESTS_AT_ONCE);
+        visits.filter_map(async |visited| visited.transpose()).collect().await
+    }
+
+    /// Returns the groups with offsets in the mirrors, and the share groups. Fails unless every broker has listed its groups.
+    pub(crate) async fn survey(&self) -> Result<Vec<GroupState>> {
+        match self.list().await? {
+            (_, Some(failure)) => Err(failure),
+            (groups, None) => self.visit_all(&groups, false).await.into_iter().collect(),
+        }
+    }
+}
+
+pub(crate) fn share_group_warning(name: &str) -> String {
+    format!("share group '{name}' is not copied, because PrkDB has no share groups")
+}
+
+/// What the passes of one process remember.
+#[derive(Debug, Default)]
+pub(crate) struct GroupCopier {
+    /// The last warning about each group.
+    warned: BTreeMap<String, String>,
+    /// When the target denied the permission for a group.
+    denied: BTreeMap<String, Instant>,
+    /// The number of consecutive passes that were incomplete.
+    failed_passes: u32,
+}
+
+impl GroupCopier {
+    /// Copies the groups that can be copied, and warns of the others. Returns the number of the former.
+    pub(crate) async fn copy(
+        &mut self,
+        pass: &GroupPass<'_>,
+        observer: &dyn Observer,
+    ) -> Result<usize> {
+        let copied = self.copy_once(pass, observer).await;
+        self.failed_passes = if copied.is_ok() { 0 } else { self.failed_passes.saturating_add(1) };
+        if let (Err(failure), 3) = (&copied, self.failed_passes) {
+            observer.warning(&format!("some groups are not being copied: {}", failure.message()));
+        }
+        copied
+    }
+
+    async fn copy_once(&mut self, pass: &GroupPass<'_>, observer: &dyn Observer) -> Result<usize> {
+        let (mut groups, mut failure) = pass.list().await?;
+        let names: BTreeSet<&String> = groups.iter().map(|group| &group.name).collect();
+        self.warned.retain(|name, _| names.contains(name));
+        self.denied.retain(|_, since| since.elapsed() < DENIED_TIME);
+        groups.retain(|group| !self.denied.contains_key(&group.name));
+        let mut copied = 0;
+        for visited in pass.visit_all(&groups, true).await {
+            match visited {
+                Ok(state) => copied += usize::from(self.note(&state, observer)),
+                Err(passing) => failure = failure.or(Some(passing)),
+            }
+        }
+        failure.map_or(Ok(copied), Err)
+    }
+
+    /// Warns once of a group that is not copied, or is in use at the target. Returns whether it is copied.
+    fn note(&mut self, state: &GroupState, observer: &dyn Observer) -> bool {
+        let name = &state.group.name;
+        let warning = match &state.obstacle {
+            _ if state.group.is_share_group => share_group_warning(name),
+            Some(obstacle) => {
+                if code(obstacle) == Some(ErrorCode::PermissionDenied) {
+                    self.denied.insert(name.clone(), Instant::now());
+                }
+                obstacle.hint_text().map_or_else(
+                    || obstacle.message(),
+                    |hint| format!("{}; {hint}", obstacle.message()),
+                )
+            }
+            None => {
+                let Some(warning) = state.early_use() else {
+                    self.warned.remove(name);
+                    return true;
+                };
+                warning
+            }
+        };
+        if self.warned.insert(name.clone(), warning.clone()).as_ref() != Some(&warning) {
+            observer.warning(&warning);
+        }
+        false
+    }
+}

@@ -1,0 +1,385 @@
+//! Ends mirrors, so that clients can write to them.
+//!
+//! With the source, a promotion copies the rest, and checks that nobody still uses the source. Without it, the offsets
+//! continue after a gap.
+
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
+
+use prkdb_client::latest::wire;
+use prkdb_documents::failure::Failure;
+use prkdb_types::shell;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    Copier, Observer, Options, Patterns, Result, Source, Target,
+    copier::{
+        Scope,
+        discovery::{check_cluster, is_promoted, nothing_matches, stored, topic_id},
+        state::Copy,
+    },
+    errors::{is_passing, refused, timed_out},
+    groups::GroupState,
+    plan::{Action, Plan, Step},
+    source::{Catalog, Offsets, Topic},
+};
+
+/// The source must be unchanged for this long.
+const QUIET_TIME: Duration = Duration::from_secs(5);
+
+/// What must not change during [`QUIET_TIME`].
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Snapshot {
+    /// The source's ends, by topic.
+    ends: BTreeMap<String, Vec<u64>>,
+    groups: BTreeMap<String, Offsets>,
+}
+
+/// A promotion whose plan is known.
+#[derive(Debug)]
+pub struct Promotion<'a> {
+    copier: Copier<'a>,
+    pub plan: Plan,
+    before: (Instant, Snapshot),
+}
+
+fn request(
+    mirror: &wire::Mirror,
+    final_ends: Vec<u64>,
+    source_lost: bool,
+) -> wire::PromoteMirrorRequest {
+    let (collection, collection_id) = (mirror.collection.clone(), mirror.collection_id);
+    wire::PromoteMirrorRequest { collection, collection_id, final_ends, source_lost }
+}
+
+/// Returns the failure of a call that is not repeated.
+fn final_failure(failure: Failure) -> Failure {
+    if is_passing(&failure) { timed_out(&failure) } else { failure }
+}
+
+/// Promotes mirrors one after the other. A request for a promoted one waits until all its shards accept writes.
+async fn promote_all(
+    target: &dyn Target,
+    requests: Vec<(bool, wire::PromoteMirrorRequest)>,
+) -> Result<Vec<String>> {
+    let mut promoted = Vec::new();
+    for (is_new, request) in requests {
+        let name = request.collection.clone();
+        if let Err(failure) = target.promote(request).await {
+            let failure = failure.context(&name);
+            if promoted.is_empty() {
+                return Err(failure);
+            }
+            let done = format!("{} collections were promoted before it", promoted.len());
+            return Err(failure
+                .into_partial(done)
+                .hint("run the command again to promote the rest"));
+        }
+        promoted.extend(is_new.then_some(name));
+    }
+    Ok(promoted)
+}
+
+/// Returns the first name whose value differs.
+fn first_change<'a, T: PartialEq>(
+    before: &'a BTreeMap<String, T>,
+    after: &'a BTreeMap<String, T>,
+) -> Option<&'a String> {
+    before.keys().chain(after.keys()).find(|name| before.get(*name) != after.get(*name))
+}
+
+impl<'a> Promotion<'a> {
+    /// Reads both sides, and changes nothing.
+    pub async fn plan(
+        source: &'a dyn Source,
+        target: &'a dyn Target,
+        observer: &'a dyn Observer,
+        options: Options,
+    ) -> Result<Self> {
+        let mut copier =
+            Copier::new(source, target, observer, Options { exits_at_end: true, ..options });
+        copier.scope = Scope::ExistingMirrors;
+        let groups = copier.survey().await?;
+        let before = (Instant::now(), snapshot(&copier, &groups));
+        Ok(Self { plan: plan(&copier, &groups).await?, copier, before })
+    }
+
+    /// Copies the rest, and promotes the mirrors. Returns the names of those that were not promoted before.
+    pub async fn execute(mut self) -> Result<Vec<String>> {
+        if let Some(refusal) = self.plan.refusals.into_iter().next() {
+            return Err(refusal);
+        }
+        let (copier, (since, before)) = (&mut self.copier, self.before);
+        if !copier.copies.is_empty() {
+            let copied = copier.run().await;
+            // A promotion is all or nothing, so it does not end as a partial copy.
+            copied.map_err(|failure| {
+                copier.copies.values().find_map(Copy::failure).unwrap_or(failure)
+            })?;
+            sleep_until(since + QUIET_TIME).await;
+            let groups = copier.survey().await?;
+            if let Some(refusal) = plan(copier, &groups).await?.refusals.into_iter().next() {
+                return Err(refusal);
+            }
+            check_unchanged(&before, &snapshot(copier, &groups))?;
+            check_complete(copier, &groups)?;
+        }
+        let selected = selected(copier).map(|mirror| match copier.copies.get(&mirror.collection) {
+            Some(copy) => (true, request(mirror, copy.ends().collect(), false)),
+            None => (false, request(mirror, Vec::new(), false)),
+        });
+        promote_all(copier.target, selected.collect()).await
+    }
+}
+
+/// Returns the selected mirrors, including the promoted ones.
+fn selected<'c>(copier: &'c Copier<'_>) -> impl Iterator<Item = &'c wire::Mirror> {
+    let all = copier
+        .found
+        .iter()
+        .flat_map(|(catalog, listed)| listed.mirrors.iter().map(move |mirror| (catalog, mirror)));
+    let is_selected = |(catalog, mirror): &(&Catalog, &wire::Mirror)| {
+        // A promoted collection may have been renamed.
+        let is_topic = |topic: &Rc<Topic>| {
+            topic.id == topic_id(mirror) && copier.options.topics.has_topic(&topic.name)
+        };
+        copier.options.topics.has_topic(&mirror.collection)
+            || (is_promoted(mirror) && catalog.topics.iter().any(is_topic))
+    };
+    all.filter(is_selected).map(|(_, mirror)| mirror)
+}
+
+fn snapshot(copier: &Copier<'_>, groups: &[GroupState]) -> Snapshot {
+    let ends = copier.copies.iter().map(|(name, copy)| {
+        (name.clone(), copy.partitions.iter().map(|it| it.source.end).collect())
+    });
+    Snapshot {
+        ends: ends.collect(),
+        groups: groups.iter().map(|it| (it.group.name.clone(), it.offsets.clone())).collect(),
+    }
+}
+
+fn check_unchanged(before: &Snapshot, after: &Snapshot) -> Result<()> {
+    if let Some(name) = first_change(&before.ends, &after.ends) {
+        return Err(refused(format!(
+            "{name}: the topic has changed at the source during the promotion; nothing was promoted"
+        ))
+        .hint("stop its producers, and run the command again"));
+    }
+    match first_change(&before.groups, &after.groups) {
+        Some(name) => Err(refused(format!(
+            "group '{name}' has committed at the source during the promotion; nothing was promoted"
+        ))
+        .hint("stop its consumers, and run the command again")),
+        None => Ok(()),
+    }
+}
+
+/// Refuses if the target has lost something since the last copy.
+fn check_complete(copier: &Copier<'_>, groups: &[GroupState]) -> Result<()> {
+    let behind = copier
+        .copies
+        .values()
+        .find(|copy| copy.partitions.iter().any(|it| it.end != it.source.end));
+    let group =
+        groups.iter().find(|state| !state.commits.is_empty()).map(|state| &state.group.name);
+    match behind.map(|copy| &copy.name).or(group) {
+        Some(name) => Err(refused(format!(
+            "'{name}' has changed at the target during the promotion; nothing was promoted"
+        ))
+        .hint("run the command again")),
+        None => Ok(()),
+    }
+}
+
+async fn plan(copier: &Copier<'_>, groups: &[GroupState]) -> Result<Plan> {
+    let mut plan = Plan::default();
+    let Some((catalog, listed)) = &copier.found else { return Ok(plan) };
+    for copy in copier.copies.values() {
+        plan.add_copy(copy, Action::Promote);
+        let open = copy.partitions.iter().position(|it| it.source.stable_end < it.source.end);
+        plan.refusals.extend(open.filter(|_| copy.is_ready).map(|number| {
+            refused(format!(
+                "{}: a transaction is open in partition {number} of the source",
+                copy.name
+            ))
+            .hint("stop its producer, and wait until the transaction has ended or timed out")
+        }));
+    }
+    for mirror in selected(copier).filter(|mirror| is_promoted(mirror)) {
+        add_promoted(&mut plan, copier.source, catalog, mirror).await?;
+    }
+    let has_mirror = |topic: &Topic| {
+        listed
+            .mirrors
+            .iter()
+            .any(|it| topic_id(it) == topic.id && check_cluster(it, catalog).is_ok())
+    };
+    let mut unmirrored: Vec<&str> =
+        catalog.topics.iter().filter(|it| !has_mirror(it)).map(|it| it.name.as_str()).collect();
+    unmirrored.sort_unstable();
+    let others = unmirrored
+        .iter()
+        .filter(|name| !name.starts_with("__") && !copier.options.topics.has_topic(name));
+    plan.steps
+        .extend(others.map(|name| Step::topic(name, Action::Skip).with_detail("it has no mirror")));
+    plan.add_groups(groups, copier.copies.values().any(|copy| copy.is_ready));
+    plan.refusals.extend(groups.iter().filter_map(|state| refusal_of_group(state, &unmirrored)));
+    Ok(plan)
+}
+
+fn refusal_of_group(state: &GroupState, unmirrored: &[&str]) -> Option<Failure> {
+    let name = &state.group.name;
+    let is_changelog = |topic: &&&str| {
+        topic
+            .strip_prefix(name.as_str())
+            .is_some_and(|rest| rest.starts_with('-') && rest.ends_with("-changelog"))
+    };
+    if state.group.is_share_group {
+        None
+    } else if let Some(obstacle) = &state.obstacle {
+        Some(obstacle.hint_text().map_or_else(
+            || refused(obstacle.message()),
+            |hint| refused(obstacle.message()).hint(hint),
+        ))
+    } else if let Some(topic) = unmirrored.iter().find(is_changelog) {
+        let message = format!(
+            "group '{name}' is a Kafka Streams application, and would lose its state: topic '{topic}' has no mirror"
+        );
+        Some(refused(message).hint(format!(
+            "also mirror and promote the topics {}",
+            shell::quoted(format!("{name}-*").as_ref())
+        )))
+    } else if state.group.has_members {
+        Some(refused(format!("group '{name}' has members at the source")).hint(
+            "stop its consumers, and wait until they have left the group; or pass --skip-groups",
+        ))
+    } else if state.offsets.values().any(Option::is_none) {
+        Some(
+            refused(format!("group '{name}' has offsets in an open transaction at the source"))
+                .hint("stop its producer, and wait until the transaction has ended or timed out"),
+        )
+    } else {
+        None
+    }
+}
+
+/// Adds a promoted collection, and refuses if its topic has records beyond its final ends.
+async fn add_promoted(
+    plan: &mut Plan,
+    source: &dyn Source,
+    catalog: &Catalog,
+    mirror: &wire::Mirror,
+) -> Result<()> {
+    let name = &mirror.collection;
+    let step = Step::topic(name, Action::Promoted);
+    if let Err(failure) = check_cluster(mirror, catalog) {
+        plan.steps.push(Step { action: Action::Refuse, ..step }.with_detail(failure.message()));
+        plan.refusals.push(failure.context(name));
+        return Ok(());
+    }
+    let original = catalog.topics.iter().find(|topic| topic.id == topic_id(mirror));
+    // A forgotten producer may have created the topic again.
+    let Some(topic) = original.or_else(|| catalog.topics.iter().find(|topic| topic.name == *name))
+    else {
+        // A source also omits a topic that the user may not see.
+        let confirmed = source.confirm_deleted(name, topic_id(mirror)).await;
+        confirmed.map_err(|it| final_failure(it).context(name))?;
+        plan.warnings
+            .push(format!("{name} is not checked, because the source no longer has its topic"));
+        plan.steps.push(step.with_detail("the source no longer has the topic"));
+        return Ok(());
+    };
+    let final_ends = mirror
+        .final_ends
+        .iter()
+        .copied()
+        .filter(|_| original.is_some())
+        .chain(std::iter::repeat(0));
+    let (mut ranges, mut lag) = (Vec::new(), 0_u64);
+    let all_bounds = source.bounds(&topic.places().collect::<Vec<_>>()).await;
+    for (number, (bounds, final_end)) in all_bounds.into_iter().zip(final_ends).enumerate() {
+        let end = bounds.map_err(final_failure)?.end;
+        if end > final_end {
+            let more = if end - final_end > 1 { format!(" to {}", end - 1) } else { String::new() };
+            ranges.push(format!("{final_end}{more} in partition {number}"));
+            lag = lag.saturating_add(end - final_end);
+        }
+    }
+    let detail = if ranges.is_empty() {
+        String::new()
+    } else {
+        format!("not copied: offsets {}", ranges.join(", "))
+    };
+    if !ranges.is_empty() {
+        plan.refusals.push(refused(format!("{name}: the source has grown since the promotion; {detail}"))
+            .hint("stop the producer that still writes to the source, and send these records to this cluster again"));
+    }
+    plan.steps.push(Step { lag: Some(lag), ..step }.with_detail(detail));
+    Ok(())
+}
+
+/// A promotion that does not contact the source.
+pub struct LostSource<'a> {
+    target: &'a dyn Target,
+    pub plan: Plan,
+    mirrors: Vec<wire::Mirror>,
+}
+
+impl std::fmt::Debug for LostSource<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LostSource").field("plan", &self.plan).finish_non_exhaustive()
+    }
+}
+
+impl<'a> LostSource<'a> {
+    pub async fn plan(target: &'a dyn Target, patterns: &Patterns) -> Result<Self> {
+        let mut mirrors = target.list().await?.mirrors;
+        mirrors.retain(|mirror| patterns.has_topic(&mirror.collection));
+        if let Some(pattern) =
+            patterns.unmatched(&mirrors.iter().map(|it| it.collection.as_str()).collect::<Vec<_>>())
+        {
+            return Err(nothing_matches("mirror", pattern).hint("prkdb mirror list"));
+        }
+        let mut plan = Plan::default();
+        for mirror in &mirrors {
+            if is_promoted(mirror) {
+                plan.steps.push(Step::topic(&mirror.collection, Action::Promoted));
+                continue;
+            }
+            let (stored, ends) = (stored(mirror, 0), Self::ends(target, mirror).await?);
+            let is_synced =
+                !stored.synced.ends.is_empty() && stored.synced.is_reached(ends.into_iter());
+            let step = Step {
+                lag: mirror.lag,
+                synced_ms: is_synced.then_some(stored.synced.at_ms),
+                ..Step::topic(&mirror.collection, Action::Promote)
+            };
+            plan.steps.push(step.with_detail(if is_synced {
+                "records that the source got after SYNCED may be missing"
+            } else {
+                "no copy is known to be complete, so records of any age may be missing"
+            }));
+        }
+        Ok(Self { target, plan, mirrors })
+    }
+
+    async fn ends(target: &dyn Target, mirror: &wire::Mirror) -> Result<Vec<u64>> {
+        let ends = target.ends(&stored(mirror, 0).id, mirror.partitions).await;
+        let ends = ends.map_err(|it| final_failure(it).context(&mirror.collection))?;
+        Ok(ends.iter().map(|end| end.end).collect())
+    }
+
+    /// Promotes the mirrors. Returns the names of those that were not promoted before.
+    pub async fn execute(self) -> Result<Vec<String>> {
+        let mut requests = Vec::new();
+        for mirror in &self.mirrors {
+            let ends = if is_promoted(mirror) {
+                Vec::new()
+            } else {
+                Self::ends(self.target, mirror).await?
+            };
+            requests.push((!is_promoted(mirror), request(mirror, ends, true)));
+        }
+        promote_all(self.target, requests).await
+    }
+}
