@@ -295,6 +295,25 @@ tests:
               runbook: prkdb token list
               guide: docs/guide/runbooks.md#certificates-and-access
 
+  - interval: 1m
+    input_series:
+      - series: prkdb_mirror_synced_timestamp_seconds{job="prkdb",instance="a",collection="orders"}
+        values: 0+0x20
+      - series: prkdb_mirror_synced_timestamp_seconds{job="prkdb",instance="a",collection="prices"}
+        values: 0+60x20
+    alert_rule_test:
+      - alertname: PrkdbMirrorBehind
+        eval_time: 14m
+      - alertname: PrkdbMirrorBehind
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {job: prkdb, severity: warning, collection: orders}
+            exp_annotations:
+              summary: The mirror orders in prkdb is more than 10 minutes behind its source
+              description: Unless this is its first copy, check the mirror's error, its process, and the open transactions at the source.
+              runbook: prkdb mirror list
+              guide: docs/guide/runbooks.md#a-mirror-is-behind
+
   - name: every way to write counts
     interval: 1m
     input_series:

@@ -197,6 +197,16 @@ groups:
           runbook: prkdb status
           guide: docs/guide/runbooks.md#the-archive-has-a-problem
 
+      - alert: PrkdbMirrorBehind
+        expr: time() - max by (job, collection) (last_over_time(prkdb_mirror_synced_timestamp_seconds[2m])) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror {{ $labels.collection }} in {{ $labels.job }} is more than 10 minutes behind its source"
+          description: Unless this is its first copy, check the mirror's error, its process, and the open transactions at the source.
+          runbook: prkdb mirror list
+          guide: docs/guide/runbooks.md#a-mirror-is-behind
+
       - alert: PrkdbCertificateExpires
         expr: (prkdb_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
         labels: {severity: warning}

@@ -10,6 +10,7 @@ use prkdb_client::{Listing, Ttl, latest::wire};
 use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
+    mirrors::{self, MIRRORS},
 };
 use serde::Deserialize;
 
@@ -31,6 +32,11 @@ pub(super) async fn list(call: Call) -> Result {
         LISTING
             .item(collections::row(state).get(..COLUMNS_SHOWN).unwrap_or_default(), TimeStyle::Utc)
     })
+}
+
+pub(super) async fn list_mirrors(call: Call) -> Result {
+    let listed = call.client().latest().list_mirrors(wire::ListMirrorsRequest {}).await?;
+    call.found(&MIRRORS.document(listed.mirrors.iter().map(mirrors::row)))
 }
 
 pub(super) async fn describe(call: Call) -> Result {

@@ -25,8 +25,8 @@ macro_rules! files {
 
 const FILES: &[File] = files! {
     "api.js" "chart.js" "cluster.js" "collections.js" "dom.js" "find.js" "format.js" "groups.js" "icon.svg" "keys.js"
-    "main.js" "overview.js" "records.js" "search.js" "session.js" "status.js" "style.css" "tabs.js" "tail.js"
-    "value.js" "view.js"
+    "main.js" "mirrors.js" "overview.js" "records.js" "search.js" "session.js" "status.js" "style.css" "tabs.js"
+    "tail.js" "value.js" "view.js"
 };
 
 pub(super) fn find(path: &str) -> Option<&'static File> {

@@ -35,6 +35,7 @@ const ROUTES: &[Route] = routes! {
     GET "/v1/session" "" cluster::who_am_i;
     POST "/v1/session" "" cluster::sign_in;
     DELETE "/v1/session" "" cluster::sign_out;
+    GET "/v1/mirrors" "" collections::list_mirrors;
     GET "/v1/clients" "" connected::list;
     GET "/v1/collections" "search limit after" collections::list;
     GET "/v1/collections/{collection}" "" collections::describe;

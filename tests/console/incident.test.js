@@ -211,3 +211,16 @@ test("the page of a collection shows a lagging group, a missing offset and a ful
   for (const address of ["groups", "groups/mailer"]) await go(address, "td >> text=missing offset");
   assert.deepEqual(complaints, []);
 });
+
+test("a mirror is marked with its lag until its promotion", async (t) => {
+  const [source, node] = [await start(t), await start(t)];
+  await source.prkdb("produce orders --create=1", "a\nb\n");
+  await node.prkdb(`mirror run orders --source-server ${source.grpc} --exit-at-end`);
+  const { page, go } = await browse(t, node);
+  await go("collections", "tbody tr:has-text('orders') .badge");
+  assert.match(await page.innerText("tbody tr:has(.badge)"), /^orders\s+(stalled )?mirror\s+lag 0/);
+  await go("collections/orders/settings", "#problems .problem");
+  assert.match(await page.innerText("#problems"), /Its lag is 0, and it last had all records at /);
+  await node.prkdb("mirror promote --source-lost --yes");
+  await page.waitForSelector("#problems .problem", { state: "detached" });
+});

@@ -7,6 +7,7 @@ import { find } from "./find.js";
 import { count, duration, quoted, size, time } from "./format.js";
 import { groupList, groupProblems } from "./groups.js";
 import { keys } from "./keys.js";
+import { mirrorMark, mirrorNote, mirrors } from "./mirrors.js";
 import { tail } from "./tail.js";
 import { poll, problem, searchable } from "./view.js";
 
@@ -23,8 +24,17 @@ export function collections(view) {
   const [ends, sizes] = [new Trends(), new Trends()];
   /** @param {Summary} item */
   const name = (item) => item.name;
+  /** @type {Map<string, import("./mirrors.js").Mirror>} */
+  let mirrored = new Map();
+  /** @type {Summary[] | undefined} */
+  let shown;
+  /** @param {Summary} item */
+  function title(item) {
+    const [link, mirror] = [h("a", { href: `#/${collectionPath(item.name)}/tail` }, item.name), mirrored.get(item.name)];
+    return mirror ? h("span", {}, link, mirrorMark(mirror)) : link;
+  }
   const list = table("No collection matches.", name, [
-    ["Name", (item) => h("a", { href: `#/${collectionPath(item.name)}/tail` }, item.name), "wide"],
+    ["Name", title, "wide"],
     ["Retention", (item) => item.retention],
     ["Partitions", (item) => count(item.partitions), "number"],
     ["Records written", (item) => count(item.log_end), "number"],
@@ -37,8 +47,12 @@ export function collections(view) {
   function show(items) {
     ends.add(items.map((item) => [item.name, item.log_end]));
     sizes.add(items.map((item) => [item.name, item.size_bytes]));
-    list.show(items);
+    list.show((shown = items));
   }
+  poll(view.signal, async () => {
+    mirrored = await mirrors(view.signal);
+    if (shown) list.show(shown);
+  });
   const source = { path: "collections", parameter: "search", title: "Search collections" };
   return [h("h1", {}, "Collections"), searchable(view, source, { ...list, show })];
 }
@@ -80,7 +94,7 @@ function settings({ signal }, name) {
 }
 
 /**
- * Shows a quota that refuses writes, and the problems of the collection's groups.
+ * Shows a mirror's progress, a quota that refuses writes, and the problems of the collection's groups.
  * @type {(view: View, name: string) => HTMLElement}
  */
 function problems({ signal }, name) {
@@ -89,9 +103,10 @@ function problems({ signal }, name) {
   poll(signal, async () => {
     const groups = call("groups", { collection: name }, { signal }).catch(() => ({ items: [] }));
     /** @type {[Description, { items: import("./groups.js").Summary[] }]} */
-    const [{ full_quota }, { items }] = await Promise.all([call(collectionPath(name), {}, { signal }), groups]);
+    const [{ full_quota, mirror: isMirror }, { items }] = await Promise.all([call(collectionPath(name), {}, { signal }), groups]);
+    const mirror = isMirror ? (await mirrors(signal)).get(name) : undefined;
     const quota = full_quota && problem("critical", `The space quota '${full_quota}' is used up, so this collection refuses new records.`, "prkdb quota list");
-    refresh(element, quota, ...groupProblems(items));
+    refresh(element, mirror && mirrorNote(mirror), quota, ...groupProblems(items));
   });
   return element;
 }
