@@ -31,6 +31,7 @@ OTHER_GUIDES = {
     "kubernetes",
     "sql",
     "move-from-kafka",
+    "mirror",
 }
 SKIPPED = {
     r"^(cargo|pip|python|packaging/|sudo|docker|grpcurl)": "builds or installs programs, or needs root",

@@ -85,7 +85,7 @@ fn here(example: &str, node: &Node) -> String {
     line
 }
 
-/// Whether an example starts nodes of its own, or needs a secured one: there are tests for those.
+/// Whether an example starts nodes of its own, or needs a secured one or a second cluster: there are tests for those.
 fn is_tested_elsewhere(example: &str) -> bool {
     [
         "prkdb demo",
@@ -96,6 +96,8 @@ fn is_tested_elsewhere(example: &str) -> bool {
         "prkdb quota set",
         "prkdb profile",
         "prkdb diff prices --target-profile",
+        "prkdb mirror run",
+        "prkdb mirror promote",
     ]
     .iter()
     .any(|command| example.starts_with(command))

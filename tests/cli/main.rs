@@ -45,6 +45,7 @@ mod inputs;
 mod limits;
 mod lock;
 mod many_keys;
+mod mirror;
 mod misreads;
 mod monitoring;
 mod offsets;

@@ -63,6 +63,20 @@ fn add_archive(text: &mut String) {
     }
 }
 
+/// Adds the documents of a mirror of a collection of a node.
+fn add_mirror(source: &Node, text: &mut String) {
+    let node = Node::start();
+    source.done("collection create m");
+    for line in
+        ["mirror run m FROM --exit-at-end", "mirror list", "mirror promote --source-lost --yes"]
+    {
+        let from = format!("--source-server {}", source.address);
+        let printed = node.done(&format!("{} -o json", line.replace("FROM", &from)));
+        writeln!(text, "\nprkdb {line} -o json").unwrap();
+        shape(&serde_json::from_str(&printed).unwrap(), "", text);
+    }
+}
+
 #[test]
 #[expect(clippy::too_many_lines, reason = "a line for each document")]
 #[ignore = "slow"]
@@ -177,6 +191,7 @@ fn documents_have_the_fields_they_always_had() {
         }
     }
     add_archive(&mut text);
+    add_mirror(&node, &mut text);
     let missing = node.run("get nope -o json");
     let error: Value = serde_json::from_str(missing.stderr.lines().last().unwrap()).unwrap();
     text.push_str("\nan error, on stderr\n");

@@ -1,5 +1,7 @@
 //! The first attempt of a change arrives after its repeat, and after later changes. It must change nothing.
 
+mod mirrors;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -31,6 +33,7 @@ type Row = (&'static str, &'static str, &'static str, &'static str, &'static str
 const RECORDS: &str = "consume t --exit-at-end --columns offset,value";
 const OFFSETS: &str = "consumer describe g --columns partition,committed";
 const READERS: &str = "consumer members g --columns member";
+const MIRRORS: &str = "mirror list --columns collection,lag";
 const MEMBERS: &str = "member list --columns node,role";
 
 #[rustfmt::skip]
@@ -58,6 +61,11 @@ const ON_ONE_NODE: &[Row] = &[
     ("Collections/Drop", "", "collection drop u --confirm u", "collection create u", "collection list --columns name"),
     ("Collections/Split", "collection create r --partitioner range --colocate", "partition split r:0 --at m --yes", "collection drop r --confirm r;collection create r --partitioner range", "collection describe r --columns partition,from,to"),
     ("Collections/Move", "", "partition move r:0 --to-shard 1", "collection drop r --confirm r", "collection list --columns name"),
+    ("Mirrors/Define", "", "@mirror define", "collection drop copy --confirm copy", MIRRORS),
+    ("Mirrors/Append", "@mirror define", "@mirror append 0", "@mirror append 1", "collection describe copy --columns log-end"),
+    ("Mirrors/Commit", "", "@mirror commit 0", "@mirror commit 1", "consumer describe copied --columns current"),
+    ("Mirrors/Report", "", "@mirror report 1", "@mirror report 2", MIRRORS),
+    ("Mirrors/Promote", "", "mirror promote --source-lost --yes", "collection drop copy --confirm copy;@mirror define", "collection describe copy"),
     ("Admin/CreateSnapshot", "", "snapshot create", "put -c t k later", RECORDS),
     ("Admin/ConfirmBackup", "", "backup create first", "backup create later", "metrics --match last_backup"),
     ("Txn/Release", "@kafka-transaction", "transaction release id", "@kafka-transaction", "transaction list --columns id,owner"),
@@ -94,7 +102,7 @@ const READS: &[&str] = &[
     "Collections/Describe", "Groups/ListGroups", "Groups/DescribeGroups", "Groups/FetchOffsets", "Groups/ListResets",
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
     "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
-    "Access/ListQuotas", "Access/ListClients", "Members/ListVoters",
+    "Access/ListQuotas", "Access/ListClients", "Members/ListVoters", "Mirrors/List", "Mirrors/Ends", "Mirrors/ReadGroup",
     "Admin/Diagnose", "Admin/SetLogLevel", "Admin/SyncArchive",
     // It cannot number its attempts without a leader. A late one finds nothing to do, or that a node which it names answers.
     "Members/Recover",
@@ -296,7 +304,7 @@ impl Scene {
             "votes" => wait_until("the second node is ready", || {
                 cluster.line(1, "health --ready").output().unwrap().status.success()
             }),
-            _ => panic!("there is no step @{name}"),
+            _ => mirrors::call(&client, at, name.strip_prefix("mirror ").expect(name)).await,
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ fn with_marker(nodes: &[usize], options: &[&'static str]) -> Cluster {
     cluster.start_again(nodes);
     cluster.write_marker();
     // Repairs need the level, and it is not raised while a node is down.
-    let is_raised = |node| cluster.has_logged(node, r#"older releases cannot join","level":9"#);
+    let is_raised = |node| cluster.has_logged(node, r#"older releases cannot join","level":10"#);
     wait_until("the cluster has its level", || nodes.iter().copied().any(is_raised));
     cluster
 }

@@ -39,49 +39,17 @@ def result(futures):
     return future.result(PATIENCE)
 
 
-class Cluster:
-    def __init__(self, home, count, options):
-        free = iter(free_addresses(2 * count))
-        self.home, self.options, self.nodes, self.consumers = home, options, {}, []
-        self.grpc = {node: next(free) for node in range(1, count + 1)}
-        self.kafka = {node: next(free) for node in self.grpc}
-        self.bootstrap = ",".join(self.kafka.values())
-        self.config = {"bootstrap.servers": self.bootstrap}
-        self.environment = {**os.environ, "HOME": str(home), "PRKDB_SERVER": ",".join(self.grpc.values())}
+class Brokers:
+    """The clients of some Kafka listeners."""
+
+    def __init__(self, bootstrap):
+        self.bootstrap, self.config = bootstrap, {"bootstrap.servers": bootstrap}
+        self.consumers, self._admin = [], None
+
+    def close(self):
         self._admin = None
-
-    def launch(self, node, kafka=True):
-        peers = ",".join(f"{other}={address}" for other, address in self.grpc.items() if other != node)
-        levels = "error,prkdb::kafka=warn,prkdb_node::groups::coordinator=info,prkdb_node::groups::classic=info"
-        options = [f"--node-id={node}", f"--peers={peers}", f"--log-level={levels}", *self.options]
-        options += [f"--kafka={self.kafka[node]}"] if kafka else []
-        self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http="none").start()
-
-    def start(self, *nodes, kafka=True):
-        for node in nodes:
-            self.launch(node, kafka)
-        for node in nodes:
-            self.nodes[node].ready()
-
-    def kill(self, *nodes):
-        for node in nodes:
-            self.nodes[node].kill()
-
-    def stop(self):
-        try:
-            for consumer in self.consumers:
-                consumer.close()
-        finally:
-            self._admin = None
-            self.kill(*self.nodes)
-            for node in self.nodes.values():
-                print(node.log_end(), file=sys.stderr)
-
-    def prkdb(self, line, **options):
-        return run(PRKDB, *line.split(), "--timeout=60s", env=self.environment, cwd=self.home, **options)
-
-    def rows(self, line):
-        return [json.loads(row) for row in self.prkdb(f"{line} -o ndjson").splitlines()]
+        for consumer in self.consumers:
+            consumer.close()
 
     @property
     def admin(self):
@@ -110,6 +78,47 @@ class Cluster:
         consumer.subscribe([topic])
         self.consumers.append(consumer)
         return consumer
+
+
+class Cluster(Brokers):
+    def __init__(self, home, count, options):
+        free = iter(free_addresses(2 * count))
+        self.home, self.options, self.nodes = home, options, {}
+        self.grpc = {node: next(free) for node in range(1, count + 1)}
+        self.kafka = {node: next(free) for node in self.grpc}
+        super().__init__(",".join(self.kafka.values()))
+        self.environment = {**os.environ, "HOME": str(home), "PRKDB_SERVER": ",".join(self.grpc.values())}
+
+    def launch(self, node, kafka=True):
+        peers = ",".join(f"{other}={address}" for other, address in self.grpc.items() if other != node)
+        levels = "error,prkdb::kafka=warn,prkdb_node::groups::coordinator=info,prkdb_node::groups::classic=info"
+        options = [f"--node-id={node}", f"--peers={peers}", f"--log-level={levels}", *self.options]
+        options += [f"--kafka={self.kafka[node]}"] if kafka else []
+        self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http="none").start()
+
+    def start(self, *nodes, kafka=True):
+        for node in nodes:
+            self.launch(node, kafka)
+        for node in nodes:
+            self.nodes[node].ready()
+
+    def kill(self, *nodes):
+        for node in nodes:
+            self.nodes[node].kill()
+
+    def stop(self):
+        try:
+            self.close()
+        finally:
+            self.kill(*self.nodes)
+            for node in self.nodes.values():
+                print(node.log_end(), file=sys.stderr)
+
+    def prkdb(self, line, **options):
+        return run(PRKDB, *line.split(), "--timeout=60s", env=self.environment, cwd=self.home, **options)
+
+    def rows(self, line):
+        return [json.loads(row) for row in self.prkdb(f"{line} -o ndjson").splitlines()]
 
 
 def read(consumer, count):

@@ -17,6 +17,6 @@ for tool in topics=TopicCommand console-producer=ConsoleProducer console-consume
   chmod +x "$clients/bin/kafka-${tool%=*}"
 done
 
-export PRKDB CLASSPATH="$clients/jars/*" MIRROR_JARS="$clients/mirror/*" NODE_PATH="$clients/node_modules"
+export PRKDB CLASSPATH="$clients/jars/*" MIRROR_JARS="$clients/mirror/*" BROKER_JARS="$clients/broker/*" NODE_PATH="$clients/node_modules"
 export JDK_JAVA_OPTIONS='-Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1' PYTHONDONTWRITEBYTECODE=1
 exec pytest -q -p no:cacheprovider -o tmp_path_retention_policy=none --tb=short "$@"

@@ -16,7 +16,7 @@ const LAYERS: &[&[&str]] = &[
     &["read", "watch"],
     &["catalog", "context", "forward", "limits", "quotas", "repeats", "security"],
     &["groups", "transactions"],
-    &["archive", "batches", "last_backup", "reshape"],
+    &["archive", "batches", "last_backup", "mirrors", "reshape"],
     &["cluster", "janitor"],
     &["problems", "service"],
     &["monitoring"],

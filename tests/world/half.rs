@@ -90,7 +90,8 @@ impl Draw {
             10 if victim == Victim::Leader => Fault::Pair(chance::one_of(&followers)),
             10 => Fault::Pair(leader),
             11 | 12 => Fault::Link(
-                [Partial::NewConnections, Partial::Bandwidth][(seed % FORMS - 11) as usize],
+                [Partial::NewConnections, Partial::Bandwidth]
+                    [usize::try_from(seed % FORMS - 11).unwrap()],
             ),
             13 => Fault::Frozen,
             14 => Fault::Link(Partial::LargePackets),
@@ -289,6 +290,7 @@ async fn check_progress(native: &Progress, kafka: &Progress, pause_max: Duration
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "it has the phases of one run in their order")]
 pub(crate) async fn live(run: &Run, seed: u64) {
     let (leader, is_rebalanced) =
         timeout(HEALING_TIME_MAX, set_up(run)).await.expect("the cluster starts");

@@ -31,6 +31,7 @@ mod keys;
 mod ledger;
 mod log;
 mod membership;
+mod mirrors;
 mod mistakes;
 mod names;
 mod network;
@@ -89,6 +90,8 @@ const MEMBERS: &str = "members-";
 const RESETS: &str = "resets-";
 /// Several restores, recoveries and truncations in one history.
 const REWINDS: &str = "rewinds-";
+/// Mirrors among faults, moves and rewinds.
+const MIRRORS: &str = "mirrors-";
 /// Emptied, copied and full nodes, which an operator replaces.
 const RUNBOOKS: &str = "runbooks-";
 /// Switches between voters and standbys, which are interrupted.
@@ -98,7 +101,7 @@ const HALF: &str = "half-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 15] = [
+    const KINDS: [&str; 16] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -111,11 +114,12 @@ fn kind_of(seed: u64) -> &'static str {
         MEMBERS,
         RESETS,
         REWINDS,
+        MIRRORS,
         RUNBOOKS,
         SWITCHES,
         HALF,
     ];
-    KINDS[usize::try_from(seed % 15).unwrap()]
+    KINDS[usize::try_from(seed % 16).unwrap()]
 }
 
 fn print(text: &str) {
@@ -152,6 +156,7 @@ fn one_seed() {
         MEMBERS => Story::Members { is_level_8: roles::choose_level(seed.parse().unwrap()) },
         RESETS => Story::Resets,
         REWINDS => Story::Rewinds,
+        MIRRORS => Story::Mirrors,
         RUNBOOKS => Story::Runbooks,
         SWITCHES => Story::Switches,
         HALF => Story::Half,
@@ -184,6 +189,11 @@ fn resets_hold_among_running_readers() {
 #[test]
 fn offsets_keep_their_meaning_across_rewinds() {
     assert_seeds_pass(REWINDS, 8).assert_counted(&rewinds::SITUATIONS);
+}
+
+#[test]
+fn mirrors_keep_the_offsets_of_their_source() {
+    assert_seeds_pass(MIRRORS, 8).assert_counted(&mirrors::SITUATIONS);
 }
 
 #[test]

@@ -245,7 +245,7 @@ pub(crate) async fn reasons_of(host: u8) -> Option<Vec<wire::Reason>> {
     Some(Hosts::try_client_of(host).await?.latest().status().await.ok()?.reasons)
 }
 
-/// Returns what is wrong with the cluster. A clock that was set, and the racks that were drawn, stay as they are.
+/// Returns what is wrong with the cluster. A clock that was set, the racks that were drawn and a stopped mirror stay as they are.
 pub(crate) async fn problems(run: &Run) -> Vec<wire::Reason> {
     let other = |message: String| wire::Reason { message, ..Default::default() };
     let mut found = Vec::new();
@@ -253,7 +253,9 @@ pub(crate) async fn problems(run: &Run) -> Vec<wire::Reason> {
         let silent = || vec![other(format!("node {host} does not answer"))];
         found.extend(reasons_of(host).await.unwrap_or_else(silent));
     }
-    found.retain(|reason| !["clock_skew", "rack_majority"].contains(&reason.code.as_str()));
+    found.retain(|reason| {
+        !["clock_skew", "rack_majority", "mirror_stalled"].contains(&reason.code.as_str())
+    });
     if found.is_empty() {
         let client = run.hosts.client(Some(Duration::from_secs(2))).await;
         match client.latest().list_shards().await {

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, FAULTS, HALF, MEMBERS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE, print,
-    run, second_failure,
+    ARCHIVE, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE,
+    print, run, second_failure,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -173,6 +173,11 @@ planted! {
     planted_rewind_without_the_clock_is_caught: REWINDS, "RewindIgnoresClock", "", ["an offset is reused"];
     planted_rewind_that_keeps_the_epochs_is_caught: REWINDS, "RewindKeepsEpochs", "", ["a leader epoch has fallen"];
     planted_rewind_by_truncated_voters_is_caught: REWINDS, "TruncatedReplicaVotes", "", ["an offset is reused"];
+    planted_unconditional_append_to_a_mirror_is_caught: MIRRORS, "MirrorAppendsAnywhere", "", ["the mirror", "read twice"];
+    planted_mirror_of_aborted_batches_is_caught: MIRRORS, "MirrorCopiesAborted", "", ["never committed"];
+    planted_mirror_without_a_comparison_is_caught: MIRRORS, "MirrorSkipsComparison", "", ["mixes two histories"];
+    planted_expiry_in_a_mirror_is_caught: MIRRORS, "MirrorExpiresKeys", "", ["never committed"];
+    planted_gap_in_a_mirror_is_caught: MIRRORS, "MirrorGetsGap", "", ["the mirror"];
     planted_bootstrap_after_a_silence_is_caught: RUNBOOKS, "CallersForgotten", "", ["a second cluster has acknowledged"];
     planted_copy_of_a_member_is_caught: RUNBOOKS, "TwinsAccepted", "", ["a copy runs"];
     planted_full_nodes_that_keep_their_shards_are_caught: RUNBOOKS, "FullNodesKeepShards", "", ["does not become a voter"];

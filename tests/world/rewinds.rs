@@ -54,7 +54,7 @@ const OUTAGE_MS: i64 = 600_000;
 const TIME_MAX: Duration = Duration::from_secs(120);
 
 /// A state to which the cluster can return.
-struct Saved {
+pub(crate) struct Saved {
     backup: Backup,
     /// A host, and a copy of its disk.
     image: (u8, SimDisk),
@@ -86,21 +86,9 @@ pub(crate) async fn live(run: &Run, seed: u64) {
                 behind.into_iter().flat_map(|it| (0..=3).flat_map(move |to| [(it, to), (to, it)])),
             );
             clients.write().await;
-            for host in hosts.all() {
-                hosts.kill(host, None);
-                hosts.set_clock(host, OUTAGE_MS * i64::try_from(era + 1).unwrap());
-            }
-            network::cut([]);
-            let target = usize::try_from(chance::below(era as u64 + 1)).unwrap();
-            run.count_up("missed_rewinds", (target < era).into());
-            log::note(&format!("era {era} ends, and the cluster returns to era {target}"));
             // The first rewind depends on the seed, so that a few seeds have every kind.
-            match if era == 0 { seed / 2 % 3 } else { chance::below(3) } {
-                0 => Box::pin(truncate(run, [&saved[target], &saved[era]], behind)).await,
-                1 if hosts.all().len() > 1 => Box::pin(recover(run, &saved[target])).await,
-                _ => Box::pin(restore(run, &saved[target])).await,
-            }
-            operator::await_healthy(run).await;
+            let kind = (era == 0).then_some(seed / 2 % 3);
+            Box::pin(rewind(run, &saved, kind, behind)).await;
             Box::pin(clients.check()).await;
             second_failure::await_no_markers(run).await;
         };
@@ -109,7 +97,26 @@ pub(crate) async fn live(run: &Run, seed: u64) {
     second_failure::check(run).await;
 }
 
-async fn save(run: &Run) -> Saved {
+/// Returns the cluster to one of the saved states, the last of which is from the present era.
+pub(crate) async fn rewind(run: &Run, saved: &[Saved], kind: Option<u64>, behind: Option<u8>) {
+    let (hosts, era) = (&run.hosts, saved.len() - 1);
+    for host in hosts.all() {
+        hosts.kill(host, None);
+        hosts.set_clock(host, OUTAGE_MS * i64::try_from(era + 1).unwrap());
+    }
+    network::cut([]);
+    let target = usize::try_from(chance::below(era as u64 + 1)).unwrap();
+    run.count_up("missed_rewinds", (target < era).into());
+    log::note(&format!("era {era} ends, and the cluster returns to era {target}"));
+    match kind.unwrap_or_else(|| chance::below(3)) {
+        0 => Box::pin(truncate(run, [&saved[target], &saved[era]], behind)).await,
+        1 if hosts.all().len() > 1 => Box::pin(recover(run, &saved[target])).await,
+        _ => Box::pin(restore(run, &saved[target])).await,
+    }
+    operator::await_healthy(run).await;
+}
+
+pub(crate) async fn save(run: &Run) -> Saved {
     let client = run.hosts.client(None).await;
     let backup = loop {
         match backups::take(&client, false).await.inspect_err(refuse_internal) {

@@ -369,7 +369,7 @@ impl<'a> Operator<'a> {
                 .all(|voters| voters.len() > 2 || !voters.contains(host))
         });
         // Below feature level 9, the cluster forgets the role of a removed node.
-        let has_level_9 = log::lines(0).iter().any(|line| line.ends_with("cannot join level=9"));
+        let has_level_9 = log::lines(0).iter().any(|line| line.ends_with("cannot join level=10"));
         spare.retain(|host| has_level_9 || !(replacement.is_some() && self.roles.borrow()[host]));
         if spare.is_empty() {
             return;

@@ -19,7 +19,7 @@ use crate::{
     chance, disaster, disks, faults, half,
     hosts::{self, Hosts},
     keys::Keys,
-    log, membership, mistakes, network,
+    log, membership, mirrors, mistakes, network,
     operator::{self, Operator},
     resets, rewinds, roles, runbooks,
     scenarios::Scenario,
@@ -52,6 +52,8 @@ pub(crate) enum Story {
     Resets,
     /// Several restores, recoveries and truncations.
     Rewinds,
+    /// Mirrors among faults, moves and rewinds.
+    Mirrors,
     /// Emptied, copied and full nodes.
     Runbooks,
     /// Switches between voters and standbys.
@@ -132,7 +134,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Disaster if disaster::has_different_logs(seed) => &[4, 4, 5],
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Members { .. } => roles::sizes(seed),
-            Story::Rewinds => rewinds::sizes(seed),
+            Story::Rewinds | Story::Mirrors => rewinds::sizes(seed),
             Story::Runbooks => &[3],
             Story::Half => half::sizes(seed),
             Story::Switches => roles::switches::sizes(seed),
@@ -149,6 +151,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Rewinds => rewinds::live(&run, seed).boxed_local(),
+            Story::Mirrors => mirrors::live(&run, seed).boxed_local(),
             Story::Runbooks => runbooks::live(&run).boxed_local(),
             Story::Switches => roles::switches::live(&run).boxed_local(),
             Story::Half => half::live(&run, seed).boxed_local(),

@@ -17,6 +17,8 @@ const EXAMPLES: &[(&str, &str, i32)] = &[
     ("apply", "settings.toml", 0),
     ("backup restore", "saved --data-dir restored", 0),
     ("archive restore", "file:///nonexistent --data-dir restored", 3),
+    ("mirror run", "--source-server 127.0.0.1:1 --timeout 100ms", 4),
+    ("mirror promote", "--source-lost", 3),
     ("member add", "127.0.0.1:1", 4),
     ("member promote", "2", 3),
     ("member remove", "1", 7),

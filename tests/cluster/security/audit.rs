@@ -234,6 +234,18 @@ impl Scene {
                 self.root.latest().commit_offsets(request).await.unwrap();
             }
             ["@commit-in-transaction"] => self.commit_in_transaction().await,
+            ["@mirror"] => {
+                let source = v1::MirrorSource { cluster_id: "paris".into(), topic_id: "t".into() };
+                let topic =
+                    v1::define_mirror_request::Topic { partitions: 1, ..Default::default() };
+                let request = v1::DefineMirrorRequest {
+                    name: "copy".into(),
+                    source: Some(source),
+                    original: Some(v1::define_mirror_request::Original::Topic(topic)),
+                    dry_run: false,
+                };
+                self.root.latest().define_mirror(request).await.unwrap();
+            }
             ["@session"] => drop(self.root.latest().create_session().await.unwrap()),
             ["@revoke"] => {
                 let (_, id, _) = self.command("token list --user bob --columns id --no-headers");

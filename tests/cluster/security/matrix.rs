@@ -74,6 +74,10 @@ fn request(rpc: &str, on: &str) -> Vec<u8> {
             v1::PlanOffsetResetRequest { group, scopes, destination, ..Default::default() }
                 .encode_to_vec()
         }
+        "Mirrors/Report" => {
+            let reports = vec![v1::MirrorReport { collection, ..Default::default() }];
+            v1::ReportMirrorsRequest { reports }.encode_to_vec()
+        }
         "Members/Rebalance" => {
             v1::RebalanceRequest { dry_run: true, ..Default::default() }.encode_to_vec()
         }

@@ -31,6 +31,7 @@ mod decompress;
 
 mod answers;
 mod kafka;
+mod kafka_response;
 mod served;
 mod services;
 
@@ -89,6 +90,7 @@ targets! {
     "service_stream" services::stream, services::stream_seeds, NODE;
     "service_control" services::control, services::control_seeds, NODE;
     "kafka" kafka::run, kafka::seeds, KAFKA;
+    "kafka_response" kafka_response::run, kafka_response::seeds, CODEC;
     "lines" lines::run, lines::seeds, Memory::DECODER;
     "table" table::run, table::seeds, TABLE;
     "json" json::run, json::seeds, JSON;

@@ -14,6 +14,7 @@ const USERS: &str = "user list";
 const TOKENS: &str = "token list";
 const QUOTAS: &str = "quota list --columns user,write-rate";
 const TRANSACTIONS: &str = "transaction list --columns id,owner";
+const MIRRORS: &str = "mirror list --columns collection,state";
 const MEMBERS: &str = "member list --columns node,role";
 const LEADERS: &str = "shard list --columns shard,leader";
 /// The request changes nothing that a command shows.
@@ -37,6 +38,8 @@ pub(super) const OF_GRPC: &[Row] = &[
     ("Collections/Drop", "", "collection drop v --confirm v", "ok collection 'v'", COLLECTIONS),
     ("Collections/Split", "collection create r --partitioner range --colocate", "partition split r:0 --at m --yes", "ok collection 'r', partition 0", "collection describe r --columns partition"),
     ("Collections/Move", "collection create m --partitioner range", "partition move m:0 --to-shard 1", "ok collection 'm', partition 0 to shard 1*", UNSEEN),
+    ("Mirrors/Define", "", "@mirror", "ok collection 'copy', mirror of cluster paris", MIRRORS),
+    ("Mirrors/Promote", "", "mirror promote copy --source-lost --yes", "ok collection 'copy', source lost", MIRRORS),
     ("Groups/CommitOffsets", "", "@commit", "ok group 'g', t/0 offset 3", OFFSETS),
     ("Admin/ResetConsumerOffset", "", "reset-offset g --topic t --to-offset 5 --yes", "ok group 'g', t/0 offset 5", OFFSETS),
     ("Groups/DeleteOffsets", "", "consumer delete-offsets g --topic t --yes", "ok group 'g', t/0 offset none", OFFSETS),
@@ -136,9 +139,10 @@ pub(super) const ONLY_IF_DENIED: &[&str] = &[
     "Groups/Join", "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Kv/Put", "Kv/Delete", "Kv/Expire", "Kv/Exchange", "Kv/BatchPut",
     "Members/ListMembers", "Members/ListShards", "Stream/Produce", "Stream/Fetch", "Stream/ListOffsets", "Txn/Begin",
     "Txn/Read", "Txn/Scan", "Txn/Commit", "Txn/Rollback", "Txn/List", "Watch/Watch", "Members/ListVoters",
+    "Mirrors/List", "Mirrors/Ends", "Mirrors/Append", "Mirrors/ReadGroup", "Mirrors/Commit", "Mirrors/Report",
 
     "GET /v1/status", "GET /v1/shards", "GET /v1/transactions", "GET /v1/history", "GET /v1/clients", "GET /v1/collections",
-    "GET /v1/groups", "GET /v1/groups/{group}", "GET /v1/collections/{collection}", "GET /v1/collections/{collection}/records",
+    "GET /v1/mirrors", "GET /v1/groups", "GET /v1/groups/{group}", "GET /v1/collections/{collection}", "GET /v1/collections/{collection}/records",
     "GET /v1/collections/{collection}/keys", "PUT /v1/collections/{collection}/keys", "DELETE /v1/collections/{collection}/keys",
     "GET /v1/collections/{collection}/keys/{key}", "PUT /v1/collections/{collection}/keys/{key}",
     "DELETE /v1/collections/{collection}/keys/{key}",

@@ -1,0 +1,243 @@
+//! Mirrors between two nodes. `src/mirror/tests` has the rare situations, and `tests/kafka` has Apache Kafka as the source.
+
+mod service;
+
+use std::fs;
+
+use prkdb_testkit::{free_addresses, wait_until};
+use serde_json::Value;
+
+use crate::{
+    serve::Node,
+    support::{Home, NOBODY, Said, lines},
+    terminal,
+};
+
+const RECORDS: &str = "consume orders --exit-at-end -f %p:%o:%k=%v@%T\\n";
+
+/// A source with the stream `orders` and the table `prices`, and an empty target.
+struct Sites {
+    source: Node,
+    target: Node,
+    /// The option that selects the source.
+    from: String,
+    kafka: String,
+}
+
+impl Sites {
+    fn new() -> Self {
+        let kafka = free_addresses(1)[0].to_string();
+        let source = Node::start_with(Home::new(), &["--kafka", &kafka]);
+        source.write("lines", lines(9, |it| format!("order-{it}")));
+        for line in [
+            "collection create orders --partitions 2 --no-index --retention 3d",
+            "produce orders lines --partition 1",
+            "collection truncate orders --partition 1 --before 2 --yes",
+            "consume orders --group billing -n 3",
+            "collection create prices --partitions 2 --cleanup compact",
+            "put -c prices tea 1",
+            "put -c prices tea 2",
+        ] {
+            source.done(line);
+        }
+        let from = format!("--source-server {}", source.address);
+        Self { source, target: Node::start(), from, kafka }
+    }
+
+    fn over_kafka() -> Self {
+        let sites = Self::new();
+        Self { from: format!("--source-kafka {}", sites.kafka), ..sites }
+    }
+
+    /// Runs a subcommand of `mirror` with the source, and checks its exit code.
+    #[track_caller]
+    fn mirror(&self, line: &str, code: i32) -> Said {
+        let said = self.target.run(&format!("mirror {line} {} --timeout 100s", self.from));
+        assert_eq!(said.code, code, "{line}\n{}{}", said.text(), said.stderr);
+        said
+    }
+
+    #[track_caller]
+    fn assert_equal(&self, line: &str) {
+        assert_eq!(self.target.done(line), self.source.done(line), "{line}");
+    }
+
+    fn listed(&self, columns: &str) -> String {
+        self.target.done(&format!("mirror list --columns {columns} --no-headers -o csv"))
+    }
+}
+
+fn cutover_keeps_records_versions_and_groups(sites: &Sites) {
+    let copied = sites.mirror("run orders prices --exit-at-end", 0).text();
+    assert_eq!(copied, "copied 9 records to 2 collections, with the offsets of 1 group\n");
+    assert_eq!(sites.listed("collection,state,lag"), "orders,running,0\nprices,running,0\n");
+    for line in [
+        RECORDS,
+        "scan -c prices --columns key,value,version",
+        "consumer describe billing --columns partition,current,lag",
+        "collection list --columns name,partitions,retention",
+    ] {
+        sites.assert_equal(line);
+    }
+
+    sites.source.done("produce orders lines --partition 0");
+    sites.source.done("consume orders --group billing -n 2");
+    sites.mirror("promote orders prices", 9);
+    let promoted = sites.mirror("promote orders prices --yes", 0);
+    assert!(promoted.stderr.contains("promoted 2 mirrors"), "{}", promoted.stderr);
+    assert_eq!(sites.listed("collection,state"), "orders,promoted\nprices,promoted\n");
+    sites.assert_equal("consumer describe billing --columns partition,current,lag");
+    sites.target.done("put -c prices tea 3 --if-version 1");
+    assert_eq!(sites.mirror("run orders prices", 0).text(), "all selected mirrors are promoted\n");
+
+    sites.mirror("promote orders prices", 0);
+    sites.source.done("produce orders lines --partition 1");
+    let grown = sites.mirror("promote orders prices", 7);
+    assert!(grown.stderr.contains("offsets 9 to 17 in partition 1"), "{}", grown.stderr);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cutover_from_another_cluster_keeps_records_versions_and_groups() {
+    cutover_keeps_records_versions_and_groups(&Sites::new());
+}
+
+#[test]
+#[ignore = "slow"]
+fn cutover_from_a_kafka_listener_keeps_records_versions_and_groups() {
+    cutover_keeps_records_versions_and_groups(&Sites::over_kafka());
+}
+
+#[test]
+fn mirror_refuses_changes_until_it_is_promoted_without_its_source() {
+    let sites = Sites::new();
+    let target = &sites.target;
+    sites.mirror("run orders prices --exit-at-end", 0);
+    target.write("pairs", "tea,9\n");
+    target.write("settings.toml", "[collections.orders]\npartitions = 3\n");
+    for line in [
+        "put -c prices tea 9",
+        "delete -c prices tea",
+        "expire -c prices tea --in 1h",
+        "batch-put -c prices pairs --atomic",
+        "produce orders pairs",
+        "collection alter orders --partitions 3",
+        "collection rename orders other",
+        "collection truncate orders --before latest --yes",
+        "apply settings.toml --yes",
+    ] {
+        let said = target.run(line);
+        assert!(said.code == 7 && said.stderr.contains("mirror"), "{line}\n{}", said.stderr);
+    }
+    sites.assert_equal(RECORDS);
+    assert!(!target.done("export").contains("orders"));
+    assert!(target.done("collection describe orders -o json").contains("\"mirror\""));
+
+    assert!(target.done("mirror promote prices --source-lost --dry-run").contains("promote"));
+    assert_eq!(sites.listed("state"), "running\nrunning\n");
+    target.done("mirror promote prices --source-lost --yes");
+    assert!(!target.done("collection describe prices -o json").contains("mirror"));
+    let written: Value =
+        serde_json::from_str(&target.done("put -c prices tea 3 --if-version 1 -o json")).unwrap();
+    assert!(written["version"].as_u64().unwrap() > 1 << 40, "{written}");
+}
+
+#[test]
+fn single_node_raises_its_level_only_for_its_first_mirror() {
+    let sites = Sites::new();
+    let has_level_10 = |node: &Node| node.log().contains("\"level\":10");
+    let plan = sites.mirror("run orders --dry-run -o csv", 0).text();
+    let settings = "2 partitions, cleanup expire, retention 3d 0h, no key index";
+    assert!(plan.contains(&format!("topic,orders,create,7,\"{settings}\"")), "{plan}");
+    assert_eq!(sites.listed("collection"), "");
+    assert!(!has_level_10(&sites.target));
+    sites.mirror("run orders --exit-at-end", 0);
+    wait_until("the level is raised", || has_level_10(&sites.target));
+    assert!(!has_level_10(&sites.source));
+}
+
+#[test]
+fn mistakes_are_refused_with_their_exit_codes() {
+    let sites = Sites::over_kafka();
+    assert_eq!(sites.target.run("mirror run").code, 2);
+    assert_eq!(sites.target.run("mirror promote none --source-lost").code, 3);
+    let away = format!("mirror run --source-kafka {NOBODY} --exit-at-end --timeout 200ms");
+    assert_eq!(sites.target.run(&away).code, 4);
+    sites.mirror("run order --exit-at-end", 3);
+
+    sites.target.done("collection create orders");
+    let existing = sites.mirror("run orders --exit-at-end", 7);
+    assert!(existing.stderr.contains("collection drop"), "{}", existing.stderr);
+    sites.mirror("run orders prices --dry-run", 8);
+    sites.mirror("run orders prices --exit-at-end", 8);
+    sites.mirror("promote orders prices --yes", 7);
+
+    let other = Sites::over_kafka();
+    let wrong = sites.target.run(&format!("mirror run prices --exit-at-end {}", other.from));
+    assert!(wrong.code == 7 && wrong.stderr.contains("cluster with the ID"), "{}", wrong.stderr);
+    assert_eq!(sites.listed("collection,state,error"), "prices,running,\n");
+}
+
+#[test]
+fn keys_expire_with_their_originals_and_ranges_are_refused() {
+    let sites = Sites::new();
+    sites.source.done("put -c prices lock held --ttl 1h");
+    sites.source.done("collection create ranges --partitioner range");
+    sites.mirror("run prices --exit-at-end", 0);
+    let remaining_ms = |key: &str| {
+        let text = sites.target.done(&format!("ttl -c prices {key} -o json"));
+        serde_json::from_str::<Value>(&text).unwrap()["ttl_ms"].as_u64()
+    };
+    assert!((3_000_000..=3_600_000).contains(&remaining_ms("lock").unwrap()));
+    assert_eq!(remaining_ms("tea"), None);
+    assert!(sites.mirror("run ranges --exit-at-end", 7).stderr.contains("has ranges"));
+}
+
+#[test]
+fn restored_collection_of_a_mirror_is_an_ordinary_one() {
+    let sites = Sites::new();
+    sites.mirror("run prices --exit-at-end", 0);
+    sites.target.done("backup create saved");
+    sites.target.done("backup restore saved --collection prices --as copy");
+    sites.target.done("put -c copy tea 3");
+    assert_eq!(sites.listed("collection"), "prices\n");
+}
+
+#[test]
+fn source_with_users_needs_a_login_and_no_message_has_the_password() {
+    let (home, kafka) = (Home::new(), free_addresses(1)[0].to_string());
+    assert_eq!(home.run("auth init").code, 0);
+    let source = Node::start_with(home, &["--cluster-key", "cluster.key", "--kafka", &kafka]);
+    source.must("put k v");
+    let token = source.must("user create ann --role reader:*");
+    let target = Node::start();
+    target.done("collection drop default --confirm default");
+    target.write("ca.pem", source.must("auth ca"));
+    let run = |password: &str| {
+        let login = format!("sasl.mechanism=PLAIN\nsasl.username=ann\nsasl.password={password}");
+        target
+            .write("login", format!("security.protocol=SASL_SSL\nssl.ca.location=ca.pem\n{login}"));
+        target
+            .run(&format!("mirror run --source-kafka {kafka} --source-config login --exit-at-end"))
+    };
+    let refused = run("wrong-password");
+    assert!(refused.code == 6 && !refused.stderr.contains("wrong-password"), "{}", refused.stderr);
+    let accepted = run(&token);
+    assert_eq!(accepted.code, 0, "{}", accepted.stderr);
+    assert_eq!(target.done("consume default --exit-at-end -f %v"), "v");
+    assert!(!fs::read_to_string(target.home.dir.path().join("node.log")).unwrap().contains(&token));
+}
+
+#[test]
+fn promotion_on_a_terminal_shows_its_plan_and_can_be_declined() {
+    let sites = Sites::new();
+    sites.mirror("run orders --exit-at-end", 0);
+    let words = ["mirror", "promote", "orders", "--source-server", &sites.source.address];
+    let (home, server) = (sites.target.home.dir.path(), &sites.target.address);
+    let mut session = terminal::start_with(home, server, "xterm", &words);
+    session.exp_string("it has no mirror").unwrap();
+    session.exp_string("cannot be undone").unwrap();
+    session.send_line("n").unwrap();
+    terminal::end(session);
+    assert_eq!(sites.listed("state"), "running\n");
+}

@@ -1,0 +1,257 @@
+//! The node does not trust the caller of the service `Mirrors`.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpStream,
+};
+
+use bytes::Bytes;
+use kafka_protocol::{
+    messages::{
+        FetchRequest, FetchResponse, TopicName,
+        fetch_request::{FetchPartition, FetchTopic},
+    },
+    protocol::{Decodable as _, Encodable as _},
+};
+use prkdb_client::{
+    Client, ClientError, ClientOptions, ErrorCode,
+    latest::{
+        Latest,
+        wire::{self, define_mirror_request},
+    },
+};
+use prkdb_types::{Batch, ProducerStamp};
+
+use crate::{serve::Node, support::Home};
+
+/// A node with the mirror `m`, which has one partition.
+struct Target {
+    node: Node,
+    client: Client,
+    id: u32,
+}
+
+fn definition(name: &str, cluster_id: &str, policy: &str) -> wire::DefineMirrorRequest {
+    let settings = [("cleanup.policy".to_owned(), policy.to_owned())].into();
+    let topic = define_mirror_request::Topic { partitions: 1, settings };
+    wire::DefineMirrorRequest {
+        name: name.to_owned(),
+        source: Some(wire::MirrorSource { cluster_id: cluster_id.into(), topic_id: "t".into() }),
+        original: Some(define_mirror_request::Original::Topic(topic)),
+        dry_run: false,
+    }
+}
+
+/// Returns an append with a record at each of some offsets. Its key is `k` and its offset modulo 10.
+fn append(from: u64, offsets: &[u64], end: u64, log_start: u64) -> wire::MirrorAppend {
+    let batch = |offset: &u64| {
+        let key = format!("k{}", offset % 10);
+        let mut batch =
+            Batch::single(ProducerStamp::NONE, 0, Some(key.as_bytes()), Some(b"v"), &[]).unwrap();
+        batch.set_base_offset(*offset);
+        batch.to_bytes()
+    };
+    let batches = offsets.iter().map(batch).collect();
+    wire::MirrorAppend { from, batches, end, log_start, ..Default::default() }
+}
+
+fn code<T>(result: Result<T, ClientError>) -> Option<ErrorCode> {
+    result.err().map(|error| error.code())
+}
+
+impl Target {
+    async fn new(policy: &str) -> Self {
+        let node = Node::start_with(Home::new(), &["--shards", "2", "--kafka", "127.0.0.1:0"]);
+        let client = Client::connect(ClientOptions::at(&node.address).unwrap()).await.unwrap();
+        let defined = client.latest().define_mirror(definition("m", "paris", policy)).await;
+        Self { id: defined.unwrap().collection.unwrap().id, node, client }
+    }
+
+    async fn send(&self, appends: Vec<wire::MirrorAppend>) -> Result<(u64, u64), ClientError> {
+        let (collection, collection_id) = ("m".to_owned(), self.id);
+        let request = wire::AppendMirrorRequest { collection, collection_id, partitions: appends };
+        let reply = self.client.latest().append_mirror(self.node.address.clone(), request).await;
+        let end = reply?.partitions.remove(0);
+        end.error.map_or(Ok((end.log_start, end.end)), |error| Err(Latest::item_error(error)))
+    }
+
+    /// Returns the log start and the end after an append.
+    async fn append(&self, append: wire::MirrorAppend) -> Result<(u64, u64), ErrorCode> {
+        self.send(vec![append]).await.map_err(|error| error.code())
+    }
+
+    /// Returns the error code and the high watermark of a Kafka fetch, and whether it has a batch.
+    async fn fetch(&self, version: u8, isolation: i8, offset: i64) -> (i16, i64, bool) {
+        let address = self.client.latest().status().await.unwrap().node.unwrap().kafka_address;
+        let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
+        let topic = FetchTopic::default()
+            .with_topic(TopicName("m".into()))
+            .with_partitions(vec![partition.with_fetch_offset(offset)]);
+        let request = FetchRequest::default().with_isolation_level(isolation);
+        let mut bytes = vec![0, 1, 0, version, 0, 0, 0, 0, 0, 0];
+        request.with_topics(vec![topic]).encode(&mut bytes, version.into()).unwrap();
+        let (mut socket, mut length) = (TcpStream::connect(address).unwrap(), [0; 4]);
+        socket.write_all(&u32::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
+        socket.write_all(&bytes).unwrap();
+        socket.read_exact(&mut length).unwrap();
+        let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
+        socket.read_exact(&mut bytes).unwrap();
+        let response = FetchResponse::decode(&mut Bytes::from(bytes).slice(4..), version.into());
+        let data = &response.unwrap().responses[0].partitions[0];
+        (data.error_code, data.high_watermark, data.records.iter().any(|it| !it.is_empty()))
+    }
+
+    async fn commit(&self, offset: u64, continues: Option<u64>, note: usize) -> Option<ErrorCode> {
+        let (collection, collection_id, metadata) = ("m".to_owned(), self.id, "x".repeat(note));
+        let offsets = vec![wire::MirrorOffset {
+            collection,
+            collection_id,
+            offset,
+            metadata,
+            continues,
+            ..Default::default()
+        }];
+        let request = wire::CommitMirrorGroupRequest { group: "g".to_owned(), offsets };
+        code(self.client.latest().commit_mirror_group(request).await)
+    }
+
+    async fn promote(&self, final_ends: Vec<u64>) -> Option<ErrorCode> {
+        let (collection, collection_id) = ("m".to_owned(), self.id);
+        let request = wire::PromoteMirrorRequest {
+            collection,
+            collection_id,
+            final_ends,
+            source_lost: false,
+        };
+        code(self.client.latest().promote_mirror(request).await)
+    }
+
+    async fn report(&self, report: wire::MirrorReport) -> Option<ErrorCode> {
+        let reports = vec![wire::MirrorReport { collection_id: self.id, ..report }];
+        code(self.client.latest().report_mirrors(wire::ReportMirrorsRequest { reports }).await)
+    }
+}
+
+#[tokio::test]
+async fn append_must_continue_at_the_end_with_ordered_offsets() {
+    let target = Target::new("delete").await;
+    assert_eq!(target.append(append(0, &[1, 3], 5, 0)).await, Ok((0, 5)));
+    for (wrong, expected) in [
+        (append(0, &[1, 3], 5, 0), ErrorCode::OutOfOrder),
+        (append(6, &[6], 7, 0), ErrorCode::OutOfOrder),
+        (append(4, &[], 4, 2), ErrorCode::OutOfOrder),
+        (append(4, &[], 9, 9), ErrorCode::OutOfOrder),
+        (append(5, &[7, 6], 9, 0), ErrorCode::BatchInvalid),
+        (append(5, &[4], 9, 0), ErrorCode::BatchInvalid),
+        (append(5, &[9], 9, 0), ErrorCode::BatchInvalid),
+        (append(5, &[], 9, 10), ErrorCode::InvalidArgument),
+    ] {
+        assert_eq!(target.append(wrong.clone()).await, Err(expected), "{wrong:?}");
+    }
+    let twice = target.send(vec![append(5, &[], 6, 0), append(6, &[], 7, 0)]).await;
+    assert_eq!(code(twice), Some(ErrorCode::InvalidArgument));
+    assert_eq!(target.append(append(5, &[], 5, 2)).await, Ok((2, 5)));
+    assert_eq!(target.node.done("consume m --exit-at-end -f %o,"), "3,");
+    assert_eq!(target.append(append(5, &[], 20, 20)).await, Ok((20, 20)));
+    assert_eq!(target.append(append(20, &[31], 32, 30)).await, Ok((30, 32)));
+
+    assert_eq!(target.promote(vec![32, 0]).await, Some(ErrorCode::VersionMismatch));
+    assert_eq!(target.promote(vec![32]).await, None);
+    assert_eq!(target.append(append(32, &[32], 33, 0)).await, Err(ErrorCode::MirrorRefused));
+    assert_eq!(target.node.done("consume m --exit-at-end -f %o,"), "31,");
+}
+
+#[tokio::test]
+async fn log_start_never_passes_the_current_value_of_a_key() {
+    let target = Target::new("compact").await;
+    assert_eq!(target.append(append(0, &[1, 2], 3, 0)).await, Ok((0, 3)));
+    assert_eq!(target.append(append(3, &[], 3, 2)).await, Ok((0, 3)));
+    assert_eq!(target.append(append(3, &[], 9, 9)).await, Err(ErrorCode::MirrorBroken));
+    assert_eq!(target.append(append(3, &[11], 12, 2)).await, Ok((2, 12)));
+    assert_eq!(
+        target.node.done("scan -c m --columns key,version --no-headers -o csv"),
+        "k1,11\nk2,2\n"
+    );
+}
+
+#[tokio::test]
+async fn commit_replaces_only_the_mirrored_offset_that_the_caller_has_read() {
+    let target = Target::new("delete").await;
+    target.append(append(0, &[0, 1, 2], 3, 0)).await.unwrap();
+    assert_eq!(target.commit(4, None, 0).await, Some(ErrorCode::OffsetOutOfRange));
+    assert_eq!(target.commit(1, None, 32_768).await, Some(ErrorCode::InvalidArgument));
+    assert_eq!(target.commit(1, None, 32_767).await, None);
+    assert_eq!(target.commit(2, None, 0).await, Some(ErrorCode::OffsetsMoved));
+    assert_eq!(target.commit(0, Some(1), 0).await, None);
+    target.node.done("consume m --group g -n 1");
+    assert_eq!(target.commit(2, Some(1), 0).await, Some(ErrorCode::OffsetsMoved));
+
+    target.node.done("consumer delete g --yes");
+    assert_eq!(target.promote(vec![3]).await, None);
+    assert_eq!(target.commit(1, None, 0).await, Some(ErrorCode::MirrorRefused));
+}
+
+#[tokio::test]
+async fn definition_cannot_take_over_another_collection() {
+    let target = Target::new("delete").await;
+    for (name, cluster_id, expected) in [
+        ("m", "paris", None),
+        ("m", "lyon", Some(ErrorCode::MirrorRefused)),
+        ("M", "paris", Some(ErrorCode::MirrorRefused)),
+        ("default", "paris", Some(ErrorCode::CollectionExists)),
+        ("new", "", Some(ErrorCode::InvalidArgument)),
+        ("new", &"x".repeat(256), Some(ErrorCode::InvalidArgument)),
+        ("new", &"x".repeat(255), None),
+    ] {
+        let defined = target.client.latest().define_mirror(definition(name, cluster_id, "delete"));
+        assert_eq!(code(defined.await), expected, "{name} {cluster_id}");
+    }
+}
+
+#[tokio::test]
+async fn status_and_metrics_show_a_report_until_the_promotion() {
+    let target = Target::new("delete").await;
+    let (node, collection) = (&target.node, "m".to_owned());
+    let working = wire::MirrorReport { collection, lag: Some(7), ..Default::default() };
+    let broken =
+        wire::MirrorReport { error: "diverged".into(), is_broken: true, ..working.clone() };
+    let misnamed = wire::MirrorReport { collection: "default".into(), ..broken.clone() };
+    let too_long = wire::MirrorReport { synced_ends: vec![0, 0], ..broken.clone() };
+    assert_eq!(target.report(too_long).await, Some(ErrorCode::InvalidArgument));
+    assert_eq!([target.report(working).await, target.report(misnamed).await], [None, None]);
+    let metrics = || node.done("metrics --match ^prkdb_mirror");
+    assert!(metrics().contains("prkdb_mirror_lag_offsets\tcollection=\"m\"\t7"), "{}", metrics());
+    assert!(!node.run("status -o json").text().contains("mirror"));
+
+    assert_eq!(target.report(broken).await, None);
+    let status = node.run("status -o json").text();
+    assert!(status.contains("1 mirror has stopped copying: m"), "{status}");
+    assert!(status.contains("prkdb mirror list"), "{status}");
+    assert_eq!(
+        node.done("mirror list --columns state,error --no-headers -o csv"),
+        "stalled,diverged\n"
+    );
+
+    assert_eq!(target.promote(vec![0]).await, None);
+    assert!(!node.run("status -o json").text().contains("mirror"));
+    assert!(!node.run("metrics").text().contains("prkdb_mirror_lag_offsets\t"));
+}
+
+// kafka-go repeated its partition without end after an empty batch.
+#[tokio::test]
+async fn old_kafka_client_waits_before_a_hole_at_the_end_and_an_early_one_keeps_its_position() {
+    const OFFSET_OUT_OF_RANGE: i16 = 1;
+    const NOT_LEADER_OR_FOLLOWER: i16 = 6;
+    let target = Target::new("delete").await;
+    target.append(append(0, &[0], 2, 0)).await.unwrap();
+    target.append(append(2, &[], 6, 0)).await.unwrap();
+    for beyond_end in [NOT_LEADER_OR_FOLLOWER, OFFSET_OUT_OF_RANGE] {
+        for isolation in [0, 1] {
+            assert_eq!(target.fetch(10, isolation, 0).await, (0, 2, true));
+            assert_eq!(target.fetch(10, isolation, 2).await, (0, 2, false));
+            assert_eq!(target.fetch(11, isolation, 2).await, (0, 6, true));
+        }
+        assert_eq!(target.fetch(11, 0, 7).await.0, beyond_end);
+        assert_eq!(target.promote(vec![6]).await, None);
+    }
+}
