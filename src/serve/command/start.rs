@@ -163,6 +163,8 @@ fn reload(
         }
         Err(Stop::Quiet(_)) => {}
     }
+    // The operator looks for the result in the log as soon as the reload has ended.
+    logging::flush();
     supervisor::reloaded();
     read.ok().map(|(_, security)| security)
 }
