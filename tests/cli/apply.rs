@@ -85,7 +85,7 @@ create collection shop.users split_keys - m
     assert!(!is_raised());
 
     assert_eq!(node.plan(SHOP, ""), plan);
-    assert!(is_raised());
+    prkdb_testkit::wait_until("the level is logged", is_raised);
     assert_eq!(node.must("export"), format!("{empty}\n{SHOP}"));
     node.must("partition split shop.users:1 --at t --wait --yes");
     assert_eq!(node.plan(SHOP, "--check"), "");
@@ -299,7 +299,7 @@ fn quotas_are_planned_after_their_users_and_none_removes_one() {
     assert_eq!(node.plan(text, "--dry-run"), plan);
     assert!(!node.log().contains("the level of the cluster is raised"));
     assert_eq!(node.plan(text, ""), plan);
-    assert!(node.log().contains(r#""level":5"#), "{}", node.log());
+    prkdb_testkit::wait_until("the level is logged", || node.log().contains(r#""level":5"#));
     assert!(node.must("export").ends_with(text));
     let changed = "users.shop.read_rate = '1MB/s'\nspace = { 'SHOP.*' = 'none', other = 'none' }";
     let plan = "alter quota shop.* space 200GiB none\nalter quota shop read_rate none 1MB\n";

@@ -197,7 +197,7 @@ fn a_reader_that_meets_damage_has_the_logs_read() {
     assert_eq!(node.run("status --fail-on critical").code, 0);
     assert_eq!(node.run("consume events --exit-at-end").code, 12);
     wait_until("the status is critical", || node.run("status").code == 10);
-    assert!(node.log().contains("a read found damage"), "{}", node.log());
+    wait_until("the damage is logged", || node.log().contains("a read found damage"));
 }
 
 #[test]
