@@ -96,7 +96,7 @@ impl Partitions {
 
     /// Returns the version of the collection, and its compaction settings. It is not part of the stable API.
     #[doc(hidden)]
-    pub fn compaction(&self) -> (u64, Option<v1::Compaction>) {
+    pub fn compaction(&self) -> (u64, Option<wire::Compaction>) {
         self.compaction
     }
 
