@@ -169,7 +169,7 @@ mod tests {
             ("prkdb set k v", "the equivalent command is: prkdb put"),
             ("prkdb put k -param", "to pass '-param' as a value, use '-- -param'"),
             ("prkdb get k --timeout -1", "to pass '-1' as its value, write --timeout=-1"),
-            ("prkdb get k --unheard", "prkdb get --help lists its options"),
+            ("prkdb get k --xyzzy", "prkdb get --help lists its options"),
             ("prkdb get k --timeoutt 1s", "a similar argument exists: '--timeout'"),
         ] {
             let args = args(line);

@@ -301,11 +301,12 @@ mod tests {
             let starting = Some(view(&[], unreached));
             let second = Asked { starting, ..Asked::new(2, String::new(), Err(waiting)) };
             let first = Asked::new(1, String::new(), Ok(reply(1, view(&[0], &[]), &[])));
-            let [reason] = &reasons(&[first, second])[..] else { panic!("one reason") };
+            let third = Asked::new(3, String::new(), Ok(reply(3, view(&[], &[]), &[])));
+            let [reason] = &reasons(&[first, second, third])[..] else { panic!("one reason") };
             (reason.message.contains("recover"), reason.hint.contains("firewalls"))
         };
         assert_eq!(hints(&[1]), (false, true));
-        assert_eq!(hints(&[3]), (true, false));
+        assert_eq!(hints(&[4]), (true, false));
     }
 
     #[test]
