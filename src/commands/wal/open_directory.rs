@@ -178,8 +178,9 @@ impl OpenDirectory {
     /// As [`OpenDirectory::walk`].
     pub(super) fn verify(&self, shard: u32, depth: Depth) -> LogRead {
         let path = self.dir.shard_path(shard);
-        self.settled(|| inspect::verify(&self.disk, &path, self.owner(shard), depth))
-            .map(|report| self.with_lost_log(shard, report))
+        let read = || inspect::verify(&self.disk, &path, self.owner(shard), depth);
+        let report = if self.dir.holder().is_some() { settled(read) } else { read() };
+        report.map(|report| self.with_lost_log(shard, report))
     }
 
     /// Reads a log again that seemed damaged, since a node may have been writing to it.
@@ -192,29 +193,26 @@ impl OpenDirectory {
             _ => Ok(report),
         }
     }
+}
 
-    /// Reads once, or, while a node writes to the log, until the same place is damaged twice. A half-written entry
-    /// appears at another place the next time.
-    fn settled(&self, mut read: impl FnMut() -> LogRead) -> LogRead {
-        let mut last = read();
-        if self.dir.holder().is_none() {
+/// Reads a log that a node writes to, until it is whole or the same place is damaged twice.
+///
+/// A reader that reaches the end of the log can then find newer entries beyond it, which looks like a loss. Real damage
+/// stays in its place, so a log whose break has moved in every attempt is whole up to its last entry that was read.
+fn settled(mut read: impl FnMut() -> LogRead) -> LogRead {
+    let wrong = |read: &LogRead| match read {
+        Ok(report) => report.damage.as_ref().map(|damage| (damage.path.clone(), damage.position)),
+        Err(error) => Some((error.to_string().into(), 0)),
+    };
+    let mut last = read();
+    for _ in 0..LIVE_TRIES {
+        let Some(before) = wrong(&last) else { return last };
+        last = read();
+        if wrong(&last) == Some(before) {
             return last;
         }
-        let wrong = |read: &LogRead| match read {
-            Ok(report) => {
-                report.damage.as_ref().map(|damage| (damage.path.clone(), damage.position))
-            }
-            Err(error) => Some((error.to_string().into(), 0)),
-        };
-        for _ in 0..LIVE_TRIES {
-            let Some(before) = wrong(&last) else { break };
-            last = read();
-            if wrong(&last) == Some(before) {
-                break;
-            }
-        }
-        last
     }
+    last.map(|report| LogReport { damage: None, ..report })
 }
 
 fn opening(error: &DirError, hint: &str) -> Failure {
@@ -238,4 +236,39 @@ pub(super) fn lies_in(path: &Path, dir: &Path) -> bool {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new(".")).canonicalize();
     matches!((parent, dir.canonicalize()), (Ok(parent), Ok(dir)) if parent.starts_with(&dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the result for reads that break at these positions; `None` is a whole log.
+    fn damage_after(breaks: impl IntoIterator<Item = Option<u64>>) -> Option<u64> {
+        let damage = |position| Damage {
+            problem: Problem::NoEntry,
+            path: "segment".into(),
+            position,
+            index: None,
+            error: StorageError::Corrupt {
+                path: "segment".into(),
+                position,
+                expected: "an entry".to_owned(),
+                found: "zeros".to_owned(),
+            },
+            following: Following::default(),
+        };
+        let mut breaks = breaks.into_iter();
+        let read =
+            || Ok(LogReport { damage: breaks.next().unwrap().map(damage), ..LogReport::default() });
+        settled(read).unwrap().damage.map(|it| it.position)
+    }
+
+    #[test]
+    fn live_log_is_damaged_only_if_it_breaks_twice_at_one_place() {
+        assert_eq!(damage_after([None]), None);
+        assert_eq!(damage_after([Some(8), None]), None);
+        assert_eq!(damage_after([Some(8), Some(8)]), Some(8));
+        assert_eq!(damage_after([Some(8), Some(16), Some(16)]), Some(16));
+        assert_eq!(damage_after((1..).map(Some)), None);
+    }
 }
