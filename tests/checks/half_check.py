@@ -384,8 +384,9 @@ class Clients:
 class Operator:
     """Runs `status`, and follows a hint to drain."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, role: str) -> None:
         self.site, self.victim = site, site.machines[0].number
+        self.must_drain = (site.fault, role) == ("clients", "leader")
         self.named_at: float | None = None
         self.drained_at: float | None = None
 
@@ -406,7 +407,7 @@ class Operator:
                 is_drained = self.site.attempt("drain", str(self.victim), timeout=100).returncode == 0
                 self.drained_at = time.monotonic() if is_drained else None
         time.sleep(2)
-        if self.site.fault == "clients":
+        if self.must_drain:
             return self.drained_at is not None
         return not fault.codes or self.named_at is not None
 
@@ -420,7 +421,7 @@ def check(binary: str, name: str, seconds: int) -> str:
         site.callback(site.heal)
         site.must("collection", "create", "events", "--partitions", "1")
         site.put_first(role)
-        clients, operator = Clients(site), Operator(site)
+        clients, operator = Clients(site), Operator(site, role)
         wait_until("all clients work", lambda: clients.have_continued(0))
         began = time.monotonic()
         cause(site)
