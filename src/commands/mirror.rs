@@ -54,7 +54,17 @@ pub fn run(session: &mut Session, args: Args) -> Result {
             block_on_with_output(session, async |session, output| {
                 Box::pin(promote(session, output, args)).await
             })
+            .map_err(explain_interruption)
         }
+    }
+}
+
+fn explain_interruption(stop: Stop) -> Stop {
+    match stop {
+        Stop::Failed(failure) if failure.code() == "interrupted" => failure
+            .hint("some mirrors may be promoted, which prkdb mirror list shows; run the command again to promote the rest")
+            .into(),
+        other => other,
     }
 }
 
@@ -201,7 +211,7 @@ async fn promote(session: &Session, output: &mut Output, args: PromoteArgs) -> R
     session.stderr.notice(&match promoted.len() {
         0 if source_lost => "all selected mirrors were already promoted".to_owned(),
         0 => {
-            "all selected mirrors were already promoted, and no topic of the source has grown since"
+            "all selected mirrors were already promoted, and no remaining topic of the source has grown since"
                 .to_owned()
         }
         count => format!(
@@ -210,4 +220,16 @@ async fn promote(session: &Session, output: &mut Output, args: PromoteArgs) -> R
         ),
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_interrupted_promotion_gets_the_hint_to_repeat_it() {
+        let has_hint = |failure: Failure| matches!(explain_interruption(failure.into()), Stop::Failed(it) if it.hint_text().is_some());
+        assert!(has_hint(Failure::interrupted(130, "interrupted")));
+        assert!(!has_hint(Failure::not_confirmed("declined")));
+    }
 }

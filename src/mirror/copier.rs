@@ -67,7 +67,7 @@ pub struct Copier<'a> {
     pub(crate) found: Option<(Catalog, wire::ListMirrorsReply)>,
     /// An error that concerns all collections.
     trouble: Option<Trouble>,
-    groups: GroupCopier,
+    pub(crate) groups: GroupCopier,
     /// When the reports were written, and the groups copied.
     reported: Option<Instant>,
     /// The errors that the operator knows of.

@@ -113,6 +113,18 @@ impl GroupState {
         })
     }
 
+    /// Returns a warning if the group is not copied, or is in use at the target.
+    fn warning(&self) -> Option<String> {
+        match &self.obstacle {
+            _ if self.group.is_share_group => Some(share_group_warning(&self.group.name)),
+            Some(obstacle) => Some(obstacle.hint_text().map_or_else(
+                || obstacle.message(),
+                |hint| format!("{}; {hint}", obstacle.message()),
+            )),
+            None => self.early_use(),
+        }
+    }
+
     fn blocked(group: &Group, offsets: Offsets, failure: Failure) -> Self {
         let obstacle = Some(failure.context(format_args!("group '{}' is not copied", group.name)));
         Self { group: group.clone(), offsets, obstacle, ..Self::default() }
@@ -215,6 +227,12 @@ pub(crate) struct GroupCopier {
 }
 
 impl GroupCopier {
+    /// Returns a copier that does not repeat the warnings of a plan.
+    pub(crate) fn after_plan(groups: &[GroupState]) -> Self {
+        let warned = groups.iter().filter_map(|it| Some((it.group.name.clone(), it.warning()?)));
+        Self { warned: warned.collect(), ..Self::default() }
+    }
+
     /// Copies the groups that can be copied, and warns of the others. Returns the number of the former.
     pub(crate) async fn copy(
         &mut self,
@@ -248,24 +266,12 @@ impl GroupCopier {
     /// Warns once of a group that is not copied, or is in use at the target. Returns whether it is copied.
     fn note(&mut self, state: &GroupState, observer: &dyn Observer) -> bool {
         let name = &state.group.name;
-        let warning = match &state.obstacle {
-            _ if state.group.is_share_group => share_group_warning(name),
-            Some(obstacle) => {
-                if code(obstacle) == Some(ErrorCode::PermissionDenied) {
-                    self.denied.insert(name.clone(), Instant::now());
-                }
-                obstacle.hint_text().map_or_else(
-                    || obstacle.message(),
-                    |hint| format!("{}; {hint}", obstacle.message()),
-                )
-            }
-            None => {
-                let Some(warning) = state.early_use() else {
-                    self.warned.remove(name);
-                    return true;
-                };
-                warning
-            }
+        if state.obstacle.as_ref().and_then(code) == Some(ErrorCode::PermissionDenied) {
+            self.denied.insert(name.clone(), Instant::now());
+        }
+        let Some(warning) = state.warning() else {
+            self.warned.remove(name);
+            return true;
         };
         if self.warned.insert(name.clone(), warning.clone()).as_ref() != Some(&warning) {
             observer.warning(&warning);

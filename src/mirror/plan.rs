@@ -96,8 +96,10 @@ impl Plan {
     }
 
     /// Adds the groups. If there are topics but no groups, the source may hide them from the user.
-    pub(crate) fn add_groups(&mut self, groups: &[GroupState], has_topics: bool) {
-        if has_topics && groups.iter().all(|state| state.group.is_share_group) {
+    pub(crate) fn add_groups(&mut self, groups: &[GroupState], copier: &Copier<'_>) {
+        let expects_groups = copier.copies.values().any(|copy| copy.is_ready)
+            && !copier.options.skipped_groups.matches_all();
+        if expects_groups && groups.iter().all(|state| state.group.is_share_group) {
             let warning = "no group is copied; if these topics have groups, check that the user at the source may see them";
             self.warnings.push(warning.to_owned());
         }
@@ -136,7 +138,7 @@ impl Copier<'_> {
                 step.collection = copy.collection().cloned();
             }
         }
-        plan.add_groups(&groups, self.copies.values().any(|copy| copy.is_ready));
+        plan.add_groups(&groups, self);
         Ok(plan)
     }
 }

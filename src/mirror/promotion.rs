@@ -18,7 +18,7 @@ use crate::{
         state::Copy,
     },
     errors::{is_passing, refused, timed_out},
-    groups::GroupState,
+    groups::{GroupCopier, GroupState},
     plan::{Action, Plan, Step},
     source::{Catalog, Offsets, Topic},
 };
@@ -99,6 +99,7 @@ impl<'a> Promotion<'a> {
             Copier::new(source, target, observer, Options { exits_at_end: true, ..options });
         copier.scope = Scope::ExistingMirrors;
         let groups = copier.survey().await?;
+        copier.groups = GroupCopier::after_plan(&groups);
         let before = (Instant::now(), snapshot(&copier, &groups));
         Ok(Self { plan: plan(&copier, &groups).await?, copier, before })
     }
@@ -222,7 +223,7 @@ async fn plan(copier: &Copier<'_>, groups: &[GroupState]) -> Result<Plan> {
         .filter(|name| !name.starts_with("__") && !copier.options.topics.has_topic(name));
     plan.steps
         .extend(others.map(|name| Step::topic(name, Action::Skip).with_detail("it has no mirror")));
-    plan.add_groups(groups, copier.copies.values().any(|copy| copy.is_ready));
+    plan.add_groups(groups, copier);
     plan.refusals.extend(groups.iter().filter_map(|state| refusal_of_group(state, &unmirrored)));
     Ok(plan)
 }

@@ -26,6 +26,10 @@ impl Patterns {
         self.0.iter().any(|pattern| is_match(pattern, name))
     }
 
+    pub(crate) fn matches_all(&self) -> bool {
+        self.0.iter().any(|pattern| pattern == "*")
+    }
+
     /// Returns the first pattern that matches none of these topics.
     pub(crate) fn unmatched(&self, names: &[&str]) -> Option<&str> {
         let is_unmatched = |pattern: &&str| !names.iter().any(|name| matches_topic(pattern, name));

@@ -172,6 +172,12 @@ fn mistakes_are_refused_with_their_exit_codes() {
     sites.mirror("run orders prices --exit-at-end", 8);
     sites.mirror("promote orders prices --yes", 7);
 
+    for from in [sites.from.clone(), format!("--source-server {}", sites.source.address)] {
+        let own = sites.source.run(&format!("mirror run prices --exit-at-end {from}"));
+        assert!(own.code == 7 && own.stderr.contains("the same cluster"), "{}", own.stderr);
+        assert!(!own.stderr.contains("collection drop"), "{}", own.stderr);
+    }
+
     let other = Sites::over_kafka();
     let wrong = sites.target.run(&format!("mirror run prices --exit-at-end {}", other.from));
     assert!(wrong.code == 7 && wrong.stderr.contains("cluster with the ID"), "{}", wrong.stderr);

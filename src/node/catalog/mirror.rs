@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use prkdb_storage::{
+    dir::ClusterId,
     kv::{
         catalog::CollectionEntry,
         compaction::CLIENT_PARTITIONER,
@@ -98,6 +99,10 @@ pub(super) fn define(
                 .with_hint(
                     "a cluster can have only one of these names; select the other topics by name",
                 ))
+        }
+        None if source.cluster_id == ClusterId(node.cluster_id()).to_string() => {
+            Err(refused("the source and the target are the same cluster".to_owned())
+                .with_hint("check the address of the source, and the target in --server"))
         }
         None => Err(Failure::new(
             ErrorCode::CollectionExists,

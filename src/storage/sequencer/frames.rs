@@ -10,7 +10,7 @@ use crate::{
     log::entry::{FRAME_HEADER_BYTES, Frame, JUMP_OFFSET_MAX},
 };
 
-/// The most bytes of a step. It may exceed the limit of an entry, since its batch may have filled one by itself.
+/// The maximum size of a step. It is above the usual limit of an entry, because a single batch may already have that size.
 const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
 
 /// The frames of one step in one partition.

@@ -39,6 +39,7 @@ fn promotion_copies_the_rest_and_lists_what_it_leaves_alone() {
         );
         assert!(promotion.plan.warnings[0].contains("'moved' has its own commits at the target"));
         assert_eq!(promotion.execute().await.unwrap(), ["orders"]);
+        sites.assert_said(&[]);
         assert!(
             began.elapsed() >= seconds(5) && sites.target.row("prices").unwrap().entry.is_mirror()
         );
@@ -223,5 +224,30 @@ fn missing_groups_and_a_consumer_that_has_moved_early_cause_warnings() {
         sites.commit_at_target("billing", 5);
         sites.serve(sleep(seconds(30))).await;
         sites.assert_said(&["group 'billing' has its own commits at the target"]);
+    });
+}
+
+#[test]
+fn plans_warn_of_missing_groups_only_if_a_group_could_be_copied() {
+    paused(async {
+        let mut sites = Sites::copied().await;
+        for (skipped, is_orders_ready, is_prices_ready, warnings) in [
+            (["a", "b*"], true, true, 1),
+            (["a", "*"], true, true, 0),
+            (["a", "b*"], false, true, 1),
+            (["a", "b*"], false, false, 0),
+        ] {
+            sites.options.skipped_groups = patterns(&skipped);
+            for (call, is_ready) in
+                [("ends orders", is_orders_ready), ("ends prices", is_prices_ready)]
+            {
+                if !is_ready {
+                    sites.fail(call, denied());
+                }
+            }
+            let plans =
+                [sites.plan().await.unwrap().plan, sites.copier(true).plan().await.unwrap()];
+            assert_eq!(plans.map(|plan| plan.warnings.len()), [warnings; 2], "{skipped:?}");
+        }
     });
 }
