@@ -222,8 +222,7 @@ async fn list(session: &mut Session, args: &ListArgs) -> Result {
     session.output.begin(LISTING)?;
     let client = session.client().await?;
     let which = if args.internal { Which::All } else { Which::Named };
-    let mut states =
-        client.latest().list_collections(which).await.map_err(|error| session::failure(&error))?;
+    let mut states = client.latest().list_collections(which).await?;
     states.sort_by(|a, b| name(a).cmp(name(b)));
     let rows = states.iter().map(row).collect();
     session.output.list_first(LISTING, COLUMNS_SHOWN, rows, &session.stderr)
@@ -300,7 +299,7 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             .writing(client.latest().alter(&args.name, changes, cleanup, args.compaction.given()))
             .await
     };
-    let reply = altered.map_err(|error| session::failure(&error))?;
+    let reply = altered?;
     let collection = reply.collection.unwrap_or_default();
     // `--movable` has printed its warning before its question.
     if let Some(before) = before.filter(|_| !args.movable) {
@@ -355,8 +354,7 @@ async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
     let client = session.client().await?;
     let warning = consumers::warning(&client, name).await;
     let client = client.with_deadline(session.deadline());
-    let renamed = session.writing(client.rename_collection(name, new_name)).await;
-    let collection = renamed.map_err(|error| session::failure(&error))?;
+    let collection = session.writing(client.rename_collection(name, new_name)).await?;
     if let Some(warning) = warning {
         session.stderr.warning(&warning);
     }
@@ -370,18 +368,13 @@ async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
 }
 
 async fn existing(client: &Client, name: &str) -> Result<wire::Collection> {
-    let described = client.latest().describe_collection(name).await;
-    Ok(described.map_err(|error| session::failure(&error))?.collection.unwrap_or_default())
+    Ok(client.latest().describe_collection(name).await?.collection.unwrap_or_default())
 }
 
 async fn describe(session: &mut Session, args: &DescribeArgs) -> Result {
     session.output.begin(PARTITIONS)?;
     let client = session.client().await?;
-    let state = client
-        .latest()
-        .describe_collection(&args.name)
-        .await
-        .map_err(|error| session::failure(&error))?;
+    let state = client.latest().describe_collection(&args.name).await?;
     let rows = partition_rows(&state);
     let document = collections::described(&state, session.output.options.time);
     match session.output.options.format {

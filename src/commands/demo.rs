@@ -17,7 +17,7 @@ use crate::{
         child_node::Node,
         output::{Object, escape_bytes, readable_size},
         runtime::block_on,
-        session::{self, Session},
+        session::Session,
     },
 };
 
@@ -131,10 +131,7 @@ fn step(session: &mut Session, text: &str) -> Result {
 
 async fn load(session: &mut Session, client: &Client, report: &mut Object) -> Result {
     let settings = wire::CollectionSettings { partitions: 3, ..Default::default() };
-    client
-        .create_collection(COLLECTION, settings)
-        .await
-        .map_err(|error| session::failure(&error))?;
+    client.create_collection(COLLECTION, settings).await?;
     let csv = flights()?;
     let parsed = <batch_put::Args as clap::Args>::augment_args(clap::Command::new("batch-put"))
         .try_get_matches_from(["batch-put", "flights.csv", "--key-column", KEY_COLUMNS])
@@ -178,14 +175,13 @@ fn flights() -> Result<Vec<u8>> {
 }
 
 async fn single(session: &mut Session, client: &Client, report: &mut Object) -> Result {
-    let read =
-        client.get(Get::new(COLLECTION, KEY)).await.map_err(|error| session::failure(&error))?;
+    let read = client.get(Get::new(COLLECTION, KEY)).await?;
     let value = read.value.map(|found| escape_bytes(&found.value));
     step(session, &format!("get '{KEY}' -c {COLLECTION}: {}", value.unwrap_or_default()))?;
     let begun = Instant::now();
     for number in 0..PUTS {
         let put = Put::new("default", format!("user:{number}"), "{\"name\": \"Alice\"}");
-        client.put(put).await.map_err(|error| session::failure(&error))?;
+        client.put(put).await?;
     }
     let taken = begun.elapsed() / PUTS;
     let each = if IS_OPTIMISED {
@@ -204,9 +200,8 @@ async fn single(session: &mut Session, client: &Client, report: &mut Object) -> 
 }
 
 async fn count(client: &Client) -> Result<u64> {
-    let failed = |error| session::failure(&error);
-    let mut scan = client.scan(Scan::new(COLLECTION).count_only()).await.map_err(failed)?;
-    Ok(scan.finish().await.map_err(failed)?)
+    let mut scan = client.scan(Scan::new(COLLECTION).count_only()).await?;
+    Ok(scan.finish().await?)
 }
 
 fn per_second(count: u64, taken: Duration) -> u64 {

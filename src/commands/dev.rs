@@ -16,11 +16,7 @@ use prkdb_types::ErrorCode;
 
 use crate::{
     rebalance,
-    support::{
-        output::Object,
-        runtime::block_on,
-        session::{self, Session},
-    },
+    support::{output::Object, runtime::block_on, session::Session},
 };
 
 /// The replicas of each shard in a larger cluster, and how long they may take to get to their nodes.
@@ -86,12 +82,10 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 
 /// Gives each node a shard, and each shard its replicas.
 async fn place_replicas(addresses: &[SocketAddr]) -> Result {
-    let failed = |error| session::failure(&error);
     let servers = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let client =
-        Client::connect(ClientOptions::at(&servers).map_err(failed)?).await.map_err(failed)?;
+    let client = Client::connect(ClientOptions::at(&servers)?).await?;
     let asks = RebalanceRequest { dry_run: false, replicas: REPLICAS.into(), shards: 0 };
-    let plan = client.latest().rebalance(asks).await.map_err(failed)?;
+    let plan = client.latest().rebalance(asks).await?;
     rebalance::await_plan(&client, &plan.moves, PLACING_TIME_MAX).await
 }
 

@@ -9,10 +9,7 @@ use prkdb_documents::{
     status::{ask, ask_with, check_sender},
 };
 
-use crate::support::{
-    output::Object,
-    session::{self, Session},
-};
+use crate::support::{output::Object, session::Session};
 
 /// Arguments of `drain`.
 #[derive(Debug, clap::Args)]
@@ -36,9 +33,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     if !undo {
         session.confirmation.routine(&format!("drain node {node}"))?;
     }
-    let failed = |error| session::failure(&error);
     let client = session.client().await?;
-    let known = client.latest().status().await.map_err(failed)?.nodes;
+    let known = client.latest().status().await?.nodes;
     let address = known.iter().find(|known| known.id == node).map(|known| known.address.clone());
     let address = address.ok_or_else(|| {
         let failure = Failure::of(
@@ -55,7 +51,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         Err(failure) => forwarder(session, &known, node).await.ok_or(failure)?,
     };
     let drained = receiver.latest().drain(DrainRequest { undo, node });
-    session.writing(drained).await.map_err(failed)?;
+    session.writing(drained).await?;
     if !undo {
         warn_of_two_voters(session, &client, node).await;
     }

@@ -14,7 +14,7 @@ use crate::{
     },
     support::{
         output::{Object, one_line},
-        session::{self, Session},
+        session::Session,
     },
 };
 
@@ -62,8 +62,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         let entries = Settings::of(&collection).entries(args.defaults);
         collections.push((collection.name, entries));
     }
-    let quotas = client.latest().list_quotas(false).await;
-    let quotas = quotas.map_err(|error| session::failure(&error))?;
+    let quotas = client.latest().list_quotas(false).await?;
     let users = users(session, &client, quotas.rates, args.defaults).await?;
     let parts = [("collections", collections), ("users", users)];
     let space = |it: wire::SpaceQuota| (it.collections, limit_text(Some(it.space_bytes)));
@@ -99,7 +98,7 @@ async fn users(
     with_defaults: bool,
 ) -> Result<Vec<Table>> {
     // Asks first, because a refused call would stand in the audit log.
-    let caller = client.who_am_i().await.map_err(|error| session::failure(&error))?;
+    let caller = client.who_am_i().await?;
     if caller.authority_pem.is_empty() {
         return Ok(Vec::new());
     }
@@ -107,7 +106,7 @@ async fn users(
         session.stderr.notice("the users are left out: only an admin may list them");
         return Ok(Vec::new());
     }
-    let users = client.list_users().await.map_err(|error| session::failure(&error))?.users;
+    let users = client.list_users().await?.users;
     let mut rates: BTreeMap<_, _> = rates.into_iter().map(|it| (it.user.clone(), it)).collect();
     let mut tables = BTreeMap::new();
     for wire::User { name, mut roles, .. } in users {

@@ -12,13 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     access::credentials::Source,
-    support::{
-        diagnosis,
-        output::Object,
-        session::{self, Session},
-        settings::UNLIMITED,
-        warnings::Warned,
-    },
+    support::{diagnosis, output::Object, session::Session, settings::UNLIMITED, warnings::Warned},
 };
 
 const EXAMPLES: &str = "\
@@ -69,11 +63,10 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let mut options = session.options.clone();
     if let Some(node) = &args.node {
-        options =
-            options.for_server(&Endpoint::parse(node).map_err(|error| session::failure(&error))?);
+        options = options.for_server(&Endpoint::parse(node)?);
     }
     let answer = match args.wait {
-        None => ask(session, &options, &args).await.map_err(|error| session::failure(&error))?,
+        None => ask(session, &options, &args).await?,
         Some(wait) => wait_for(session, &options, &args, wait).await?,
     };
     let word = if args.live { "live" } else { "ready" };

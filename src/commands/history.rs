@@ -6,7 +6,7 @@ use prkdb_types::{ErrorCode, headers::Operation};
 use crate::support::{
     log::{Holes, Reader, State},
     output::{Cell, Column, Kind, Listing, escape_bytes},
-    session::{Session, failure},
+    session::Session,
 };
 
 const HISTORY: Listing = Listing {
@@ -34,7 +34,7 @@ pub(crate) async fn run(session: &mut Session, collection: &str, key: &[u8]) -> 
     let client = session.client().await?;
     let state = State::of(session, &client, collection).await?;
     state.warn_of_hidden_records(session);
-    let own = client.partitions(collection).await.map_err(|error| failure(&error))?.of(key);
+    let own = client.partitions(collection).await?.of(key);
     let mut holes = Holes::new(&state, false);
     let mut spans = state.spans();
     // Otherwise, producers may have sent the key to any partition.

@@ -3,10 +3,7 @@
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 
-use crate::support::{
-    output::Object,
-    session::{self, Session},
-};
+use crate::support::{output::Object, session::Session};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -53,7 +50,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let client = session.client().await?;
     match args.command {
         Command::Show(ShowArgs {}) => {
-            let members = client.list_members().await.map_err(|error| session::failure(&error))?;
+            let members = client.list_members().await?;
             let leader = members.into_iter().find(|member| member.is_leader);
             let leader = leader
                 .ok_or_else(|| Failure::of(ErrorCode::NoLeader, "the cluster has no leader"))?;
@@ -65,8 +62,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             session.output.line(&format!("node {} ({})", leader.node, leader.address))
         }
         Command::Transfer(TransferArgs { to }) => {
-            let leader = client.transfer_leader(to).await;
-            let leader = leader.map_err(|error| session::failure(&error))?;
+            let leader = client.transfer_leader(to).await?;
             let mut document = Object::document("prkdb.leader-transfer/1");
             document.add("node", leader);
             session.output.done(&document, &format!("node {leader} leads"))

@@ -21,7 +21,7 @@ use crate::{
     shard::await_shards,
     support::{
         output::{Cell, Column, Kind, Listing, Object},
-        session::{self, Session},
+        session::Session,
         warnings::Warned,
     },
 };
@@ -173,8 +173,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
                 session.confirmation.routine(&format!("promote node {node}"))?;
             }
             let client = session.client().await?;
-            let promoted = session.writing(client.promote_member(node, dry_run)).await;
-            let voters = promoted.map_err(|error| session::failure(&error))?;
+            let voters = session.writing(client.promote_member(node, dry_run)).await?;
             if voters.before != voters.after
                 && client.latest().list_shards().await.is_ok_and(|list| list.replicas > 0)
             {
@@ -222,8 +221,7 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
     let AddArgs { node: (node, address), wait, dry_run } = args;
     let client = session.client().await?;
     let asks = AddMemberRequest { address: address.clone(), node, is_standby: false, dry_run };
-    let added = session.writing(client.latest().add_member(asks)).await;
-    let added = added.map_err(|error| session::failure(&error))?;
+    let added = session.writing(client.latest().add_member(asks)).await?;
     let node = added.node;
     let text = if added.is_kept {
         format!("node {node} ({address}) stays: its removal is cancelled")
@@ -251,8 +249,7 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
             .confirmation
             .destructive(&format!("permanently remove node {node} from the cluster"))?;
     }
-    let removed = session.writing(client.latest().remove_member(node, dry_run)).await;
-    let removed = removed.map_err(|error| session::failure(&error))?;
+    let removed = session.writing(client.latest().remove_member(node, dry_run)).await?;
     removed.warnings.iter().for_each(|warning| session.stderr.warning(warning));
     if let Some(limit) = wait.filter(|_| !dry_run && removed.is_pending) {
         await_removal(&client, limit, &[node]).await?;
@@ -285,13 +282,12 @@ async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
             .confirmation
             .destructive(&format!("remove the replicas of node {node} and all their data"))?;
     }
-    let members = client.latest().list_members().await.map_err(|error| session::failure(&error))?;
+    let members = client.latest().list_members().await?;
     let next = match members.members.iter().find(|it| it.node == node && it.is_standby) {
         Some(standby) => format!("--standby, and run: prkdb replication add {}", standby.address),
         None => "--peers or --join".to_owned(),
     };
-    let replaced = session.writing(client.replace_member(node, dry_run)).await;
-    let voters = replaced.map_err(|error| session::failure(&error))?;
+    let voters = session.writing(client.replace_member(node, dry_run)).await?;
     let text = format!("node {node} is removed: start it with an empty data directory and {next}");
     print(session, &Change { node, is_changed: !dry_run, voters }, dry_run, &text)?;
     wait_for_vote(session, &client, node, wait.filter(|_| !dry_run)).await
@@ -368,9 +364,8 @@ pub(super) fn lags(shards: Vec<ClusterShard>) -> BTreeMap<u64, Option<u64>> {
 async fn list(session: &mut Session) -> Result {
     session.output.begin(MEMBERS)?;
     let client = session.client().await?;
-    let members =
-        client.latest().list_members().await.map_err(|error| session::failure(&error))?.members;
-    let lags = lags(client.list_shards().await.map_err(|error| session::failure(&error))?);
+    let members = client.latest().list_members().await?.members;
+    let lags = lags(client.list_shards().await?);
     let rows = members.into_iter().map(|member| {
         let role = match (member.is_leader, member.is_voter) {
             (true, _) => "leader",

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::support::{
     output::{Cell, Column, Format, Kind, Listing},
     repeat::{WatchArgs, repeat},
-    session::{self, Session},
+    session::Session,
 };
 
 const EXAMPLES: &str = "\
@@ -97,11 +97,11 @@ async fn show(session: &mut Session, args: &Args, readings: &mut Readings) -> Re
     let client = match &args.node {
         None => session.client().await?,
         Some(node) => {
-            let server = Endpoint::parse(node).map_err(|error| session::failure(&error))?;
+            let server = Endpoint::parse(node)?;
             session.client_of(&session.options.for_server(&server)).await?
         }
     };
-    let exposition = client.metrics().await.map_err(|error| session::failure(&error))?;
+    let exposition = client.metrics().await?;
     if is_text {
         if args.pattern.is_some() || args.command.is_some() {
             session.stderr.warning("-o prometheus always prints all metrics");

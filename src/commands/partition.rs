@@ -126,8 +126,7 @@ async fn split(session: &mut Session, args: SplitArgs) -> Result {
     let number = session
         .writing(client.split_partition(&parent.collection, parent.number, at.as_deref()))
         .await;
-    let child =
-        Partition { number: number.map_err(|error| session::failure(&error))?, ..parent.clone() };
+    let child = Partition { number: number?, ..parent.clone() };
     if let Some(limit) = wait {
         await_state(session, &client, &child, limit, |state| {
             Ok(state.activity() == PartitionActivity::None)
@@ -145,10 +144,9 @@ async fn move_to(session: &mut Session, args: MoveArgs) -> Result {
     let MoveArgs { partition, to_shard, wait } = args;
     session.confirmation.routine(&format!("move partition {partition} to shard {to_shard}"))?;
     let client = session.client().await?;
-    let moved = session
+    let is_changed = session
         .writing(client.move_partition(&partition.collection, partition.number, to_shard))
-        .await;
-    let is_changed = moved.map_err(|error| session::failure(&error))?;
+        .await?;
     if let Some(limit) = wait {
         let mut seen = Instant::now();
         let has_arrived = |state: &PartitionState| {

@@ -151,7 +151,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 
 /// Lists the standbys after an address has matched none, because a stopped standby cannot be found by another name.
 async fn warn_of_other_names(session: &Session, client: &Client, target: &str) -> Result {
-    let members = client.list_members().await.map_err(|error| session::failure(&error))?;
+    let members = client.list_members().await?;
     let standbys = members.iter().filter(|member| member.is_standby);
     let standbys: Vec<String> =
         standbys.map(|it| format!("{} ({})", it.node, it.address)).collect();
@@ -169,15 +169,14 @@ fn normal(target: &str) -> Result<String> {
     if target.parse::<u64>().is_ok() {
         return Ok(target.to_owned());
     }
-    Ok(Endpoint::parse(target).map_err(|error| session::failure(&error))?.to_string())
+    Ok(Endpoint::parse(target)?.to_string())
 }
 
 async fn add(session: &mut Session, args: AddArgs) -> Result {
     let AddArgs { target, wait: limit, dry_run } = args;
-    let target = Endpoint::parse(&target).map_err(|error| session::failure(&error))?.to_string();
+    let target = Endpoint::parse(&target)?.to_string();
     let client = session.client().await?;
-    let started = session.writing(client.start_replication(&target, dry_run)).await;
-    let started = started.map_err(|error| session::failure(&error))?;
+    let started = session.writing(client.start_replication(&target, dry_run)).await?;
     let id = started.node;
     let text = match (started.is_changed, dry_run) {
         (false, _) => format!("already replicating to {target} (id {id})"),
@@ -251,9 +250,8 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
 
 /// Returns the standbys with their lag: the largest one over all shards.
 async fn standbys(client: &Client) -> Result<Vec<(ClusterMember, Option<u64>)>> {
-    let failed = |error| session::failure(&error);
-    let members = client.latest().list_members().await.map_err(failed)?.members;
-    let shards = client.list_shards().await.map_err(failed)?;
+    let members = client.latest().list_members().await?.members;
+    let shards = client.list_shards().await?;
     let lags = lags(shards);
     let standbys = members.into_iter().filter(|member| member.is_standby);
     let lag = |member: &ClusterMember| lags.get(&member.node).copied().flatten();

@@ -15,7 +15,7 @@ use crate::{
         collection_arg::CollectionArg,
         input::{self, Encoding},
         output::{Cell, Format, Rows},
-        session::{self, Session},
+        session::Session,
         template::{Fields, Template, TemplatePrinter},
     },
 };
@@ -91,7 +91,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         None => Form::Rows(session.output.begin_first(listing, columns)?),
     };
     let client = session.client().await?;
-    let mut stream = client.scan(scan).await.map_err(|error| session::failure(&error))?;
+    let mut stream = client.scan(scan).await?;
     let count = match form {
         _ if args.count => print_count(session, &mut stream).await?,
         Form::Rows(rows) => print_rows(session, rows, &mut stream).await?,
@@ -173,7 +173,7 @@ async fn print_formatted(
     // The request has applied the limit.
     session.output.take_limit();
     let mut count = 0;
-    while let Some(row) = stream.next_row_view().await.map_err(|error| session::failure(&error))? {
+    while let Some(row) = stream.next_row_view().await? {
         let fields = Fields {
             collection,
             partition: row.partition,
@@ -190,10 +190,9 @@ async fn print_formatted(
 }
 
 async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result<u64> {
-    let failed = |error| session::failure(&error);
     let mut count = 0;
     if matches!(session.output.options.format, Format::Plain | Format::Csv) {
-        while let Some(row) = stream.next_row_view().await.map_err(failed)? {
+        while let Some(row) = stream.next_row_view().await? {
             // The cells of `keys::row`, without its copies of the key and the value.
             rows.line(&mut session.output, |line, column| match column {
                 0 => line.stored(row.key),
@@ -205,7 +204,7 @@ async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStre
             count += 1;
         }
     } else {
-        while let Some(row) = stream.next_row().await.map_err(failed)? {
+        while let Some(row) = stream.next_row().await? {
             rows.row(&mut session.output, &keys::row(&row))?;
             count += 1;
         }
@@ -215,7 +214,7 @@ async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStre
 }
 
 async fn print_count(session: &mut Session, stream: &mut ScanStream) -> Result<u64> {
-    let count = stream.finish().await.map_err(|error| session::failure(&error))?;
+    let count = stream.finish().await?;
     if session.output.options.format.is_json() {
         session.output.document(&keys::count(count))?;
     } else {

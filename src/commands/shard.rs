@@ -99,8 +99,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     };
     session.output.begin(listing)?;
     let client = session.client().await?;
-    let shards =
-        client.latest().list_shards().await.map_err(|error| session::failure(&error))?.shards;
+    let shards = client.latest().list_shards().await?.shards;
     let rows = match described {
         None => shards.iter().map(shards::row).collect(),
         Some(number) => {
@@ -125,7 +124,7 @@ async fn move_replica(session: &mut Session, args: MoveArgs) -> Result {
     let client = session.client().await?;
     let moved =
         session.writing(client.latest().move_shard(MoveShardRequest { shard, from, to })).await;
-    let is_changed = moved.map_err(|error| session::failure(&error))?;
+    let is_changed = moved?;
     if let Some(limit) = wait {
         let missing = |list: &ListShardsReply| {
             let is_done = list.shards.iter().any(|it| it.shard == shard && has_moved(it, from, to));

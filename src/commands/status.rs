@@ -75,12 +75,11 @@ async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
     session.output.refuse_special_formats()?;
     nodes.sort_unstable();
     nodes.dedup();
-    let failed = |error| session::failure(&error);
     let client = session.client().await?;
     let shards =
         client.latest().list_voters().await.map_err(|it| session::failure_of_new_call(&it))?;
     // The client now talks to the leader, which knows the current members.
-    let first = client.latest().status().await.map_err(failed)?;
+    let first = client.latest().status().await?;
     let asked = ask_others(&session.options, &client, first).await;
     if let Some(node) = nodes.iter().find(|node| asked.iter().all(|it| it.id != **node)) {
         let message = format!("node {node} is not a member of the cluster");
@@ -96,7 +95,7 @@ async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
 async fn show(session: &mut Session, args: &Args) -> Result {
     session.output.begin(NODES)?;
     let client = session.client().await?;
-    let first = client.latest().status().await.map_err(|error| session::failure(&error))?;
+    let first = client.latest().status().await?;
     let mut asked = ask_others(&session.options, &client, first).await;
     let mut reasons = reasons(&asked);
     let tolerance = failure_tolerance(&asked, &reasons);

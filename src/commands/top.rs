@@ -23,11 +23,7 @@ use self::{
     screen::View,
     terminal::{Key, Terminal},
 };
-use crate::support::{
-    output::Format,
-    session::{self, Session},
-    warnings::Warned,
-};
+use crate::support::{output::Format, session::Session, warnings::Warned};
 
 const EXAMPLES: &str = "\
 Keys: q quits, s sorts by the next column, p pauses, space refreshes now.
@@ -59,13 +55,7 @@ pub struct Args {
 /// 2 without a terminal, 4 if no node answers at the start.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     check(session, &args)?;
-    let first = session
-        .client()
-        .await?
-        .latest()
-        .status()
-        .await
-        .map_err(|error| session::failure(&error))?;
+    let first = session.client().await?.latest().status().await?;
     let poller = Poller::new(session.options.clone(), &first);
     let (refresh, (sender, mut updates)) = (Notify::new(), mpsc::channel(1));
     let mut polling = pin!(poller.run(args.interval, &refresh, sender));

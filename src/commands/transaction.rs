@@ -68,8 +68,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         }
         Command::Release(ReleaseArgs { id }) => {
             let client = session.client().await?;
-            let released = session.writing(client.latest().release_transactional_id(&id)).await;
-            released.map_err(|error| session::failure(&error))?;
+            session.writing(client.latest().release_transactional_id(&id)).await?;
             ("prkdb.transaction-release/1", "released the transactional id", id)
         }
     };
@@ -84,8 +83,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 async fn list(session: &mut Session) -> Result {
     session.output.begin(TRANSACTIONS)?;
     let client = session.client().await?;
-    let open =
-        client.latest().list_transactions().await.map_err(|error| session::failure(&error))?;
+    let open = client.latest().list_transactions().await?;
     session.output.list(TRANSACTIONS, open.iter().map(row).collect(), &session.stderr)
 }
 
@@ -101,8 +99,7 @@ async fn abort(session: &mut Session, id: &str) -> Result {
         Failure::of(ErrorCode::KeyNotFound, format!("'{id}' has no open transaction"))
             .hint("prkdb transaction list")
     })?;
-    let aborted = session.writing(client.latest().abort_transaction(listed)).await;
-    Ok(aborted.map_err(|error| session::failure(&error))?)
+    Ok(session.writing(client.latest().abort_transaction(listed)).await?)
 }
 
 /// Warns that a partition ends at an offset for its readers. An `id` that is not known is empty.

@@ -4,10 +4,7 @@ use std::sync::LazyLock;
 
 use prkdb_documents::failure::Result;
 
-use crate::support::{
-    output::Object,
-    session::{self, Session},
-};
+use crate::support::{output::Object, session::Session};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -45,7 +42,7 @@ pub async fn run(session: &mut Session, _: Args) -> Result {
     session.output.refuse_special_formats()?;
     let server = if session.settings.servers.is_option() {
         let client = session.client().await?;
-        let reply = client.version().await.map_err(|error| session::failure(&error))?;
+        let reply = client.version().await?;
         Some((client.server(), reply))
     } else {
         None

@@ -4,7 +4,19 @@ use std::error::Error as _;
 
 use prkdb_client::{Attempt, ClientError, ErrorCode};
 
-use super::failure::{Failure, Outcome};
+use super::failure::{Failure, Outcome, Stop};
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        failure(&error)
+    }
+}
+
+impl From<ClientError> for Stop {
+    fn from(error: ClientError) -> Self {
+        failure(&error).into()
+    }
+}
 
 /// Turns an error of the client into one of a command.
 pub fn failure(error: &ClientError) -> Failure {

@@ -20,7 +20,6 @@ pub use self::{
 use super::{
     Listing,
     cell::{Cell, Column, Kind, TimeStyle},
-    client_error,
     failure::Failure,
     object::Object,
 };
@@ -192,9 +191,8 @@ pub async fn ask_with(
     address: &str,
     request: wire::StatusRequest,
 ) -> Result<(Client, wire::StatusReply), Failure> {
-    let failed = |error| client_error::failure(&error);
-    let client = connect(options, address).await.map_err(failed)?;
-    let reply = client.latest().status_with(request).await.map_err(failed)?;
+    let client = connect(options, address).await?;
+    let reply = client.latest().status_with(request).await?;
     Ok((client, reply))
 }
 

@@ -10,10 +10,7 @@ use prkdb_documents::{
 use prkdb_tls::ClusterKey;
 
 use super::{credentials::Source, files};
-use crate::support::{
-    output::Object,
-    session::{self, Session},
-};
+use crate::support::{output::Object, session::Session};
 
 /// Arguments of `auth`.
 #[derive(Debug, clap::Args)]
@@ -63,7 +60,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 
 async fn who_am_i(session: &mut Session) -> Result<wire::WhoAmIReply> {
     session.read_credentials()?;
-    Ok(session.client().await?.who_am_i().await.map_err(|error| session::failure(&error))?)
+    Ok(session.client().await?.who_am_i().await?)
 }
 
 /// Writes a new cluster key, or the successor of the one in the file.

@@ -11,7 +11,7 @@ use prkdb_documents::failure::{Failure, Result};
 use prkdb_tls::{Holder, Identity, Invalid, Token};
 
 use super::files;
-use crate::support::{session, settings::Variable};
+use crate::support::settings::Variable;
 
 const TOKEN: &str = Variable::Token.name();
 /// The variable with the path of the cluster key.
@@ -76,7 +76,7 @@ impl Source {
                 Credentials::certificate(&issue(path, &Holder::Admin, Duration::MAX)?, None)
             }
         };
-        Ok(Some(credentials.map_err(|error| session::failure(&error))?))
+        Ok(Some(credentials?))
     }
 }
 

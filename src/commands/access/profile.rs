@@ -22,7 +22,7 @@ use crate::support::{
     config::{self, Config, File, Files, Layer},
     global::Global,
     output::{Cell, Column, Kind, Listing, Object},
-    session::{self, Session},
+    session::Session,
     settings::{self, Environment, Settings, Variable},
 };
 
@@ -250,7 +250,7 @@ fn check_tls(session: &mut Session, token: Option<&Token>) -> Result {
         session.read_credentials()?;
     }
     for server in &session.options.servers {
-        server.check_scheme().map_err(|error| session::failure(&error))?;
+        server.check_scheme()?;
     }
     Ok(())
 }

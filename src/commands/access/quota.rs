@@ -14,10 +14,7 @@ use prkdb_types::{
 };
 
 use super::client::check_answered;
-use crate::support::{
-    output::Object,
-    session::{self, Session},
-};
+use crate::support::{output::Object, session::Session};
 
 const SET_EXAMPLES: &str = "\
 Examples:
@@ -138,8 +135,7 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
     };
     let client = session.client().await?;
     let set = session.writing(client.latest().set_quota(request)).await;
-    let wire::SetQuotaReply { changed, rates, space } =
-        set.map_err(|error| session::failure(&error))?;
+    let wire::SetQuotaReply { changed, rates, space } = set?;
     let text =
         |bytes: Option<u64>, unit| bytes.map_or("none".to_owned(), |it| readable_size(it) + unit);
     let mut document = Object::document("prkdb.quota-set/1");
@@ -184,8 +180,7 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
 async fn list(session: &mut Session) -> Result {
     session.output.begin(QUOTAS)?;
     let client = session.client().await?;
-    let listed = client.latest().list_quotas(true).await;
-    let listed = listed.map_err(|error| session::failure(&error))?;
+    let listed = client.latest().list_quotas(true).await?;
     let rows = listed.rates.into_iter().map(rate_row);
     let rows = rows.chain(listed.spaces.into_iter().map(space_row)).collect();
     session.output.list(QUOTAS, rows, &session.stderr)?;

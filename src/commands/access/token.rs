@@ -10,11 +10,7 @@ use prkdb_documents::{
     values,
 };
 
-use crate::support::{
-    moment::time_text,
-    session::{self, Session},
-    warnings::Warned,
-};
+use crate::support::{moment::time_text, session::Session, warnings::Warned};
 
 /// Arguments of `token`.
 #[derive(Debug, clap::Args)]
@@ -62,7 +58,6 @@ enum Command {
 /// 3 if the user or the token does not exist, 6 if the caller lacks the right.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
-    let failed = |error| session::failure(&error);
     match args.command {
         Command::Create { user, expires, note } => {
             let request = wire::CreateTokenRequest {
@@ -71,7 +66,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
                 lifetime_ms: expires.map(millis),
             };
             let client = session.client().await?;
-            let created = session.writing(client.create_token(request)).await.map_err(failed)?;
+            let created = session.writing(client.create_token(request)).await?;
             if let Some(end_ms) = created.info.as_ref().and_then(|info| early_end_ms(info, expires))
             {
                 session.stderr.warning(&format!(
@@ -84,8 +79,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         Command::List { user } => {
             session.output.begin(LISTED_TOKENS)?;
             let client = session.client().await?;
-            let listed =
-                client.latest().list_tokens(user.unwrap_or_default()).await.map_err(failed)?;
+            let listed = client.latest().list_tokens(user.unwrap_or_default()).await?;
             let ended = HashSet::<String>::from_iter(listed.of_other_key);
             let shown = if ended.is_empty() { TOKENS } else { LISTED_TOKENS };
             let row = |token: wire::TokenInfo| {
@@ -99,8 +93,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             // People paste the whole token, or the beginning that a log shows.
             let id = id.trim_start_matches("prk_").split('_').next().unwrap_or_default().to_owned();
             let client = session.client().await?;
-            let revoked =
-                session.writing(client.latest().revoke_token(id)).await.map_err(failed)?;
+            let revoked = session.writing(client.latest().revoke_token(id)).await?;
             let info = revoked.info.unwrap_or_default();
             if revoked.has_password {
                 session.stderr.notice(&format!(

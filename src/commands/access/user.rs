@@ -17,7 +17,7 @@ use super::{
 };
 use crate::support::{
     output::{Cell, Column, Kind, Listing, Object},
-    session::{self, Session},
+    session::Session,
     warnings::Warned,
 };
 
@@ -163,8 +163,7 @@ async fn create(session: &mut Session, args: CreateArgs) -> Result {
     let request =
         wire::CreateUserRequest { name: name.clone(), roles, without_token: no_token, lifetime_ms };
     let client = session.client().await?;
-    let created = session.writing(client.create_user(request)).await;
-    match created.map_err(|error| session::failure(&error))?.token {
+    match session.writing(client.create_user(request)).await?.token {
         Some(token) => token::print(session, SCHEMA, token),
         None => {
             let done = format!("created user {name}");
@@ -185,7 +184,7 @@ async fn list(session: &mut Session) -> Result {
             Cell::Time(user.created_ms),
         ]
     };
-    let users = listed.map_err(|error| session::failure(&error))?.users;
+    let users = listed?.users;
     session.output.list(USERS, users.into_iter().map(row).collect(), &session.stderr)
 }
 
@@ -205,8 +204,7 @@ fn ask_password(session: &Session, name: &str) -> Result<String> {
 async fn alter(session: &mut Session, request: AlterUserRequest) -> Result {
     let is_password = request.password.is_some();
     let client = session.client().await?;
-    let altered = session.writing(client.alter_user(request)).await;
-    let altered = altered.map_err(|error| session::failure(&error))?;
+    let altered = session.writing(client.alter_user(request)).await?;
     let wire::User { name, roles, has_password, .. } = altered.user.unwrap_or_default();
     let done = match (is_password, has_password) {
         (true, true) => format!("set the password of {name}"),
@@ -228,7 +226,7 @@ async fn remove(session: &mut Session, name: String) -> Result {
     session.confirmation.destructive(&format!("drop user {name} and their tokens"))?;
     let client = session.client().await?;
     let dropped = client.drop_user(wire::DropUserRequest { name: name.clone() });
-    session.writing(dropped).await.map_err(|error| session::failure(&error))?;
+    session.writing(dropped).await?;
     let done = format!("dropped user {name}");
     session.output.done(Object::document("prkdb.user-drop/1").add("user", name), &done)
 }

@@ -6,7 +6,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use super::plan::{Request, Step};
-use crate::support::session::{self, Session};
+use crate::support::session::Session;
 
 /// Returns the code of a plan, or `None` if the plan does not need a confirmation.
 pub(super) async fn of(
@@ -21,8 +21,7 @@ pub(super) async fn of(
     }
     // The order of the steps depends on the caller, and one user may review a plan that another applies.
     risky.sort_unstable();
-    let metadata = client.with_deadline(session.deadline()).metadata(&[]).await;
-    let cluster_id = metadata.map_err(|error| session::failure(&error))?.cluster_id;
+    let cluster_id = client.with_deadline(session.deadline()).metadata(&[]).await?.cluster_id;
     let hash = digest(&SHA256, &[&cluster_id, risky.concat().as_bytes()].concat());
     // The letter makes Helm read the code as a string.
     Ok(Some(format!("p{:.12}", hex::encode(hash))))

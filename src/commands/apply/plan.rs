@@ -93,7 +93,7 @@ pub(super) async fn make(
     steps.extend(quotas::steps(session, &client(), file, &wanted.quotas).await?);
     if steps.iter().any(|step| matches!(step.request, Request::AlterUser(_))) {
         // An admin who gives up that role needs it for the other steps.
-        let caller = client().who_am_i().await.map_err(|error| session::failure(&error))?.name;
+        let caller = client().who_am_i().await?.name;
         steps.sort_by_key(|step| step.kind() == "user" && step.name == caller);
     }
     Ok(steps)

@@ -12,12 +12,9 @@ use prkdb_documents::{
 use prkdb_types::{ErrorCode, Partitioner, Retention};
 use serde_json::Value;
 
-use crate::{
-    collection::{
-        CreateArgs,
-        settings::{CleanupArg, CompactionArgs, DurabilityArg, MappingArg, request},
-    },
-    support::session,
+use crate::collection::{
+    CreateArgs,
+    settings::{CleanupArg, CompactionArgs, DurabilityArg, MappingArg, request},
 };
 
 /// The value that clears a setting.
@@ -68,8 +65,7 @@ pub(crate) struct Settings {
 /// # Errors
 /// 14 if the node is too old to report all settings.
 pub(crate) async fn collections(client: &Client) -> Result<Vec<wire::Collection>> {
-    let listed = client.latest().list_collections(Listing::Named).await;
-    let states = listed.map_err(|error| session::failure(&error))?;
+    let states = client.latest().list_collections(Listing::Named).await?;
     let mut all: Vec<_> = states.into_iter().filter_map(|state| state.collection).collect();
     if all.iter().any(|collection| collection.version == 0) {
         let message = format!("the node at {} is too old to report all settings", client.server());

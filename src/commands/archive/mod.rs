@@ -93,7 +93,7 @@ async fn of_server(session: &Session) -> Result<(Location, String)> {
         return Err(Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into());
     };
     sync::warn_if_behind(session, &reply);
-    Ok((location, hex::encode(client.metadata(&[]).await.map_err(failed)?.cluster_id)))
+    Ok((location, hex::encode(client.metadata(&[]).await?.cluster_id)))
 }
 
 /// Returns the folder of one cluster, or else all.

@@ -52,7 +52,7 @@ async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest
                 cause: "the node has not responded".to_owned(),
                 ..Default::default()
             },
-            reply => reply.map_err(|error| session::failure(&error))?,
+            reply => reply?,
         };
         if let Some(time_ms) = reply.time_ms {
             break time_ms;

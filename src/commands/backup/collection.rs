@@ -66,7 +66,7 @@ pub(crate) async fn restore(
     let (request, settings) = match creation((&backup, name)).await {
         Ok(found) => found,
         Err(error) => {
-            let all = backup.list_collections(Listing::Named).await.map_err(failed)?;
+            let all = backup.list_collections(Listing::Named).await?;
             let mut names: Vec<_> =
                 all.into_iter().filter_map(|it| Some(it.collection?.name)).collect();
             names.sort_unstable();
@@ -150,13 +150,12 @@ async fn create_partial(
     target: &str,
     request: latest::CreateCollectionRequest,
 ) -> Result<String> {
-    let failed = |error| session::failure(&error);
     let is_partial =
         |name: &String| name.len() > target.len() && final_name(name).eq_ignore_ascii_case(target);
-    let all = cluster.list_collections(Listing::Named).await.map_err(failed)?;
+    let all = cluster.list_collections(Listing::Named).await?;
     for name in all.into_iter().filter_map(|it| Some(it.collection?.name)).filter(is_partial) {
         session.stderr.notice(&format!("dropping {name}, the partial copy of an earlier restore"));
-        cluster.drop_collection(&name).await.map_err(failed)?;
+        cluster.drop_collection(&name).await?;
     }
     let random = getrandom::u32().map_err(|error| {
         Failure::of(ErrorCode::Io, format!("generate a random number: {error}"))
@@ -176,7 +175,7 @@ async fn create_partial(
                 format!("this user may not create {partial}")
             }
             created => {
-                created.map_err(failed)?;
+                created?;
                 session
                     .stderr
                     .notice(&format!("copying to {partial}, which is renamed when it is complete"));
@@ -184,7 +183,7 @@ async fn create_partial(
             }
         }
     };
-    create(target).await.map_err(failed)?;
+    create(target).await?;
     session.stderr.warning(&format!(
         "{obstacle}, so {target} is incomplete until the command ends. If the command is interrupted, run: {}",
         session.settings.command(format!("collection drop {target}"))

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::support::{
     output::{Object, readable_size},
-    session::{self, Session},
+    session::Session,
 };
 
 /// How often a backup starts over after it has met damage.
@@ -238,11 +238,11 @@ async fn receive_into<W: Write>(
     let is_stale = args.consistency == Freshness::Stale;
     let opened =
         client.latest().backup(BackupRequest { is_stale, skips_lost_shards: is_stale }).await;
-    let mut stream = opened.map_err(|error| session::failure(&error))?;
+    let mut stream = opened?;
     let mut out = Some(out);
     let mut writer: Option<(Writer<W>, Begin)> = None;
     let mut records = Records::default();
-    while let Some(message) = stream.next().await.map_err(|error| session::failure(&error))? {
+    while let Some(message) = stream.next().await? {
         match (message, &mut writer) {
             (Message::Begin(begin), None) => {
                 let out = out.take().ok_or_else(odd)?;

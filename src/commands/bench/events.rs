@@ -17,7 +17,7 @@ use super::{
     args::EventArgs, latencies::Latencies, machine::random, read,
     temporary_collection::TemporaryCollection,
 };
-use crate::support::session::{self, Session};
+use crate::support::session::Session;
 
 /// Size of the random bytes that values are taken from.
 const POOL_BYTES: usize = 1 << 20;
@@ -161,9 +161,7 @@ impl<'a> Events<'a> {
     /// As [`Events::consume`].
     pub(super) async fn follow(&self, rate: NonZeroU64) -> Result<Seen> {
         let options = ConsumerOptions { start: StartAt::Latest, ..ConsumerOptions::default() };
-        let mut consumer = Consumer::open(&self.client, &self.collection, options)
-            .await
-            .map_err(|error| session::failure(&error))?;
+        let mut consumer = Consumer::open(&self.client, &self.collection, options).await?;
         let started = Instant::now();
         let counts_from = started + self.args.warmup;
         let ends = counts_from + self.args.duration;
@@ -202,11 +200,11 @@ impl<'a> Events<'a> {
                     let message = "an acknowledged batch was not received";
                     return Err(Failure::of(ErrorCode::Internal, message).into());
                 };
-                let Some(batch) = next.map_err(|error| session::failure(&error))? else { break };
+                let Some(batch) = next? else { break };
                 let now = Instant::now();
                 let (mut records, mut bytes, mut due) = (0, 0, None);
                 for record in batch.records() {
-                    let record = record.map_err(|error| session::failure(&error))?;
+                    let record = record?;
                     let value = record.value.unwrap_or_default();
                     due = due.or_else(|| value.first_chunk::<DUE_BYTES>().copied());
                     bytes += record.key.map_or(0, <[u8]>::len) + value.len();
@@ -232,8 +230,7 @@ impl<'a> Events<'a> {
 
     /// Returns the end of each partition.
     async fn ends(&self) -> Result<BTreeMap<u32, u64>> {
-        let items = self.client.list_offsets(&self.collection, Vec::new()).await;
-        let items = items.map_err(|error| session::failure(&error))?;
+        let items = self.client.list_offsets(&self.collection, Vec::new()).await?;
         Ok(items.into_iter().map(|item| (item.partition, item.log_end)).collect())
     }
 

@@ -59,7 +59,7 @@ impl Bench {
         }
         let transport = if args.unary { Transport::Unary } else { Transport::Stream };
         let options = ClientOptions { transport, ..session.options.clone() };
-        let client = Client::connect(options).await.map_err(|error| session::failure(&error))?;
+        let client = Client::connect(options).await?;
         // Where shards are on some nodes only, the keys are in all of them.
         let list = client.latest().list_shards().await.ok().filter(|list| list.replicas > 0);
         let spread = list.and_then(|list| u32::try_from(list.shards.len().checked_sub(1)?).ok());
@@ -133,7 +133,7 @@ impl Bench {
 
     async fn get(&self, number: u64) -> std::result::Result<(), Failure> {
         let get = Get::new(self.collection.clone(), self.key(scattered(number) % self.keys));
-        let read = self.client.get(get).await.map_err(|error| session::failure(&error))?;
+        let read = self.client.get(get).await?;
         match read.value {
             Some(_) => Ok(()),
             None => Err(Failure::measurement("a key that was put has no value")),

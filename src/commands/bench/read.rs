@@ -2,12 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use prkdb_client::{
-    Client, ClientError, CollectionPartition, Consumer, ConsumerOptions, FetchedBatch,
-};
+use prkdb_client::{Client, CollectionPartition, Consumer, ConsumerOptions, FetchedBatch};
 use prkdb_documents::failure::Result;
-
-use crate::support::session;
 
 /// Reads to the end; returns the number of records and bytes.
 ///
@@ -18,10 +14,9 @@ pub(super) async fn alone(
     collection: &str,
     options: ConsumerOptions,
 ) -> Result<(u64, u64)> {
-    let failed = |error: ClientError| session::failure(&error);
-    let mut consumer = Consumer::open(client, collection, options).await.map_err(failed)?;
+    let mut consumer = Consumer::open(client, collection, options).await?;
     let mut read = (0, 0);
-    while let Some(batch) = consumer.next_batch().await.map_err(failed)? {
+    while let Some(batch) = consumer.next_batch().await? {
         count(&batch, &mut read)?;
     }
     Ok(read)
@@ -36,19 +31,18 @@ pub(super) async fn for_group(
     collection: &str,
     ends: &BTreeMap<u32, u64>,
 ) -> Result<(u64, u64)> {
-    let failed = |error: ClientError| session::failure(&error);
     let name: Arc<str> = Arc::from(collection);
     let end = |(partition, end): (&u32, &u64)| {
         (CollectionPartition { collection: Arc::clone(&name), partition: *partition }, *end)
     };
     let builder = Consumer::builder().group(collection).topics([collection]);
     let joining = builder.until(ends.iter().map(end)).join(client);
-    let mut consumer = joining.await.map_err(failed)?;
+    let mut consumer = joining.await?;
     let mut read = (0, 0);
-    while let Some(batch) = consumer.next_batch().await.map_err(failed)? {
+    while let Some(batch) = consumer.next_batch().await? {
         count(&batch, &mut read)?;
     }
-    consumer.leave().await.map_err(failed)?;
+    consumer.leave().await?;
     // Only the last member can delete the group; for the others it still has members.
     let _still_used = client.delete_group(collection).await;
     Ok(read)
@@ -58,7 +52,7 @@ pub(super) async fn for_group(
 fn count(batch: &FetchedBatch, (records, bytes): &mut (u64, u64)) -> Result {
     let mut size = 0;
     for record in batch.records() {
-        let record = record.map_err(|error| session::failure(&error))?;
+        let record = record?;
         size += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
         *records += 1;
     }

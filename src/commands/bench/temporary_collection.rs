@@ -36,8 +36,7 @@ impl TemporaryCollection {
             movable,
             ..Default::default()
         };
-        let created = client.latest().create(asks).await;
-        created.map_err(|error| session::failure(&error))?;
+        client.latest().create(asks).await?;
         Ok(name)
     }
 

@@ -1,7 +1,7 @@
 //! `prkdb collection truncate`: deletes the oldest records of a collection.
 
 use prkdb_client::{
-    Client, ClientError, ErrorCode, ErrorKind, Scan,
+    Client, ErrorCode, ErrorKind, Scan,
     latest::wire::{
         Position, TruncateCollectionRequest, list_offsets_request::Item, position::Place,
         truncate_collection_reply::Partition, truncate_collection_request::Before,
@@ -147,16 +147,15 @@ async fn plan_keeping_unread(
     args: &Args,
     position: At,
 ) -> Result<Plan> {
-    let failed = |error: ClientError| session::failure(&error);
     let refusal = |why: &str| {
         let message = format!("--keep-unread: cannot truncate collection '{}': {why}", args.name);
         Failure::unsuitable(message)
     };
-    let partitions = client.partitions(&args.name).await.map_err(failed)?;
+    let partitions = client.partitions(&args.name).await?;
     let cuts = unread::cuts(client, &args.name, args.partition, position).await;
     let readers = unread::readers(client, &args.name).await;
     // After the list, which omits groups if the role was revoked before it.
-    let user = client.who_am_i().await.map_err(failed)?;
+    let user = client.who_am_i().await?;
     if !user.roles.iter().any(|role| role == "admin" || role == "monitor") {
         let message = format!(
             "--keep-unread: user '{}' needs the role monitor to see all consumer groups",
@@ -172,7 +171,7 @@ async fn plan_keeping_unread(
         let hint = "check the groups with prkdb consumer lag, and omit --keep-unread";
         return Err(refusal(why).hint(hint).into());
     }
-    let (mut cuts, readers) = (cuts.map_err(failed)?, readers.map_err(failed)?);
+    let (mut cuts, readers) = (cuts?, readers?);
     if readers.is_empty() {
         let why = "no consumer group has an offset in it, or a member that reads it";
         let hint =
@@ -195,8 +194,7 @@ async fn dry_run(
     let cuts = if let Some(plan) = plan {
         plan.cuts
     } else {
-        let cuts = unread::cuts(client, &args.name, args.partition, position).await;
-        let cuts = cuts.map_err(|error| session::failure(&error))?;
+        let cuts = unread::cuts(client, &args.name, args.partition, position).await?;
         unread::warn_before_truncation(
             session.stderr,
             client,
@@ -234,8 +232,7 @@ async fn truncate_all(
         partition: args.partition,
         before: Some(before),
     };
-    let truncated = session.writing(client.truncate_collection(request)).await;
-    Ok(truncated.map_err(|error| session::failure(&error))?.partitions)
+    Ok(session.writing(client.truncate_collection(request)).await?.partitions)
 }
 
 /// Truncates each partition at its own offset.
@@ -273,8 +270,7 @@ async fn truncate_each(
 
 /// Warns of an offset that deletes all records, and refuses one that is probably a time.
 async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u64) -> Result {
-    let is_time = unix_time::is_meant(client, &args.name, args.partition.as_slice(), offset).await;
-    if is_time.map_err(|error| session::failure(&error))? {
+    if unix_time::is_meant(client, &args.name, args.partition.as_slice(), offset).await? {
         let message =
             format!("--before {offset}: no record has this offset, which looks like a Unix time");
         let hint = format!("write @{offset} for a time, or latest to delete all records");

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_client::{Client, ClientError, ErrorCode, latest::wire};
+use prkdb_client::{Client, ErrorCode, latest::wire};
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{args::Args, start_at::At};
-use crate::{
-    support::{session, stderr::Stderr},
-    transaction::warn_open,
-};
+use crate::{support::stderr::Stderr, transaction::warn_open};
 
 /// Returns the offset before which to stop in each partition; empty if they are followed.
 pub(super) async fn ends(
@@ -18,13 +15,11 @@ pub(super) async fn ends(
     (from, wanted): (At, Option<At>),
     stderr: Stderr,
 ) -> Result<BTreeMap<u32, u64>> {
-    let failed = |error: ClientError| session::failure(&error);
     let mut until: BTreeMap<u32, u64> = BTreeMap::new();
     if wanted.is_none() && !args.exit_at_end {
         return Ok(until);
     }
-    let bounds =
-        client.latest().list_offsets(&args.collection, Vec::new()).await.map_err(failed)?;
+    let bounds = client.latest().list_offsets(&args.collection, Vec::new()).await?;
     check_start(args, from, &bounds)?;
     let is_at_end = args.exit_at_end || wanted == Some(At::Latest);
     for bound in &bounds {
@@ -41,7 +36,7 @@ pub(super) async fn ends(
             position: Some(time.position()),
         };
         let items = bounds.iter().map(ask).collect();
-        for found in client.list_offsets(&args.collection, items).await.map_err(failed)? {
+        for found in client.list_offsets(&args.collection, items).await? {
             // No record has reached the time yet: stop at the current end.
             if let Some(end) = until.get_mut(&found.partition) {
                 *end = (*end).min(found.offset);

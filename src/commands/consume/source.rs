@@ -14,7 +14,7 @@ use super::{
     stopping,
 };
 use crate::support::{
-    session::{self, RECONNECT_TIMEOUT, Session},
+    session::{RECONNECT_TIMEOUT, Session},
     stderr::Stderr,
 };
 
@@ -35,9 +35,7 @@ pub(super) async fn open(
     let mut partitions: BTreeMap<u32, StartAt> =
         args.partitions.iter().map(|partition| (*partition, start)).collect();
     if let Some(count) = args.last {
-        partitions.extend(
-            last::starts(&client, args, count).await.map_err(|error| session::failure(&error))?,
-        );
+        partitions.extend(last::starts(&client, args, count).await?);
     }
     if let Some(name) = &args.group {
         if !args.no_commit {
@@ -55,7 +53,7 @@ pub(super) async fn open(
             .await
             .map_err(|_| session.deadline_passed("consume"))?,
     };
-    let mut consumer = opened.map_err(|error| session::failure(&error))?;
+    let mut consumer = opened?;
     if args.partitions.is_empty() {
         // With `--partition`, only those partitions are wanted.
         consumer = consumer.with_added_partitions();
@@ -129,7 +127,7 @@ impl Source {
         };
         stopping::set_uncommitted(has_lost_commit || is_lost);
         stopping::warn_of_uncommitted(outages.stderr);
-        Ok(left.map_err(|error| session::failure(&error))?)
+        Ok(left?)
     }
 }
 

@@ -7,10 +7,7 @@ use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, ErrorCode, late
 use prkdb_documents::{exit, failure::Failure};
 use tokio::time::Instant;
 
-use crate::support::{
-    session::{self, Session},
-    token_expiry,
-};
+use crate::support::{session::Session, token_expiry};
 
 /// Time for a node to accept a connection and answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -95,7 +92,7 @@ impl Nodes {
         if let Some(reached) = named.find(|reached| reached.node_id == node.id) {
             return Ok(reached.client.with_deadline(Some(deadline())));
         }
-        let server = Endpoint::parse(&node.address).map_err(|error| session::failure(&error))?;
+        let server = Endpoint::parse(&node.address)?;
         let found = Reached::ask(&self.options, &server).await?;
         if found.node_id != node.id || !found.may_be_with(&self.main) {
             let cluster = found.cluster.map_or("no cluster".into(), |id| format!("cluster {id}"));
@@ -112,7 +109,7 @@ impl Reached {
         // An overloaded node is slow to accept a connection, and its log is the one that matters.
         let connect_timeout = ANSWER_TIME_MAX;
         let options = ClientOptions { retries: 0, connect_timeout, ..options.for_server(server) };
-        let client = Client::connect(options).await.map_err(|error| session::failure(&error))?;
+        let client = Client::connect(options).await?;
         let client = client.with_deadline(Some(deadline));
         let request = wire::DiagnoseRequest { only_nodes: true };
         let answer = match client.latest().diagnose(request).await {
@@ -123,7 +120,7 @@ impl Reached {
             }
             Err(error) => Err(error),
         };
-        let (node_id, cluster_id, nodes) = answer.map_err(|error| session::failure(&error))?;
+        let (node_id, cluster_id, nodes) = answer?;
         let cluster = cluster_id.iter().any(|byte| *byte != 0).then(|| hex::encode(&cluster_id));
         Ok(Self { client, server: server.clone(), node_id, cluster, nodes })
     }

@@ -12,7 +12,7 @@ use crate::{
     produce,
     support::{
         output::{Object, readable_size},
-        session::{self, Session},
+        session::Session,
     },
 };
 
@@ -31,10 +31,7 @@ pub(super) async fn produce(session: &mut Session, client: &Client, report: &mut
         key_index: wire::KeyIndex::Off.into(),
         ..Default::default()
     };
-    client
-        .create_collection(COLLECTION, settings)
-        .await
-        .map_err(|error| session::failure(&error))?;
+    client.create_collection(COLLECTION, settings).await?;
     let words = [
         "produce",
         COLLECTION,
@@ -100,16 +97,15 @@ pub(super) async fn consume_all(
 
 /// Reads up to the current ends of the partitions; returns the number of records and the duration.
 async fn consume(client: &Client, start: StartAt) -> Result<(u64, Duration)> {
-    let failed = |error: prkdb_client::ClientError| session::failure(&error);
     let begun = Instant::now();
-    let items = client.list_offsets(COLLECTION, Vec::new()).await.map_err(failed)?;
+    let items = client.list_offsets(COLLECTION, Vec::new()).await?;
     let until = items.iter().map(|item| (item.partition, item.log_end)).collect();
     let options = ConsumerOptions { start, until, ..ConsumerOptions::default() };
-    let mut consumer = Consumer::open(client, COLLECTION, options).await.map_err(failed)?;
+    let mut consumer = Consumer::open(client, COLLECTION, options).await?;
     let mut records = 0;
-    while let Some(batch) = consumer.next_batch().await.map_err(failed)? {
+    while let Some(batch) = consumer.next_batch().await? {
         for record in batch.records() {
-            let _record = record.map_err(failed)?;
+            let _record = record?;
             records += 1;
         }
     }

@@ -60,8 +60,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     limit(&mut options, &limits);
     options.has_default_ttl = (metadata.collections.iter())
         .any(|collection| collection.settings.is_some_and(|settings| settings.ttl_ms > 0));
-    let failed = |error| session::failure(&error);
-    let partitions = client.partitions(&job.collection).await.map_err(failed)?;
+    let partitions = client.partitions(&job.collection).await?;
     if let Kind::Puts { if_absent: true } = job.kind {
         options.cut = Cut { records: 1, bytes: usize::MAX };
         let unlimited = client.with_deadline(None);
@@ -87,7 +86,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         Target { partitions: count, ..target(&metadata, partitions.collection(), &options.cut) };
     let mut state = state(session, job, target)?;
     if let Some(state) = &mut state {
-        let metadata = client.latest().metadata(&[&job.collection]).await.map_err(failed)?;
+        let metadata = client.latest().metadata(&[&job.collection]).await?;
         state.check_recovery(metadata.last_recovery)?;
     }
     let mut writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };
@@ -104,7 +103,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         if job.run.resume {
             let client = client.with_deadline(session.deadline());
             let declared = history::declare(&client, &job.collection, producer, &writer);
-            Box::pin(declared).await.map_err(failed)?;
+            Box::pin(declared).await?;
         } else {
             producer.log_ends = history::log_ends(&client, &job.collection).await;
         }

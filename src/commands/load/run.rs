@@ -27,7 +27,7 @@ use super::{
 use crate::support::{
     progress::Progress,
     runtime::{Signals, runtime},
-    session::{self, Session},
+    session::Session,
     writer::Writer,
 };
 
@@ -177,8 +177,7 @@ pub(crate) async fn from_memory(
     job: &Job<'_>,
 ) -> Result<Tally> {
     let mut source = Source::start(&From::Bytes(bytes.into()), job, InputPosition::default())?;
-    let partitions =
-        client.partitions(&job.collection).await.map_err(|error| session::failure(&error))?;
+    let partitions = client.partitions(&job.collection).await?;
     let writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };
     let (writer, answers) = open_writer(session, client, &job.collection, writer).await?;
     let mut options = options(session, job);

@@ -8,8 +8,6 @@ use prkdb_documents::failure::{Failure, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::support::session;
-
 /// Pause before a write is attempted again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -111,13 +109,13 @@ impl Lease {
     /// Cancel safety: a write whose answer was lost is recognised by the next call.
     pub(super) async fn try_take(&mut self) -> std::result::Result<Attempt, Failure> {
         loop {
-            self.version = match self.read().await.map_err(|error| session::failure(&error))? {
+            self.version = match self.read().await? {
                 Some(found) if found.value != self.value => {
                     return Ok(Attempt::Held(holder(&found)));
                 }
                 found => found.map(|own| own.version),
             };
-            let is_written = self.write().await.map_err(|error| session::failure(&error))?;
+            let is_written = self.write().await?;
             if let Some(version) = self.version.filter(|_| is_written) {
                 return Ok(Attempt::Taken(version));
             }

@@ -23,8 +23,7 @@ pub(super) async fn remove(
     dry_run: bool,
 ) -> Result {
     let client = session.client().await.map_err(with_rollback_hint)?;
-    let listed = client.latest().list_members().await;
-    let members = listed.map_err(|error| session::failure(&error))?.members;
+    let members = client.latest().list_members().await?.members;
     let (nodes, staying) =
         (ids(&members, |it| it.node > last), ids(&members, |it| it.node <= last));
     let voters = Voters {
@@ -92,7 +91,7 @@ fn named(nodes: &[u64]) -> String {
 
 /// Refuses to begin if the last removal would be refused: too few nodes would stay for the replicas of a shard.
 async fn check_room(client: &Client, last: u64, staying: usize) -> Result {
-    let shards = client.latest().list_shards().await.map_err(|error| session::failure(&error))?;
+    let shards = client.latest().list_shards().await?;
     let needed = shards.replicas.max(1) as usize;
     if staying >= needed {
         return Ok(());

@@ -30,7 +30,7 @@ pub(super) async fn run(
         return Err(Failure::usage(message).hint("prkdb member promote NEW --demote OLD").into());
     }
     let (client, old) = (session.client().await?, node_list(&demoted));
-    let members = client.latest().list_members().await.map_err(|it| session::failure(&it))?.members;
+    let members = client.latest().list_members().await?.members;
     let before = members.iter().filter(|it| it.is_voter).count();
     let stays = |it: &&ClusterMember| {
         let gets_free_vote = !it.is_standby && !it.is_unavailable;

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_client::{
-    Client, ClientError, Condition, Delete, ErrorCode, Put, Scan, Ttl, latest::wire,
-};
+use prkdb_client::{Client, Condition, Delete, ErrorCode, Put, Scan, Ttl, latest::wire};
 use prkdb_documents::failure::Result;
 
 use crate::{
     consume::At,
     support::{
         log::{self, Entry, Span, State},
-        session::{Session, failure},
+        session::Session,
     },
 };
 
@@ -98,11 +96,10 @@ impl Store for Remote<'_> {
     }
 
     async fn scan_lasting(&self, prefix: &[u8], mut visit: impl FnMut(&[u8], u64)) -> Result {
-        let failed = |error: ClientError| failure(&error);
         let scan = Scan::new(self.name).prefix(prefix.to_vec()).keys_only();
         let client = self.client.with_deadline(self.session.deadline());
-        let mut rows = Box::pin(client.scan(scan)).await.map_err(failed)?;
-        while let Some(row) = rows.next_row().await.map_err(failed)? {
+        let mut rows = Box::pin(client.scan(scan)).await?;
+        while let Some(row) = rows.next_row().await? {
             if row.expires_at_ms.is_none() {
                 visit(&row.key, row.version);
             }
@@ -117,11 +114,7 @@ impl Store for Remote<'_> {
         };
         let items = records.iter().map(item).collect();
         let client = self.client.with_deadline(self.session.deadline());
-        let found = client
-            .latest()
-            .list_offsets(self.name, items)
-            .await
-            .map_err(|error| failure(&error))?;
+        let found = client.latest().list_offsets(self.name, items).await?;
         Ok(found.iter().try_fold(0, |greatest, it| Some(it.age_ms?.max(greatest))))
     }
 
@@ -150,7 +143,7 @@ impl Store for Remote<'_> {
         };
         match written {
             Err(error) if error.code() == ErrorCode::VersionMismatch => Ok(false),
-            written => Ok(written.map_err(|error| failure(&error))?),
+            written => Ok(written?),
         }
     }
 

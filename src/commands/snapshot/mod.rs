@@ -8,7 +8,7 @@ use prkdb_documents::failure::Result;
 use crate::support::{
     output::{Cell, Column, Kind, Listing},
     runtime::runtime,
-    session::{self, Session},
+    session::Session,
 };
 
 const EXAMPLES: &str = "\
@@ -81,14 +81,14 @@ pub fn run(session: &mut Session, args: Args) -> Result {
 async fn create(session: &mut Session, node: Option<u64>) -> Result {
     session.output.begin(SNAPSHOTS)?;
     let client = session.client().await?;
-    let reply = client.create_snapshot(node).await.map_err(|error| session::failure(&error))?;
+    let reply = client.create_snapshot(node).await?;
     show(session, reply.node_id, reply.snapshots)
 }
 
 async fn list(session: &mut Session) -> Result {
     session.output.begin(SNAPSHOTS)?;
     let client = session.client().await?;
-    let reply = client.list_snapshots().await.map_err(|error| session::failure(&error))?;
+    let reply = client.list_snapshots().await?;
     show(session, reply.node_id, reply.snapshots)
 }
 

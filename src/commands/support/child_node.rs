@@ -15,7 +15,7 @@ use prkdb_types::ErrorCode;
 
 use crate::{
     access::{auth, credentials::Source},
-    support::session::{self, Session},
+    support::session::Session,
 };
 
 /// Returns the error for a node whose temporary directory cannot be created.
@@ -109,8 +109,7 @@ impl Node {
     /// # Errors
     /// Exit 4 if it does not answer.
     pub(crate) async fn connect(&self, session: &Session) -> Result<Client> {
-        let failed = |error| session::failure(&error);
-        let server = Endpoint::parse(&self.address).map_err(failed)?;
+        let server = Endpoint::parse(&self.address)?;
         let mut options = ClientOptions { servers: vec![server], ..session.options.clone() };
         // There is no other server to try, so a node on a busy machine gets the whole timeout.
         options.connect_timeout =
@@ -118,7 +117,7 @@ impl Node {
         if let Some(credentials) = &self.credentials {
             options = options.with_credentials(credentials.clone());
         }
-        Ok(Client::connect(options).await.map_err(failed)?)
+        Ok(Client::connect(options).await?)
     }
 
     /// Kills the process, without a clean shutdown.

@@ -189,7 +189,7 @@ impl Session {
                 Err(_) => return Err(self.deadline_passed("connect").into()),
             },
         };
-        let client = connected.map_err(|error| failure(&error))?;
+        let client = connected?;
         token_expiry::warn(self.stderr, &client);
         Ok(client.with_deadline(deadline))
     }

@@ -84,9 +84,7 @@ impl Events<'_> {
     /// Runs one producer: sends batches, and records acknowledgements meanwhile.
     async fn producer(&self, plan: Plan, client: u32, counted: &Counted) -> Result {
         let options = WriterOptions { purpose: Purpose::Events, ..WriterOptions::default() };
-        let (writer, answers) = BatchWriter::open(&self.client, &self.collection, options)
-            .await
-            .map_err(|error| session::failure(&error))?;
+        let (writer, answers) = BatchWriter::open(&self.client, &self.collection, options).await?;
         let under_way = Semaphore::new(usize::from(self.args.in_flight));
         let waiting = RefCell::new(BTreeMap::<u32, VecDeque<Waiting>>::new());
         let sending = self.send(plan, client, counted, writer, &under_way, &waiting);
@@ -130,7 +128,7 @@ impl Events<'_> {
             let stamp_ns = u64::try_from(stamp_ns).unwrap_or(u64::MAX);
             let (batch, records, bytes) = self.encode(&slot, number, stamp_ns)?;
             waiting.borrow_mut().entry(partition).or_default().push_back(Waiting { begun, bytes });
-            slot.send(batch, records, 0).map_err(|error| session::failure(&error))?;
+            slot.send(batch, records, 0)?;
             partition = (partition + self.args.clients) % self.args.partitions;
         }
         writer.finish();

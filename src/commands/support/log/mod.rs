@@ -4,9 +4,7 @@ mod holes;
 
 use std::ops::Range;
 
-use prkdb_client::{
-    Client, ClientError, Consumer, ConsumerOptions, FetchedBatch, StartAt, latest::wire,
-};
+use prkdb_client::{Client, Consumer, ConsumerOptions, FetchedBatch, StartAt, latest::wire};
 use prkdb_documents::failure::Result;
 use prkdb_types::{
     RecordView,
@@ -14,12 +12,7 @@ use prkdb_types::{
 };
 
 pub(crate) use self::holes::Holes;
-use super::{
-    output::Cell,
-    progress::Progress,
-    session::{Session, failure},
-    writer::Writer,
-};
+use super::{output::Cell, progress::Progress, session::Session, writer::Writer};
 
 /// The offsets that a partition has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,9 +44,8 @@ impl State {
     /// 3 if the collection does not exist.
     pub(crate) async fn of(session: &Session, client: &Client, name: &str) -> Result<Self> {
         let client = client.with_deadline(session.deadline());
-        let failed = |error: ClientError| failure(&error);
-        let metadata = client.latest().metadata(&[name]).await.map_err(failed)?;
-        let mut offsets = client.latest().list_offsets(name, Vec::new()).await.map_err(failed)?;
+        let metadata = client.latest().metadata(&[name]).await?;
+        let mut offsets = client.latest().list_offsets(name, Vec::new()).await?;
         offsets.sort_unstable_by_key(|it| it.partition);
         let bounds =
             offsets.iter().map(|it| Bounds { start: it.log_start, end: it.log_end, held: it.held });
@@ -173,8 +165,7 @@ pub(crate) async fn consumer(
         ..ConsumerOptions::default()
     };
     let client = client.with_deadline(session.deadline());
-    let opened = Box::pin(Consumer::open(&client, name, options)).await;
-    Ok(Some(opened.map_err(|error| failure(&error))?))
+    Ok(Some(Box::pin(Consumer::open(&client, name, options)).await?))
 }
 
 /// Reads the records of each key in order. It skips records that are removed meanwhile, so they appear as [`Holes`].
@@ -221,11 +212,11 @@ impl Reader {
         mut visit: impl FnMut(&Entry<'_>) -> Result,
     ) -> Result<bool> {
         let Some(consumer) = &mut self.consumer else { return Ok(false) };
-        let Some(batch) = consumer.next_batch().await.map_err(|error| failure(&error))? else {
+        let Some(batch) = consumer.next_batch().await? else {
             return Ok(false);
         };
         for record in batch.records() {
-            visit(&Entry::of(&batch, &record.map_err(|error| failure(&error))?))?;
+            visit(&Entry::of(&batch, &record?))?;
         }
         if let Some(next) = self.next.get_mut(batch.partition as usize) {
             let before = std::mem::replace(next, batch.next_offset());
