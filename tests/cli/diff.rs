@@ -264,6 +264,8 @@ fn target_is_another_collection_and_has_only_its_own_settings() {
     ] {
         let run = source.run(&format!("--config client.toml diff default {arguments}"));
         assert!(run.code == code && run.stderr.contains(&message), "{arguments}: {}", run.stderr);
+        let has_own_hint = run.stderr.contains("hint: check the target's name");
+        assert_eq!(has_own_hint, [3, 4].contains(&code), "{arguments}: {}", run.stderr);
     }
 }
 

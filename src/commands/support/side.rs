@@ -2,8 +2,11 @@
 
 use std::{cell::Cell, fmt};
 
-use prkdb_client::{Client, ClientError, ClientOptions};
-use prkdb_documents::failure::{Result, Stop};
+use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode};
+use prkdb_documents::{
+    exit,
+    failure::{Result, Stop},
+};
 use tokio::sync::OnceCell;
 
 use super::{
@@ -58,11 +61,10 @@ impl<'a> Side<'a> {
         let Stop::Failed(failure) = stop else { return stop };
         self.has_failed.set(true);
         let mut failure = failure.context(self);
-        // The commands and options in the usual hints would select the cluster of the source.
-        let is_for_source = |hint: String| {
-            ["prkdb ", "--server", "--token-file"].iter().any(|it| hint.contains(it))
-        };
-        if self.is_remote && failure.hint_text().is_some_and(is_for_source) {
+        // The usual hints of these errors have commands and options that would select the cluster of the source.
+        let of_access =
+            [exit::NOT_FOUND, exit::UNAVAILABLE, ErrorCode::Unauthenticated.exit_code()];
+        if self.is_remote && of_access.contains(&failure.exit()) {
             failure = failure.hint(
                 "check the target's name, and its cluster and credentials: --target-profile, or --target-server with \
                  --target-token-file",

@@ -151,10 +151,13 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     }
     // A node with an intact log does not know why the other nodes do not vote.
     let causes: Vec<_> = all.iter().filter(|reason| reason.code == "cut_tail").cloned().collect();
-    for symptom in all.iter_mut().filter(|reason| reason.hint.starts_with("wait for the election"))
-    {
-        if let Some(cause) = causes.iter().find(|cause| cause.shard == symptom.shard) {
-            symptom.hint.clone_from(&cause.hint);
+    for symptom in all.iter_mut().filter(|reason| says_no_leader(reason)) {
+        let cause = causes.iter().find(|cause| cause.shard == symptom.shard);
+        if let Some(node) = cause.and_then(|cause| cause.node) {
+            symptom.hint = format!(
+                "node {node} does not vote, so first follow the hint of its problem cut_tail; {}",
+                symptom.hint
+            );
         }
     }
     all.extend(without_kafka(asked));
@@ -326,18 +329,17 @@ mod tests {
         assert!(last.hint.ends_with("--lost 3,4 --dry-run"), "{last:?}");
 
         let hinted = |code, hint: &str| wire::Reason {
+            node: Some(1),
             shard: Some(1),
             hint: hint.to_owned(),
             ..reason(wire::Severity::Critical, code)
         };
-        let found = vec![
-            hinted("leaderless_shard", "wait for the election"),
-            hinted("cut_tail", "recover"),
-        ];
+        let found = vec![hinted("leaderless_shard", "wait"), hinted("cut_tail", "recover")];
         let mut asked = cluster(&[1, 2, 3], found, &[ErrorCode::Unreachable]);
         asked.push(node(3, vec![]));
         let hints: Vec<_> = reasons(&asked).into_iter().map(|reason| reason.hint).collect();
-        assert_eq!(hints[..2], ["recover", "recover"]);
+        let first = "node 1 does not vote, so first follow the hint of its problem cut_tail; wait";
+        assert_eq!(hints[..2], [first, "recover"]);
         assert!(hints[2].ends_with("the shard that has no leader"), "{hints:?}");
     }
 

@@ -25,14 +25,14 @@ pub(super) fn describe(
         Some(held) => format!("{finding}; it holds {held}"),
         None => finding.to_owned(),
     };
-    (message, remedy_of(node, shard))
+    (message, remedy_of(node, shard).unwrap_or_else(|| WAIT.to_owned()))
 }
 
 /// Returns why a starting node waits for a shard without a leader.
 pub(crate) fn of_leaderless_start(node: &Node, shard: u32) -> String {
-    match remedy_of(node, shard).as_str() {
-        WAIT => format!("shard {shard} has no leader"),
-        remedy => format!("shard {shard} has no leader: {remedy}"),
+    match remedy_of(node, shard) {
+        None => format!("shard {shard} has no leader"),
+        Some(remedy) => format!("shard {shard} has no leader: {remedy}"),
     }
 }
 
@@ -46,27 +46,26 @@ pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
     })
 }
 
-fn remedy_of(node: &Node, shard: u32) -> String {
+/// Returns what an operator must do; `None` if the voters can elect a leader.
+fn remedy_of(node: &Node, shard: u32) -> Option<String> {
     let voters = node.cluster().reported_voters(shard);
     if node.is_recovering_shard(shard) {
-        return format!(
+        return Some(format!(
             "a recovery has not finished; if the command is no longer running, repeat it: {}",
             command(node, &Voters::default())
-        );
+        ));
     }
     if node.cluster().has_truncated_replica(shard) {
-        return AFTER_TRUNCATION.to_owned();
+        return Some(AFTER_TRUNCATION.to_owned());
     }
     let mut full = voters.up.clone();
     full.retain(|id| node.cluster().has_full_disk(*id));
     let mut stalled = voters.up.clone();
     stalled.retain(|id| node.cluster().has_stalled_disk(*id));
     match remedy(&voters, &command(node, &voters)) {
-        hint if hint == WAIT && !stalled.is_empty() => {
-            format!("check the disk of {}", nodes(&stalled))
-        }
-        hint if hint == WAIT && !full.is_empty() => {
-            format!("free disk space on {}, or enlarge the disk", nodes(&full))
+        None if !stalled.is_empty() => Some(format!("check the disk of {}", nodes(&stalled))),
+        None if !full.is_empty() => {
+            Some(format!("free disk space on {}, or enlarge the disk", nodes(&full)))
         }
         hint => hint,
     }
@@ -109,33 +108,34 @@ fn held(node: &Node, shard: u32, may_see: MaySee<'_>) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(", and "))
 }
 
-fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> String {
+/// Returns how to restore a majority of the voters; `None` if a majority is running.
+fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> Option<String> {
     let all = up.len() + down.len() + empty.len();
     if all == 0 || up.len() > all / 2 {
-        return WAIT.to_owned();
+        return None;
     }
     if up.len() + down.len() > all / 2 {
-        return format!(
+        return Some(format!(
             "start {} with the old data directory. If the data is permanently lost, run: {recover}",
             nodes(down)
-        );
+        ));
     }
     if up.is_empty() && !down.is_empty() {
-        return format!(
+        return Some(format!(
             "start {} first, because the shard is lost on {} and no running voter has a copy. Then run: prkdb recover --dry-run. \
              Only if every copy is permanently lost, run: {recover}",
             nodes(down),
             nodes(empty)
-        );
+        ));
     }
     let mut left = [up.as_slice(), down].concat();
     left.sort_unstable();
     let left =
         if left.is_empty() { "no voter".to_owned() } else { format!("only {}", nodes(&left)) };
-    format!(
+    Some(format!(
         "the shard is lost on {} and left on {left}, so waiting does not help. Bring the old disks back, or: {recover}",
         nodes(empty)
-    )
+    ))
 }
 
 fn nodes(ids: &[u64]) -> String {
@@ -152,6 +152,7 @@ mod tests {
         let begins = |[up, down, empty]: [&[u64]; 3], words: &str| {
             let hint =
                 remedy(&Voters { up: up.to_vec(), down: down.to_vec(), empty: empty.to_vec() }, "");
+            let hint = hint.as_deref().unwrap_or(WAIT);
             assert!(hint.starts_with(words), "{hint}");
         };
         begins([&[1, 2], &[], &[3]], "wait for the election");
