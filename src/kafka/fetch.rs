@@ -278,8 +278,8 @@ impl Cursor<'_> {
             let end = if self.is_committed { bounds.high_watermark } else { self.data.log_end };
             self.check_in_range(call, shard, bounds.log_start)?;
             let unreadable = |error| {
-                let at = (self.route.collection.name.as_str(), number, from);
-                scrub::unreadable(at, shard.offset_behind(partition, from), &error)
+                let batch = shard.first_batch(partition, from, self.is_committed);
+                scrub::unreadable((self.route.collection.name.as_str(), number), batch, &error)
             };
             if let Some((first, is_aborted)) = skipped.filter(|_| from >= end) {
                 let is_gap = is_gap(shard.start_of_hidden(partition, from)..from);

@@ -269,8 +269,8 @@ impl Reader {
         // The partition may have left while the fetch waited, and then looks empty.
         self.check_served(partition, cursor)?;
         let fetched = fetched.map_err(|error| {
-            let next = shard.offset_behind(partition, from);
-            scrub::unreadable((&self.collection, number, from), next, &error)
+            let batch = shard.first_batch(partition, from, true);
+            scrub::unreadable((&self.collection, number), batch, &error)
         })?;
         if from < fetched.bounds.log_start {
             // The reader's offset was trimmed meanwhile.

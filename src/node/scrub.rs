@@ -6,6 +6,7 @@ use std::{
     collections::BTreeSet,
     io,
     ops::ControlFlow,
+    ops::Range,
     path::Path,
     sync::{
         Arc,
@@ -92,14 +93,14 @@ impl Node {
     }
 }
 
-/// Returns the failure of a reader that reached damage in a partition, given as: collection, number and offset. `next`
-/// is where the next batch begins.
-pub fn unreadable(place: (&str, u32, u64), next: u64, error: &StorageError) -> Failure {
+/// Returns the failure of a reader that cannot read a batch. `place` has the collection and the number of the partition.
+pub fn unreadable(place: (&str, u32), batch: Range<u64>, error: &StorageError) -> Failure {
     let failure = Failure::from(error);
     if failure.code != ErrorCode::Corrupt {
         return failure;
     }
-    let (collection, number, offset) = place;
+    let (collection, number) = place;
+    let Range { start: offset, end: next } = batch;
     let message = format!(
         "collection '{collection}', partition {number}: damaged at offset {offset}: {}",
         failure.message

@@ -51,6 +51,25 @@ fn unix_time_is_not_taken_for_an_offset_in_a_gap() {
     assert!(refused.stderr.contains("from before a recovery"), "{}", refused.stderr);
 }
 
+/// The error had the offset before the gap, where no record is damaged.
+#[test]
+fn damage_after_a_gap_is_reported_at_its_own_offset() {
+    let (node, _) = with_gap();
+    let first = node.done("consume t --partition 0 --from 100 -n 1 -f %o");
+    node.done("snapshot create");
+    let home = node.killed();
+    for path in crate::directory::segments(&home) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(5).position(|it| it == b"new-0") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let said = Node::start_in(home).run("consume t --partition 0 --exit-at-end");
+    let expected = format!("damaged at offset {first}:");
+    assert!(said.code == 12 && said.stderr.contains(&expected), "{first}: {}", said.stderr);
+}
+
 #[test]
 #[ignore = "slow"]
 fn plan_of_a_reset_counts_records_and_not_the_gap() {

@@ -255,7 +255,7 @@ impl Source {
         }
         // An annex has the offsets of its parent, but does not record which of them are a gap.
         let found = shard.end_of_batches_before(partition, end);
-        found.map_err(|error| scrub::unreadable((self.name(), number, end), end, &error))
+        found.map_err(|error| scrub::unreadable((self.name(), number), end..end, &error))
     }
 
     fn place_of_offset(&self, number: u32, offset: u64) -> Result<(&Arc<Shard>, u32), Failure> {
@@ -274,8 +274,8 @@ impl Source {
         // This fails if the partition has left during the fetch.
         let (shard, _) = self.place(number)?;
         let fetched = fetched.map_err(|error| {
-            let next = shard.offset_behind(partition, from);
-            scrub::unreadable((self.name(), number, from), next, &error)
+            let batch = shard.first_batch(partition, from, true);
+            scrub::unreadable((self.name(), number), batch, &error)
         })?;
         if from < fetched.bounds.log_start {
             return Err(self.too_old(number, "retention or a truncation"));

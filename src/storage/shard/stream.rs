@@ -7,6 +7,7 @@ mod plan;
 
 use std::{
     io,
+    ops::Range,
     sync::{Arc, MutexGuard, PoisonError, atomic::Ordering},
 };
 
@@ -207,10 +208,15 @@ impl Shard {
         appended.ok()?
     }
 
-    /// Returns the offset after the batch that contains an offset of a partition.
-    pub fn offset_behind(&self, partition: u32, offset: u64) -> u64 {
-        let frames = self.look_up(|it| it.frames_from(partition, offset, 1)).unwrap_or_default();
-        frames.frames.first().map_or(offset, FrameRef::next_offset)
+    /// Returns the offsets of the first batch that a fetch from `from` reads, without those below `from`. The range is empty
+    /// if there is no such batch.
+    pub fn first_batch(&self, partition: u32, from: u64, is_committed: bool) -> Range<u64> {
+        let frames = self.look_up(|stream| {
+            let (committed, _) = stream.visibility.next_run(partition, from, u64::MAX);
+            stream.frames_from(partition, if is_committed { committed } else { from }, 1)
+        });
+        let frames = frames.unwrap_or_default().frames;
+        frames.first().map_or(from..from, |it| it.base_offset.max(from)..it.next_offset())
     }
 
     /// Returns the offset after the last batch of a partition that begins before `end`, but at most `end`.
