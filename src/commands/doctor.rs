@@ -190,6 +190,9 @@ fn cluster(session: &Session) -> Result<Vec<Check>> {
 fn config(server: &Server) -> Check {
     let named = serve::named_config_file();
     let file = named.clone().unwrap_or_else(|| serve::DEFAULT_FILE.into());
+    if crate::support::config::is_none(&file) {
+        return Check::unknown("server-config", "no file is selected");
+    }
     if named.is_none() && !file.exists() {
         return Check::unknown("server-config", format!("there is no {}", file.display()));
     }

@@ -97,6 +97,18 @@ fn the_file_of_the_guide_is_right() {
     assert!(checked.status.success(), "{file}\n{}", String::from_utf8_lossy(&checked.stderr));
 }
 
+// `none` was read as the name of a file.
+#[test]
+fn config_none_reads_no_server_file() {
+    let home = Home::new();
+    fs::write(home.dir.path().join("none"), "wrong = 1").unwrap();
+    for (options, variable) in [(&["--config", "none"][..], "absent.toml"), (&[], "none")] {
+        let mut command = home.command(["serve", "--check", "--data-dir", "d"]);
+        let checked = said(command.args(options).env("PRKDB_SERVER_CONFIG", variable));
+        assert_eq!((checked.code, checked.stderr.as_str()), (0, ""));
+    }
+}
+
 #[test]
 fn the_supervisor_hears_ready_reloading_and_stopping() {
     let mut node = Supervised::start("");

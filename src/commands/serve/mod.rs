@@ -12,7 +12,7 @@ pub use args::{Args, LogFormat};
 use prkdb_documents::failure::Result;
 pub use security::SecurityArgs;
 
-use crate::support::global::Global;
+use crate::support::{config, global::Global};
 
 /// The functions that need the node's code, which this crate does not link.
 #[derive(Clone, Copy, Debug)]
@@ -32,11 +32,11 @@ pub(crate) const DEFAULT_FILE: &str = "/etc/prkdb/server.toml";
 /// Environment variable with the path of a node's configuration file.
 const CONFIG_VARIABLE: &str = "PRKDB_SERVER_CONFIG";
 
-/// Returns the path of the node's configuration file: `--config` on the command line, or the variable.
+/// Returns the path of the node's configuration file: `--config` on the command line, or the variable. `none` selects no file.
 ///
 /// `--config` is a global option. Its variable and default paths are for the client's file, and are ignored here.
 pub fn config_file(global: &Global) -> Option<PathBuf> {
-    global.config.clone().or_else(named_config_file)
+    global.config.clone().or_else(named_config_file).filter(|path| !config::is_none(path))
 }
 
 /// Returns the path from the environment.

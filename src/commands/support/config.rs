@@ -194,10 +194,15 @@ pub(crate) fn unknown_profile(name: &str, files: &[File]) -> Failure {
     }
 }
 
+/// Returns whether the value of `--config` means that no file is read.
+pub(crate) fn is_none(named: &Path) -> bool {
+    named == Path::new("none")
+}
+
 /// Returns the named file, or else the user's file; `None` for `none`.
 pub(crate) fn own_file(named: Option<&Path>) -> Option<PathBuf> {
     match named {
-        Some(path) => (path != Path::new("none")).then(|| path.to_owned()),
+        Some(path) => (!is_none(path)).then(|| path.to_owned()),
         None => Xdg::new().ok().map(|xdg| xdg.config_dir().join("prkdb/config.toml")),
     }
 }
