@@ -162,7 +162,8 @@ impl Node {
         let id = number + 1;
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command
-            .args(["serve", "--http", "none", "--node-id", &id.to_string(), "--listen", &own])
+            .args(["serve", "--config", "none", "--http", "none"])
+            .args(["--node-id", &id.to_string(), "--listen", &own])
             .arg("--data-dir")
             .arg(dir.join(format!("node-{id}")))
             .stdin(Stdio::null())

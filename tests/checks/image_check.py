@@ -55,6 +55,9 @@ def override_variables(machine: Machine) -> None:
     machine.write("/srv/server.toml", 'data_dir = "/var/lib/prkdb"\nallow_insecure = true')
     checked = machine.run("docker run --rm -v /srv/server.toml:/s:ro prkdb serve --config /s --check 2>&1")
     expect("data_dir is ignored, because the variable PRKDB_DATA_DIR" in checked, checked)
+    mounted = "-v /srv/server.toml:/etc/prkdb/server.toml:ro"
+    checked = machine.run(f"docker run --rm {OPEN} {mounted} prkdb serve --check 2>&1")
+    expect("/etc/prkdb/server.toml is ignored" in checked, checked)
     for options in "-e PRKDB_LISTEN=0.0.0.0:7000", "-e PRKDB_LISTEN=127.0.0.2:7000", "-e PRKDB_SERVER=127.0.0.1:7000":
         arguments = "--listen 0.0.0.0:7000" if "SERVER" in options else ""
         node = machine.run(f"docker run -d --health-interval 1s {OPEN} {options} prkdb serve {arguments}")

@@ -39,7 +39,35 @@ pub fn config_file(global: &Global) -> Option<PathBuf> {
     global.config.clone().or_else(named_config_file).filter(|path| !config::is_none(path))
 }
 
+/// Returns a warning if the package's file exists, but no option or variable selects a file or `none`.
+pub(crate) fn ignored_file(global: &Global) -> Option<String> {
+    warning_of_ignored(
+        global.config.is_some() || named_config_file().is_some(),
+        DEFAULT_FILE.as_ref(),
+    )
+}
+
+fn warning_of_ignored(is_selected: bool, file: &Path) -> Option<String> {
+    let shown = file.display();
+    (!is_selected && file.exists()).then(|| {
+        format!("{shown} is ignored; pass --config {shown} to read it, or --config none if this is intended")
+    })
+}
+
 /// Returns the path from the environment.
 pub(crate) fn named_config_file() -> Option<PathBuf> {
     std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn existing_default_file_causes_a_warning_unless_a_file_is_selected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        assert!(warning_of_ignored(false, file.path()).unwrap().contains("is ignored"));
+        assert_eq!(warning_of_ignored(true, file.path()), None);
+        assert_eq!(warning_of_ignored(false, &file.path().with_extension("absent")), None);
+    }
 }

@@ -76,7 +76,16 @@ impl Node {
             }
         }
         let mut child = command
-            .args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir"])
+            .args([
+                "serve",
+                "--config",
+                "none",
+                "--listen",
+                "127.0.0.1:0",
+                "--http",
+                "none",
+                "--data-dir",
+            ])
             .arg(dir.join("data"))
             .args(options)
             .stdin(stdin)
