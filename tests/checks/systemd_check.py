@@ -71,6 +71,7 @@ def back_up_and_restore(machine: Machine) -> None:
     machine.run("systemctl start prkdb-backup; install -m 600 -o operator /var/lib/prkdb-backups/*.backup nightly.backup")
     machine.run("install -d -o prkdb /var/tmp/backups; echo BACKUP_DIR=/var/tmp/backups >> /etc/prkdb/backup.env")
     machine.fails("systemctl start prkdb-backup")
+    machine.wait(logged("add it to ReadWritePaths= with: systemctl edit prkdb-backup", "--priority err"))
     machine.run("sed -i /var.tmp/d /etc/prkdb/backup.env; systemctl stop prkdb; rm -r /var/lib/prkdb/node")
 
     restore = Page("runbooks", "The site is lost").take("sudo -u prkdb prkdb backup restore")[1]

@@ -479,6 +479,8 @@ fn a_rotation_that_fails_removes_nothing_and_one_runs_at_a_time() {
     );
     assert_eq!(listed(), first);
     assert_eq!(node.run("backup rotate d/inside").code, 2);
+    let refused = node.run("backup rotate absent/inside");
+    assert!(refused.code == 13 && refused.stderr.contains("ReadWritePaths="), "{}", refused.stderr);
 
     fs::write(path(&node.home, "kept/.prkdb-unfinished"), "left by a kill").unwrap();
     ok(&node.run("backup rotate kept --keep 1"));

@@ -43,7 +43,7 @@ pub(super) struct RotateArgs {
 pub(super) async fn run(session: &mut Session, args: &RotateArgs) -> Result {
     session.output.refuse_special_formats()?;
     let dir = &args.dir;
-    let failed = |error: io::Error| Failure::io(format_args!("write to {}", dir.display()), &error);
+    let failed = |error: io::Error| unwritable("write to", dir, &error);
     let client = session.client().await?;
     let locked = lock(dir)?;
     // Only a run that was killed leaves this file.
@@ -78,9 +78,23 @@ pub(super) async fn run(session: &mut Session, args: &RotateArgs) -> Result {
     session.output.done(&document, &done)
 }
 
+/// Returns an error of the directory. This command usually runs in the backup unit, which may write only to some directories.
+fn unwritable(what: &str, dir: &Path, error: &io::Error) -> Failure {
+    let failure = Failure::io(format_args!("{what} {}", dir.display()), error);
+    match error.kind() {
+        io::ErrorKind::ReadOnlyFilesystem
+        | io::ErrorKind::PermissionDenied
+        | io::ErrorKind::NotFound => failure.hint(
+            "create the directory, and give it to the user of this command; under systemd, add it to ReadWritePaths= with: \
+             systemctl edit prkdb-backup",
+        ),
+        _ => failure,
+    }
+}
+
 /// Opens the directory, and keeps other runs out of it until the result is dropped.
 fn lock(dir: &Path) -> Result<File> {
-    let failed = |error: io::Error| Failure::io(format_args!("open {}", dir.display()), &error);
+    let failed = |error: io::Error| unwritable("open", dir, &error);
     if !dir.exists() {
         create::check_directory(dir.parent().filter(|it| it.is_dir()).unwrap_or(Path::new(".")))?;
         fs::create_dir(dir).map_err(failed)?;
