@@ -12,7 +12,7 @@ use prkdb_tls::{
     Acceptor, Certificate, ClusterKey, Connector, FileError, Fingerprint, Holder, Identity,
     Invalid, Validity, expiry_ms, read_file, validity,
 };
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::{Security, lock};
 use crate::{
@@ -183,7 +183,7 @@ impl Security {
         let (files, refused) = Files::read(&path, &config, old.as_ref().map(|old| &old.files))?;
         *lock(&self.refused_files) = refused;
         let now_ms = self.now_ms();
-        if old.is_some_and(|old| {
+        if old.as_ref().is_some_and(|old| {
             old.config == config
                 && old.files == files
                 && now_ms.abs_diff(old.issued_ms) < REPLACE_AFTER_MS
@@ -199,6 +199,13 @@ impl Security {
                 lock(&self.refused_files).push(refused);
             })
             .map_err(|why| why.in_file(&path))?;
+        if old.is_some_and(|old| !keys.trusted.contains(&old.files.key.fingerprint())) {
+            warn!(
+                cluster_key = %path.display(),
+                hint = "give all nodes the new key, and create new tokens; if this is a mistake, restore the previous key and reload",
+                "the cluster key was replaced, so the tokens and certificates of the previous key are no longer accepted"
+            );
+        }
         self.keys.store(Some(Arc::new(keys)));
         self.needs_credentials.store(!allow_insecure, Ordering::Release);
         self.keys_changed.send_replace(());

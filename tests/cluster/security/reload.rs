@@ -153,8 +153,11 @@ async fn a_renewed_key_keeps_tokens_and_a_new_key_ends_them() {
         (0..3).all(|node| cluster.count_logged(node, LOADED) == 2)
     });
     std::fs::remove_file(cluster.home().join("cluster.key")).unwrap();
+    let warnings = || [0, 1, 2].map(|node| cluster.count_logged(node, "cluster key was replaced"));
+    assert_eq!(warnings(), [0; 3], "a renewed key keeps the tokens");
     cluster.ok(NOBODY, "auth init");
     reload(&cluster, LOADED);
+    assert_eq!(warnings(), [1; 3]);
     cluster.ok(ADMIN, "put a 2 --timeout 60s");
     let refused = client.get(Get::new("default", "a")).await.unwrap_err();
     assert_eq!(refused.code(), ErrorCode::Unauthenticated);
