@@ -166,7 +166,8 @@ def upgrade_cluster(machines: list[Machine]) -> str:
     page.run(machines[0], "prkdb backup create")
     for machine in machines:
         process = "systemctl show --value --property MainPID prkdb"
-        machine.run(f"before=$({process}); apt install /share/next/*.deb; [ $({process}) = $before ]; grep peers {CONFIG}")
+        said = machine.run(f"before=$({process}); apt install /share/next/*.deb; [ $({process}) = $before ]; grep peers {CONFIG}")
+        expect("A running node keeps its old version" in said and "Start it with" not in said, said)
         page.run(machine, "sudo systemctl restart")
         machine.run(page.take("prkdb health")[1].replace("db1", f"10.0.0.{machine.number}"), "operator")
     page.finish()
@@ -174,9 +175,11 @@ def upgrade_cluster(machines: list[Machine]) -> str:
 
 
 def remove(machine: Machine) -> None:
-    """Removes and purges the package."""
-    machine.run(f"dpkg --remove prkdb; grep peers {CONFIG}")
+    """Removes the package, installs it again, and purges it."""
+    machine.run(f"systemctl enable --now prkdb-backup.timer; dpkg --remove prkdb; grep peers {CONFIG}")
     machine.fails("systemctl is-active prkdb")
+    installed = machine.run("dpkg --install /share/next/*.deb")
+    expect("The node is not running" in installed and "systemctl start prkdb-backup.timer" in installed, installed)
     machine.run(f"rm {KEY}; dpkg --purge prkdb; test ! -e /etc/prkdb -a -d /var/lib/prkdb/node")
     machine.run("[ -z $(find /etc/systemd /lib/systemd -name 'prkdb*') ]")
 
