@@ -185,6 +185,18 @@ fn holes_of_compaction_are_accepted_only_while_the_node_knows_that_the_load_is_w
     refuses(&node, &format!("{newest} --yes"), 7, "the compaction lag that it was created with");
 }
 
+// The hint blamed the compaction lag.
+#[test]
+fn refusal_names_a_truncation_as_its_cause_also_in_a_compacted_collection() {
+    let node = with_collection("--partitions 1 --cleanup compact --compaction-lag 1d");
+    load(&node, "a,1\nb,1\n", "");
+    let wrong = load(&node, "a,2\n", "");
+    node.done("collection truncate c --before 1 --yes");
+    let run = node.run(&format!("revert -c c {wrong} --yes"));
+    let causes = ["a truncation", "compaction lag"].map(|cause| run.stderr.contains(cause));
+    assert_eq!((run.code, causes), (7, [true, false]), "{}", run.stderr);
+}
+
 // The lock was deleted, so a second job started.
 #[test]
 fn revert_by_time_keeps_locks_and_warns_of_groups() {

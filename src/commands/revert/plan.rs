@@ -501,6 +501,13 @@ impl Plan {
         self.ends.iter().copied().any(prkdb_storage::sequencer::is_after_jump)
     }
 
+    /// Returns whether a hole after a log start counts against the plan. Only such a hole can be the work of compaction.
+    pub(super) fn has_hole_after_log_start(&self) -> bool {
+        (0..)
+            .zip(&self.state.bounds)
+            .any(|(partition, it)| self.holes.own_end(partition) > it.start)
+    }
+
     /// Returns whether the revert would leave a wrong value, or cannot tell.
     pub(super) fn is_partial(&self, counts: &Counts) -> bool {
         self.incomplete.is_some() || counts.refused() > 0

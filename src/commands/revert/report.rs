@@ -179,7 +179,9 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
         if plan.has_gap() && !plan.allowances.across_gaps && !plan.state.is_compacted() {
             ways.push("--across-gaps accepts the gap of a restore or a recovery, if the collection was never compacted".to_owned());
         }
-        if plan.state.is_compacted() {
+        if !plan.has_hole_after_log_start() {
+            ways.push("a truncation or a retention has removed the older records".to_owned());
+        } else if plan.state.is_compacted() {
             ways.push("a compacted collection proves earlier values only within half of the compaction lag that it was created with".to_owned());
         }
         let restore = format!("archive restore --collection {collection} --as NAME --at TIME");
