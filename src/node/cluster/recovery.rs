@@ -167,7 +167,8 @@ impl Recovery<'_> {
     async fn survey(&self) -> Result<(Survivors, BTreeMap<u64, String>), Failure> {
         let (node, mut answers, mut silent) = (self.node, Vec::new(), BTreeMap::new());
         if self.lost.contains(&node.node_id()) {
-            return Err(answers_still(node.node_id()));
+            let id = node.node_id();
+            return Err(answers_still(id, node.cluster().has_hanging_disk(id)));
         }
         // This node's logs may be too old to name those that call it.
         let mut next = node.cluster().reporting_nodes();
@@ -251,7 +252,7 @@ impl Recovery<'_> {
         replies
             .iter()
             .find_map(|reply| reply.nodes.first())
-            .map_or(Ok(()), |id| Err(answers_still(*id)))
+            .map_or(Ok(()), |id| Err(answers_still(*id, self.node.cluster().has_hanging_disk(*id))))
     }
 }
 
@@ -259,10 +260,12 @@ fn to_wire(Member { address, node_id, .. }: Member) -> v1::Member {
     v1::Member { address, node_id, ..v1::Member::default() }
 }
 
-fn answers_still(id: u64) -> Failure {
-    refused(format!("node {id} responds, so it is not lost")).with_hint(
-        "leave it out of --lost, even if its disk is empty; if its disk hangs, stop it first",
-    )
+fn answers_still(id: u64, has_hanging_disk: bool) -> Failure {
+    refused(format!("node {id} responds, so it is not lost")).with_hint(if has_hanging_disk {
+        "its disk hangs; to continue without its writes, stop that node, and run the command again at another node"
+    } else {
+        "leave it out of --lost, even if its disk is empty; if its disk hangs, stop it first"
+    })
 }
 
 /// Lets all replicas of a shard vote for the best log, and then makes its replica the only voter.
@@ -364,5 +367,18 @@ fn describe(
             .collect(),
         is_unchanged: plan.is_done,
         changes,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Without the hanging voter in `--lost`, a recovery at its standby cannot succeed.
+    #[test]
+    fn hint_for_a_responding_node_is_to_stop_it_if_its_disk_hangs() {
+        assert!(answers_still(1, false).hint.starts_with("leave it out"));
+        let hint = answers_still(1, true).hint;
+        assert!(hint.contains("stop that node") && !hint.contains("leave it out"), "{hint}");
     }
 }
