@@ -127,9 +127,10 @@ impl Recovery<'_> {
         if self.reply.is_none() {
             self.probe(&survivors).await?;
         }
-        self.await_rejoining(&survivors).await?;
+        let rejoining = self.rejoining(&survivors).await;
         let wall_ms = self.node.clock().wall_ms();
-        let plan = Plan::of(&survivors, &silent, &self.lost, &self.asks.give_up, wall_ms)?;
+        let plan =
+            Plan::of(&survivors, (&silent, &rejoining), &self.lost, &self.asks.give_up, wall_ms)?;
         let (node, fence) = (self.node, survivors.fence().number);
         if self.reply.is_none() {
             let preview = self.preview(&survivors, &plan).await?;
@@ -194,22 +195,16 @@ impl Recovery<'_> {
         }
     }
 
-    /// Waits for a member that has no part in the survey, but responds with an empty disk. The plan would suggest declaring it
-    /// lost, which is refused.
-    async fn await_rejoining(&self, survivors: &Survivors) -> Result<(), Failure> {
-        let cluster = self.node.cluster();
-        let is_missing = |id: &u64| {
-            !self.lost.contains(id) && survivors.all().all(|it| it.member.node_id != *id)
-        };
-        for id in cluster.reported_voters(0).empty.into_iter().filter(is_missing) {
+    /// Returns the members that have no part in the survey, but respond with an empty disk.
+    async fn rejoining(&self, survivors: &Survivors) -> Vec<u64> {
+        let (cluster, mut rejoining) = (self.node.cluster(), Vec::new());
+        let mut empty = cluster.reported_voters(0).empty;
+        empty.retain(|id| survivors.is_missing(*id, &self.lost));
+        for id in empty {
             let Some(report) = cluster.introduction_of(id) else { continue };
-            if cluster.ask_member(&member_of(&report)).await.is_some() {
-                return Err(waiting(format!(
-                    "node {id} is rejoining with an empty data directory"
-                )));
-            }
+            rejoining.extend(cluster.ask_member(&member_of(&report)).await.map(|_| id));
         }
-        Ok(())
+        rejoining
     }
 
     /// Returns what the recovery will lose and change. Refuses to serve an incomplete partition without `--give-up`.

@@ -146,6 +146,11 @@ impl Survivors {
         self.0.iter()
     }
 
+    /// Returns whether a node has neither responded nor been declared lost.
+    pub(super) fn is_missing(&self, id: u64, lost: &BTreeSet<u64>) -> bool {
+        !lost.contains(&id) && self.all().all(|it| it.member.node_id != id)
+    }
+
     /// Returns the latest fence.
     pub(super) fn fence(&self) -> Fence {
         let latest = self.all().max_by_key(|it| it.fence_number());
@@ -389,13 +394,14 @@ impl Survivors {
 }
 
 impl Plan {
-    /// Returns what is left to do. `silent` says why nodes have not answered.
+    /// Returns what is left to do. `silent` says why nodes have not answered, and `rejoining` lists those of them that
+    /// run with an empty disk.
     ///
     /// # Errors
     /// Why the recovery is refused; [`ErrorCode::NoLeader`] if it has to wait.
     pub(super) fn of(
         survivors: &Survivors,
-        silent: &BTreeMap<u64, String>,
+        (silent, rejoining): (&BTreeMap<u64, String>, &[u64]),
         lost: &BTreeSet<u64>,
         give_up: &[u32],
         wall_ms: i64,
@@ -407,8 +413,11 @@ impl Plan {
                 opening.member.node_id
             )));
         }
-        let is_missing =
-            |id: &&u64| !lost.contains(id) && survivors.all().all(|it| it.member.node_id != **id);
+        // The next refusal would suggest declaring such a node lost, which is refused too.
+        if let Some(id) = rejoining.first() {
+            return Err(waiting(format!("node {id} is rejoining with an empty data directory")));
+        }
+        let is_missing = |id: &&u64| survivors.is_missing(**id, lost);
         if let Some(id) = members.keys().find(is_missing) {
             let all: BTreeSet<u64> =
                 members.keys().filter(is_missing).chain(lost).copied().collect();

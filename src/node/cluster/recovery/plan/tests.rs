@@ -34,7 +34,7 @@ fn node(id: u64, (term, index): (u64, u64), configs: &[&[u64]]) -> Survivor {
 fn plan(nodes: &[Survivor], lost: &[u64]) -> Result<Plan, Failure> {
     Plan::of(
         &Survivors::new(nodes.to_vec()),
-        &BTreeMap::new(),
+        (&BTreeMap::new(), &[]),
         &lost.iter().copied().collect(),
         &[],
         1_800_000_000_000,
@@ -90,6 +90,15 @@ fn every_member_answers_or_is_named() {
         plan(&[node(1, (3, 7), THREE)], &[2, 3, 4]).unwrap_err().code,
         ErrorCode::NodeNotFound
     );
+}
+
+// The hint listed the rejoining node for `--lost`.
+#[test]
+fn plan_waits_for_a_member_that_rejoins_with_an_empty_disk() {
+    let survivors = Survivors::new(vec![node(1, (3, 7), THREE)]);
+    let waits =
+        Plan::of(&survivors, (&BTreeMap::new(), &[3]), &BTreeSet::new(), &[], 0).unwrap_err();
+    assert!(waits.code == ErrorCode::NoLeader && !waits.hint.contains("--lost"), "{waits:?}");
 }
 
 #[test]
