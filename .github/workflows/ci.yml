@@ -33,3 +33,18 @@ jobs:
       - if: github.ref_type == 'tag'
         uses: actions/upload-artifact@v4
         with: { name: release, path: target/packages }
+
+  # A new advisory is not the fault of a change, so only the nightly run looks for advisories.
+  advisories:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked cargo-audit
+      - run: cargo audit --deny warnings
+      # Sled depends on fxhash and instant, which are unmaintained.
+      - if: ${{ !cancelled() }}
+        run: cargo audit --deny warnings --file edge/Cargo.lock --ignore RUSTSEC-2025-0057 --ignore RUSTSEC-2024-0384
