@@ -43,7 +43,7 @@ def updated(results: Results, update: Results) -> Results:
     return dataclasses.replace(results, updates=[*results.updates, update])
 
 
-def source(table: tables.Table, results: Results, method_page: str) -> str:
+def source(table: tables.Table, results: Results) -> str:
     """Returns the commit and the machine of a table's rows. Raises ValueError if a row mixes two runs."""
     labels: dict[int, list[str]] = {}
     for label, *cells in table.rows:
@@ -56,7 +56,7 @@ def source(table: tables.Table, results: Results, method_page: str) -> str:
     for at in sorted(labels, key=lambda at: (-len(labels[at]), at)):
         build = results.runs()[at].build.rpartition(" of ")[2]
         rows = " and ".join(f'"{label}"' for label in labels[at]) + ": " if texts else ""
-        texts.append(f"{rows}{build}, [machine {at + 1}]({method_page}#method)")
+        texts.append(f"{rows}{build}, [machine {at + 1}](../benchmarks.md#method)")
     text = "; ".join(texts)
     return f"\n{text[0].upper()}{text[1:]}.\n"
 
@@ -73,13 +73,10 @@ def run_table(results: Results) -> str:
 
 def blocks(results: Results) -> dict[str, str]:
     """Returns the text for each pair of markers."""
-    texts = {name: tables.render(table, results) + source(table, results, "../benchmarks.md") for name, table in TABLES.items()}
-    headlines = tables.Table([], [row(each.load, *each.parts()) for each in HEADLINES])
-    return texts | {
-        "readme-headline": headline.render(HEADLINES, results) + source(headlines, results, "docs/benchmarks.md"),
-        "run": run_table(results),
-        "machine": f"Clients and servers share {results.machine}.\n",
-    }
+    texts = {name: tables.render(table, results) + source(table, results) for name, table in TABLES.items()}
+    # The README does not show the commits and machines, but its rows must not mix two runs either.
+    source(tables.Table([], [row(each.load, *each.parts()) for each in HEADLINES]), results)
+    return texts | {"readme-headline": headline.render(HEADLINES, results), "run": run_table(results)}
 
 
 def publish(results: Results, project: Path) -> None:
