@@ -36,8 +36,8 @@ Examples:
 The usual settings select the cluster of SOURCE. TARGET is in the same cluster, unless you pass --target-profile or \
 --target-server. A key or a record is 'missing' if only SOURCE has it, and 'extra' if only TARGET has it.
 
-Without --keys or --records, the records are compared if a collection has no key index, and otherwise the keys. If the keys would \
-leave out headers or records without a key, you must choose.
+Without --keys or --records, the records are compared if a collection has no key index, and otherwise the keys. If a record has \
+headers or no key, pass --keys or --records.
 
 The exit code is 0 if the collections are equal, and 7 if they differ, unlike the 1 of diff(1). It is 8 if a collection has changed \
 during the comparison, so stop its writers first.";
