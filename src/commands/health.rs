@@ -144,11 +144,22 @@ async fn ask(
         {
             Ok(Answer::Unexplained)
         }
-        Ok(Answer::Yes) if probe.latest().is_catching_up().await? => Ok(Answer::No(
-            "the node is catching up with its shards, or has stepped aside: do not stop another node".to_owned(),
-        )),
+        Ok(Answer::Yes) if probe.latest().is_catching_up().await? => {
+            // The read may have redirected `client` to another node.
+            let status = Client::connect(options.clone()).await?.latest().status().await?;
+            Ok(Answer::No(why_not_caught_up(&status.view.unwrap_or_default().aside_because)))
+        }
         answer => answer,
     }
+}
+
+/// Returns why a node that serves reads cannot stand in for another node.
+fn why_not_caught_up(aside_because: &str) -> String {
+    let state = match aside_because {
+        "" => "is catching up with its shards".to_owned(),
+        cause => format!("has stepped aside, because {cause}"),
+    };
+    format!("the node {state}: do not stop another node")
 }
 
 /// Reads a key of the default collection; it does not matter whether it exists.
@@ -185,5 +196,17 @@ fn print(session: &mut Session, word: &str, reason: Option<&str>) -> Result {
     match reason {
         None => session.output.line(word),
         Some(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_has_stepped_aside_is_not_reported_as_catching_up() {
+        assert!(why_not_caught_up("").starts_with("the node is catching up with its shards:"));
+        let aside = why_not_caught_up("its disk is stalled");
+        assert!(aside.starts_with("the node has stepped aside, because its disk is stalled:"));
     }
 }

@@ -438,6 +438,9 @@ def check(binary: str, name: str, seconds: int) -> str:
             expect(pauses["native"] <= limit, f"native clients pause for too long: {row}")
             expect(max(pauses.values()) <= limit + KAFKA_TIMEOUT_SECONDS, f"Kafka clients pause for too long: {row}")
             expect((report or 0) <= REPORT_SECONDS_MAX, f"status names the fault too late: {row}")
+        if fault == "hanging_syncs":
+            cause_of_aside = "has stepped aside, because its disk is stalled"
+            wait_until("health names the cause", lambda: cause_of_aside in site.attempt("health", "--ready", count=1).stderr)
         if fault == "one_way":
             lost = ",".join(str(it.number) for it in site.machines[1:])
             plan = site.attempt("recover", "--lost", lost, "--dry-run", timeout=60, count=1)

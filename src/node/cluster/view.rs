@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use prkdb_proto::v1::{self, node_view::Reached};
 
 use super::Cluster;
-use crate::peers::lacks_replica;
+use crate::{health::Standing, peers::lacks_replica};
 
 /// Returns whether a node has the data of a member, and has not started again on an empty disk.
 fn has_data(node: &v1::Introduction) -> bool {
@@ -31,6 +31,10 @@ impl Cluster<'_> {
             has_data: has_data(&self.introduction()),
             fence: fence.number,
             survivors: fence.survivors.iter().map(|it| it.node).collect(),
+            aside_because: match self.node.health.standing() {
+                Standing::Aside(ailment) => ailment.to_string(),
+                _ => String::new(),
+            },
         }
     }
 }
