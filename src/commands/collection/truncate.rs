@@ -154,7 +154,7 @@ async fn plan_keeping_unread(
     let partitions = client.partitions(&args.name).await?;
     let cuts = unread::cuts(client, &args.name, args.partition, position).await;
     let readers = unread::readers(client, &args.name).await;
-    // After the list, which omits groups if the role was revoked before it.
+    // Check the role after the groups were listed, because the list omits groups if the role was revoked meanwhile.
     let user = client.who_am_i().await?;
     if !user.roles.iter().any(|role| role == "admin" || role == "monitor") {
         let message = format!(

@@ -226,7 +226,7 @@ impl Handler<'_> {
                 () = sleep(pause.saturating_sub(started.elapsed()).min(PAUSE)) => {}
             }
             if let Source::Group(member) = &mut self.source {
-                // A temporary error that lasts is reported with the next record or commit.
+                // Ignore a retryable error here. If it persists, the next read or commit reports it.
                 if let Some(error) =
                     member.keep_alive(true).await.err().filter(|it| !it.is_retryable())
                 {

@@ -105,7 +105,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         Box::pin(compare(session, output, args, [&source, &target])).await
     });
     if target.has_failed() {
-        // The explanation of an error then comes from the cluster that has caused it.
+        // The session asks its cluster for the cause of an error, so it must use the target's cluster now.
         session.options = target.into_options();
     }
     ended

@@ -79,7 +79,7 @@ impl<S: Store> Execution<'_, S> {
             }
         }
         self.catch_up().await?;
-        // The records of these keys were removed before they could be read again.
+        // If a key still needs a write now, its earlier record was removed before it could be read again.
         for index in 0..self.plan.keys.len() {
             if self.newest_if_due(index).is_some() {
                 self.plan.set_outcome(index, Action::Unknown);

@@ -255,7 +255,7 @@ impl Plan {
         plan.find_lasting_values(store).await?;
         let is_within_lag = plan.is_within_lag(store).await?;
         let now = store.state().await?;
-        // Records that were removed meanwhile could have looked like a part of a gap.
+        // If a log start has moved during the reads, `--across-gaps` may have taken the removed records for part of a gap.
         let is_trimmed =
             plan.state.bounds.iter().zip(&now.bounds).any(|(then, now)| then.start != now.start);
         if !plan.state.has_same_definition(&now) || allowances.across_gaps && is_trimmed {
@@ -347,7 +347,7 @@ impl Plan {
                 .hint("select the records only by their writer; see --list")
                 .into());
         }
-        // A command with an age would otherwise undo its own earlier run.
+        // With a relative time such as `--between -1h`, a second run would otherwise select and undo the first run.
         if let Some(writer) =
             entry.writer.filter(|it| it.is_revert() && self.selection.writers.is_empty())
         {

@@ -62,7 +62,7 @@ pub(super) fn report_skips(
     let catalog = node.catalog();
     for (key, &log_start) in log_starts {
         let Some(row) = catalog.collections.get(&key.collection) else { continue };
-        // Such a commit has no position of its own.
+        // If the client committed "earliest" or "no offset", the stored offset is not a position that it has read.
         let is_symbolic = before.commits.get(key).is_some_and(|it| it.note.is_symbolic());
         let previous = Start::of(row, key.partition, before.committed(*key), before.is_later(*key));
         let Some(Start::Offset(previous)) = previous.filter(|_| !is_symbolic) else { continue };
