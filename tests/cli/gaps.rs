@@ -2,7 +2,12 @@
 
 use std::fs;
 
-use crate::{serve::Node, support::lines};
+use prkdb_testkit::Process;
+
+use crate::{
+    serve::Node,
+    support::{Home, NOBODY, lines},
+};
 
 /// Partition 0 of `t` has 100 records, a gap and 5 records. Partition 1 has only the gap. Returns a watch token from before it.
 fn with_gap() -> (Node, String) {
@@ -51,11 +56,8 @@ fn unix_time_is_not_taken_for_an_offset_in_a_gap() {
     assert!(refused.stderr.contains("from before a recovery"), "{}", refused.stderr);
 }
 
-/// The error had the offset before the gap, where no record is damaged.
-#[test]
-fn damage_after_a_gap_is_reported_at_its_own_offset() {
-    let (node, _) = with_gap();
-    let first = node.done("consume t --partition 0 --from 100 -n 1 -f %o");
+/// Kills the node after a checkpoint, and damages the first batch after the gap.
+fn damaged_after_gap(node: Node) -> Home {
     node.done("snapshot create");
     let home = node.killed();
     for path in crate::directory::segments(&home) {
@@ -65,9 +67,32 @@ fn damage_after_a_gap_is_reported_at_its_own_offset() {
             fs::write(path, bytes).unwrap();
         }
     }
-    let said = Node::start_in(home).run("consume t --partition 0 --exit-at-end");
+    home
+}
+
+/// The error had the offset before the gap, where no record is damaged.
+#[test]
+fn damage_after_a_gap_is_reported_at_its_own_offset() {
+    let (node, _) = with_gap();
+    let first = node.done("consume t --partition 0 --from 100 -n 1 -f %o");
+    // A node does not start if its last entry is damaged.
+    node.done("put later v");
+    let said = Node::start_in(damaged_after_gap(node)).run("consume t --partition 0 --exit-at-end");
     let expected = format!("damaged at offset {first}:");
     assert!(said.code == 12 && said.stderr.contains(&expected), "{first}: {}", said.stderr);
+}
+
+/// After a change of its address, the node took its earlier address for another node, and replaced the damaged shard with an
+/// empty one. With `--peers`, it began a repair from a node that was not a member.
+#[test]
+fn restored_single_node_exits_and_keeps_a_log_that_does_not_open() {
+    let home = damaged_after_gap(with_gap().0);
+    let segments = crate::directory::segments(&home);
+    for options in [&[][..], &["--peers", &format!("2={NOBODY}")]] {
+        let mut process = Process::spawn(&mut Node::command(home.dir.path(), options));
+        assert_eq!(process.wait(), Some(12), "{options:?}");
+        assert_eq!(crate::directory::segments(&home), segments);
+    }
 }
 
 #[test]

@@ -94,7 +94,10 @@ pub(crate) async fn open_replicas(
         judged.distrust_empty();
     }
     // A node that has always been alone has nobody to repair it, whatever peers it is given now.
-    let was_alone = known.as_ref().is_some_and(|(addresses, _)| addresses.is_empty());
+    let was_alone = match &known {
+        Some((addresses, _)) => addresses.is_empty(),
+        None => judged.is_restored_and_alone(node.cluster_id()),
+    };
     let begins_again = known.is_none() && role == Some(Role::Begin);
     // The logs of a restored directory do not have a membership of this cluster.
     if was_alone || (known.is_none() && !matches!(role, Some(Role::Join { .. }))) {

@@ -309,6 +309,13 @@ impl Replicas<JudgedShard> {
         known
     }
 
+    /// Returns whether shard 0 was restored from another cluster, and has not had another member since.
+    pub(crate) fn is_restored_and_alone(&self, cluster_id: [u8; 16]) -> bool {
+        let own = self.sound.iter().find(|found| found.dir.shard() == 0 && found.filling.is_none());
+        let membership = own.and_then(|found| found.log.membership());
+        membership.is_some_and(|bytes| prkdb_proto::membership::is_of_other(bytes, cluster_id))
+    }
+
     /// Returns the address that the log of shard 0 has for this node, if it has other members.
     pub(crate) fn logged_address(&self, cluster_id: [u8; 16]) -> Option<String> {
         let metadata = self.sound.iter().find(|found| found.dir.shard() == 0)?;

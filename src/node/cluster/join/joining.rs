@@ -140,7 +140,10 @@ impl Cluster<'_> {
             [self.node.connections().address(&replica.member), replica.member.address]
         });
         let named = self.node.config().other_peers().map(|(_, address)| address.clone());
-        addresses.extend(self.node.fencing().get().survivors.iter().map(|it| it.address.clone()));
+        let fence = self.node.fencing().get();
+        // The fence may have an earlier address of this node.
+        let survivors = fence.survivors.iter().filter(|it| it.node != self.node.node_id());
+        addresses.extend(survivors.map(|it| it.address.clone()));
         addresses
             .extend(named.chain(self.node.config().join.clone()).chain(adopted).chain(members));
         addresses.sort_unstable();
