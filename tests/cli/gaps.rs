@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use prkdb_testkit::Process;
+use prkdb_testkit::{Process, free_addresses};
 
 use crate::{
     serve::Node,
-    support::{Home, NOBODY, lines},
+    support::{Home, lines},
 };
 
 /// Partition 0 of `t` has 100 records, a gap and 5 records. Partition 1 has only the gap. Returns a watch token from before it.
@@ -88,8 +88,10 @@ fn damage_after_a_gap_is_reported_at_its_own_offset() {
 fn restored_single_node_exits_and_keeps_a_log_that_does_not_open() {
     let home = damaged_after_gap(with_gap().0);
     let segments = crate::directory::segments(&home);
-    for options in [&[][..], &["--peers", &format!("2={NOBODY}")]] {
-        let mut process = Process::spawn(&mut Node::command(home.dir.path(), options));
+    let addresses = free_addresses(2);
+    let (own, peers) = (addresses[0].to_string(), format!("2={}", addresses[1]));
+    for options in [&[][..], &["--peers", &peers]] {
+        let mut process = Process::spawn(&mut Node::command_at(home.dir.path(), &own, options));
         assert_eq!(process.wait(), Some(12), "{options:?}");
         assert_eq!(crate::directory::segments(&home), segments);
     }
