@@ -339,7 +339,7 @@ mod tests {
         asked.push(node(3, vec![]));
         let hints: Vec<_> = reasons(&asked).into_iter().map(|reason| reason.hint).collect();
         let first = "node 1 does not vote, so first follow the hint of its problem cut_tail; wait";
-        assert_eq!(hints[..2], [first, "recover"]);
+        assert_eq!(hints[..2], ["recover", first]);
         assert!(hints[2].ends_with("the shard that has no leader"), "{hints:?}");
     }
 
