@@ -127,9 +127,10 @@ impl Recovery<'_> {
         if self.reply.is_none() {
             self.probe(&survivors).await?;
         }
-        self.await_rejoining(&survivors).await?;
+        let rejoining = self.rejoining(&survivors).await;
         let wall_ms = self.node.clock().wall_ms();
-        let plan = Plan::of(&survivors, &silent, &self.lost, &self.asks.give_up, wall_ms)?;
+        let plan =
+            Plan::of(&survivors, (&silent, &rejoining), &self.lost, &self.asks.give_up, wall_ms)?;
         let (node, fence) = (self.node, survivors.fence().number);
         if self.reply.is_none() {
             let preview = self.preview(&survivors, &plan).await?;
@@ -167,7 +168,8 @@ impl Recovery<'_> {
     async fn survey(&self) -> Result<(Survivors, BTreeMap<u64, String>), Failure> {
         let (node, mut answers, mut silent) = (self.node, Vec::new(), BTreeMap::new());
         if self.lost.contains(&node.node_id()) {
-            return Err(answers_still(node.node_id()));
+            let id = node.node_id();
+            return Err(answers_still(id, node.cluster().has_hanging_disk(id)));
         }
         // This node's logs may be too old to name those that call it.
         let mut next = node.cluster().reporting_nodes();
@@ -193,22 +195,16 @@ impl Recovery<'_> {
         }
     }
 
-    /// Waits for a member that has no part in the survey, but responds with an empty disk. The plan would suggest declaring it
-    /// lost, which is refused.
-    async fn await_rejoining(&self, survivors: &Survivors) -> Result<(), Failure> {
-        let cluster = self.node.cluster();
-        let is_missing = |id: &u64| {
-            !self.lost.contains(id) && survivors.all().all(|it| it.member.node_id != *id)
-        };
-        for id in cluster.reported_voters(0).empty.into_iter().filter(is_missing) {
+    /// Returns the members that have no part in the survey, but respond with an empty disk.
+    async fn rejoining(&self, survivors: &Survivors) -> Vec<u64> {
+        let (cluster, mut rejoining) = (self.node.cluster(), Vec::new());
+        let mut empty = cluster.reported_voters(0).empty;
+        empty.retain(|id| survivors.is_missing(*id, &self.lost));
+        for id in empty {
             let Some(report) = cluster.introduction_of(id) else { continue };
-            if cluster.ask_member(&member_of(&report)).await.is_some() {
-                return Err(waiting(format!(
-                    "node {id} is rejoining with an empty data directory"
-                )));
-            }
+            rejoining.extend(cluster.ask_member(&member_of(&report)).await.map(|_| id));
         }
-        Ok(())
+        rejoining
     }
 
     /// Returns what the recovery will lose and change. Refuses to serve an incomplete partition without `--give-up`.
@@ -251,7 +247,7 @@ impl Recovery<'_> {
         replies
             .iter()
             .find_map(|reply| reply.nodes.first())
-            .map_or(Ok(()), |id| Err(answers_still(*id)))
+            .map_or(Ok(()), |id| Err(answers_still(*id, self.node.cluster().has_hanging_disk(*id))))
     }
 }
 
@@ -259,10 +255,12 @@ fn to_wire(Member { address, node_id, .. }: Member) -> v1::Member {
     v1::Member { address, node_id, ..v1::Member::default() }
 }
 
-fn answers_still(id: u64) -> Failure {
-    refused(format!("node {id} responds, so it is not lost")).with_hint(
-        "leave it out of --lost, even if its disk is empty; if its disk hangs, stop it first",
-    )
+fn answers_still(id: u64, has_hanging_disk: bool) -> Failure {
+    refused(format!("node {id} responds, so it is not lost")).with_hint(if has_hanging_disk {
+        "its disk hangs; to continue without its writes, stop that node, and run the command again at another node"
+    } else {
+        "leave it out of --lost, even if its disk is empty; if its disk hangs, stop it first"
+    })
 }
 
 /// Lets all replicas of a shard vote for the best log, and then makes its replica the only voter.
@@ -364,5 +362,18 @@ fn describe(
             .collect(),
         is_unchanged: plan.is_done,
         changes,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Without the hanging voter in `--lost`, a recovery at its standby cannot succeed.
+    #[test]
+    fn hint_for_a_responding_node_is_to_stop_it_if_its_disk_hangs() {
+        assert!(answers_still(1, false).hint.starts_with("leave it out"));
+        let hint = answers_still(1, true).hint;
+        assert!(hint.contains("stop that node") && !hint.contains("leave it out"), "{hint}");
     }
 }
