@@ -171,6 +171,8 @@ pub enum Bug {
     FollowerReadIsStale,
     /// Gets that share a request do not wait for a read index.
     SharedGetsAreStale,
+    /// A run of gets, like any other read, shares a confirmation of the leader that began before the run arrived.
+    RunSharesEarlierConfirmation,
     /// A repeat of a transaction is not known.
     RepeatNotKnown,
     /// Version conditions are ignored.

@@ -1,12 +1,12 @@
 //! Clients that read and write a few keys. One copy of each key must explain all their answers.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use futures_util::future::join_all;
 use prkdb_client::{
     Client, ClientError, Consistency, Delete, ErrorCode, Get, MultiGet, Outcome, Put,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     chance,
@@ -101,7 +101,8 @@ impl Keys {
         Ok(())
     }
 
-    /// Starts gets at the same time, so that they share a request. Some have another consistency than their neighbours.
+    /// Sends several runs of gets on one stream, together or shortly after each other. Some gets have another consistency than
+    /// their neighbours.
     async fn read_together(
         &self,
         run: &Run,
@@ -109,15 +110,19 @@ impl Keys {
         round: u64,
     ) -> Result<(), ClientError> {
         let usual = chance::one_of(&[Consistency::Linearizable, Consistency::Follower]);
-        let get = async |_| {
-            let key = format!("{}{round}", chance::one_of(&LETTERS));
-            self.read(client, &key, if chance::one_in(5) { Consistency::Stale } else { usual })
-                .await
+        let get_run = async |_| {
+            sleep(Duration::from_millis(chance::one_of(&[0, 0, 2, 10]))).await;
+            // Gets with different deadlines do not share a request.
+            let client = client.with_deadline(Some(Instant::now() + chance::millis(500..6000)));
+            let get = async |_| {
+                let key = format!("{}{round}", chance::one_of(&LETTERS));
+                let consistency = if chance::one_in(8) { Consistency::Stale } else { usual };
+                self.read(&client, &key, consistency).await
+            };
+            join_all((0..2 + chance::below(2)).map(get)).await
         };
-        join_all((0..2 + chance::below(3)).map(get))
-            .await
-            .into_iter()
-            .collect::<Result<(), _>>()?;
+        let results = join_all((0..2 + chance::below(2)).map(get_run)).await;
+        results.into_iter().flatten().collect::<Result<(), _>>()?;
         run.count("shared_gets");
         Ok(())
     }

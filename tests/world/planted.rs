@@ -56,6 +56,11 @@ fn scenarios_catch_their_injected_bugs() {
             "misses an acknowledged write: SharedGet",
         ),
         (
+            "run_that_arrives_during_a_confirmation_is_linearizable",
+            "RunSharesEarlierConfirmation",
+            "no single copy of",
+        ),
+        (
             "slow_follower_limits_its_backlog_and_catches_up_across_elections",
             "BacklogUnlimited",
             "bytes of entries in memory",

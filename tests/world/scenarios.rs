@@ -1,6 +1,7 @@
 //! Scenarios: fixed sequences of faults and commands. They need no luck, so they outlast changes of the code.
 
 mod backlog;
+mod get_runs;
 mod half;
 mod limits;
 mod members;
@@ -71,6 +72,9 @@ scenarios! {
     late_attempt_has_no_effect: 102, 3, retries::late_attempts;
     writes_see_the_keys_of_a_pending_shared_batch: 103, 1, retries::keys_of_shared_batches;
     reads_see_an_acknowledged_write_at_a_node_that_is_behind: 104, 3, reads::nodes_that_are_behind;
+    runs_that_arrive_together_share_one_confirmation: 131, 3, get_runs::shared_confirmation;
+    runs_that_arrive_together_keep_their_own_results_and_limits: 132, 3, get_runs::mixed_requests;
+    run_that_arrives_during_a_confirmation_is_linearizable: 133, 3, get_runs::overlapping_runs;
     slow_follower_limits_its_backlog_and_catches_up_across_elections: 105, 3, backlog::slow_follower;
     requests_above_the_smallest_limits_keep_their_deadlines: 106, 3, limits::large_requests;
     transactions_follow_the_next_leader: 1, 3, transactions_follow_the_leader;

@@ -32,6 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use self::requests::Requests;
+pub(crate) use self::requests::RunLimits;
 use crate::channel::Channel;
 use crate::{
     address::Endpoint,
@@ -140,18 +141,14 @@ impl Exchange {
     /// Opens the stream.
     pub(crate) async fn open(
         mut client: KvClient<Channel>,
-        message_bytes_max: u64,
+        limits: RunLimits,
         (failing, server): (Arc<FailingServers>, Endpoint),
     ) -> Result<Self, Status> {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let waiting = Arc::new(Waiting::default());
         let accepts_get_runs = Arc::new(AtomicBool::new(false));
-        let queue = Requests::new(
-            queue,
-            Arc::clone(&waiting),
-            Arc::clone(&accepts_get_runs),
-            message_bytes_max,
-        );
+        let queue =
+            Requests::new(queue, Arc::clone(&waiting), Arc::clone(&accepts_get_runs), limits);
         let (headers, replies, _) = client.exchange(queue).await?.into_parts();
         accepts_get_runs
             .store(headers.contains_key(prkdb_proto::GET_RUNS_HEADER), Ordering::Release);

@@ -27,12 +27,21 @@ const GET_OVERHEAD_BYTES: usize = 20;
 /// If nothing is in flight, more gets than this are sent as two runs, so that the client and the node work at the same time.
 const UNSPLIT_GETS_MAX: usize = 16;
 
+/// The facts from a server's greeting that decide the size of runs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RunLimits {
+    pub(crate) message_bytes_max: u64,
+    /// Only then are runs split. In a cluster, the second half would wait for a second confirmation of the leader.
+    pub(crate) is_single_node: bool,
+}
+
 pub(super) struct Requests {
     queue: mpsc::Receiver<Queued>,
     waiting: Arc<Waiting>,
     /// Set before the first request, if the node offers runs on this stream.
     accepts_get_runs: Arc<AtomicBool>,
     run_bytes_max: usize,
+    may_split: bool,
     /// The second half of a run that was split.
     second: Option<ExchangeRequest>,
     /// The request that has ended the last run.
@@ -54,11 +63,19 @@ impl Requests {
         queue: mpsc::Receiver<Queued>,
         waiting: Arc<Waiting>,
         accepts_get_runs: Arc<AtomicBool>,
-        message_bytes_max: u64,
+        limits: RunLimits,
     ) -> Self {
-        let message_max = usize::try_from(message_bytes_max).unwrap_or(usize::MAX);
+        let message_max = usize::try_from(limits.message_bytes_max).unwrap_or(usize::MAX);
         let run_bytes_max = RUN_BYTES_MAX.min(message_max / 2);
-        Self { queue, waiting, accepts_get_runs, run_bytes_max, second: None, following: None }
+        Self {
+            queue,
+            waiting,
+            accepts_get_runs,
+            run_bytes_max,
+            may_split: limits.is_single_node,
+            second: None,
+            following: None,
+        }
     }
 
     /// Takes the gets from the queue that may share a request with `first`, and returns them with that get. Returns
@@ -104,7 +121,10 @@ impl Requests {
                 operation: Some(Operation::GetRun(run)),
             }
         };
-        if gets.len() > UNSPLIT_GETS_MAX && self.waiting.table().answers.len() <= gets.len() {
+        if self.may_split
+            && gets.len() > UNSPLIT_GETS_MAX
+            && self.waiting.table().answers.len() <= gets.len()
+        {
             self.second = Some(request(gets.split_off(gets.len() / 2)));
         }
         request(gets)

@@ -7,6 +7,7 @@ use std::{
 };
 
 use prkdb_client::{Client, Consistency, Get};
+use prkdb_proto::v1;
 use prkdb_testkit::{TIME_LIMIT, fake::Step};
 use tokio::time::Instant;
 
@@ -14,7 +15,10 @@ use crate::server::Fake;
 
 /// Returns a client whose stream is open. The value of each key from `0` to `599` is the key itself.
 async fn connected(accepts_get_runs: bool) -> (Fake, Client) {
-    let fake = Fake::start().await;
+    connected_to(Fake::start().await, accepts_get_runs).await
+}
+
+async fn connected_to(fake: Fake, accepts_get_runs: bool) -> (Fake, Client) {
     fake.state().accepts_get_runs = accepts_get_runs;
     for key in (0..600).map(|number| number.to_string()) {
         fake.state().put(key.as_bytes(), Some(key.as_bytes()));
@@ -63,6 +67,16 @@ async fn gets_form_runs_only_if_the_stream_offers_them() {
             assert_eq!(run_sizes(&fake), if accepts { sizes } else { &[] }, "{count} gets");
         }
     }
+}
+
+// The second half of a split run waited for a second confirmation of the leader.
+#[tokio::test]
+async fn runs_are_not_split_in_a_cluster() {
+    let (fake, peer) = (Fake::start().await, Fake::start().await);
+    fake.state().peers = vec![v1::Node { id: 2, address: peer.address.clone() }];
+    let (fake, client) = connected_to(fake, true).await;
+    read_together(alike(&client, 17), 0).await;
+    assert_eq!(run_sizes(&fake), [17]);
 }
 
 #[tokio::test]

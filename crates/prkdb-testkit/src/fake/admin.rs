@@ -60,10 +60,11 @@ impl admin_server::Admin for Fake {
         state.metadata_calls += 1;
         let names = request.into_inner().collections;
         let collections = names.iter().map(|name| self.routed(&state, name));
+        let own = v1::Node { id: 1, address: self.address.clone() };
         Ok(Response::new(v1::MetadataReply {
             cluster_id: vec![7; 16].into(),
             node_id: 1,
-            nodes: vec![v1::Node { id: 1, address: self.address.clone() }],
+            nodes: std::iter::once(own).chain(state.peers.iter().cloned()).collect(),
             limits: Some(state.limits),
             collections: collections.collect::<Result<_, _>>()?,
             version: "0.1.0".to_owned(),

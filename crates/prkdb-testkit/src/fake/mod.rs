@@ -97,6 +97,8 @@ pub struct State {
     pub partitions: u32,
     /// The address of the leader; empty for the server's own.
     pub leader: String,
+    /// The other nodes that the metadata lists.
+    pub peers: Vec<v1::Node>,
     /// The limits that the server announces.
     pub limits: v1::Limits,
     /// The credit of each stream of batches.

@@ -111,6 +111,9 @@ impl Group {
         let covered = self.read_rounds.asked.load(Ordering::SeqCst);
         let result = self.ask_read_index().await;
         *last = (covered, Some(result.clone()));
+        if bug!(RunSharesEarlierConfirmation) {
+            last.0 = self.read_rounds.asked.load(Ordering::SeqCst);
+        }
         result
     }
 

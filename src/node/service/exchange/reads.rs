@@ -1,8 +1,8 @@
 //! The gets of one stream.
 //!
-//! Gets of one shard that arrive together share a read barrier and a root of the key index. If other nodes must confirm
-//! the barrier, several such runs wait at once. Values are read by one task at a time, so that a stream never has more of
-//! them in memory than it may.
+//! Gets of one shard that arrive together share a read barrier, whether they are single requests or parts of runs. If other
+//! nodes must confirm the barrier, several barriers wait at once. Values are read by one task at a time, so that a stream
+//! never has more of them in memory than it may.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -38,74 +38,123 @@ struct Source {
     consistency: v1::Consistency,
 }
 
-/// The gets of a run for one shard.
-struct Collected {
-    ids: Vec<u64>,
+/// The gets of one shard that share a read barrier.
+struct Gets {
     keys: Vec<Bytes>,
+    /// Divides `keys` by response, because a response never has the gets of two runs.
+    parts: Vec<Part>,
+}
+
+/// The gets of one run, or consecutive single gets.
+struct Part {
+    /// The position of the run among the requests that were taken together.
+    run: Option<usize>,
+    count: usize,
+}
+
+/// The gets of one shard, with their IDs and the memory that they hold while they wait.
+struct Collected {
+    gets: Gets,
+    ids: Vec<u64>,
     bytes: usize,
 }
 
-/// A get of a run: its ID, its key, and the memory that it holds while it waits.
-type RunGet = (u64, Bytes, usize);
+/// Returns the collection and the consistency of a get or a run of gets.
+fn target_of(request: &v1::ExchangeRequest) -> Option<(&str, i32)> {
+    match &request.operation {
+        Some(Operation::Get(get)) => Some((&get.collection, get.consistency)),
+        Some(Operation::GetRun(run)) => Some((&run.collection, run.consistency)),
+        _ => None,
+    }
+}
 
-fn as_get(request: &v1::ExchangeRequest) -> Option<&v1::GetRequest> {
-    if let Some(Operation::Get(get)) = &request.operation { Some(get) } else { None }
+fn as_run(request: &v1::ExchangeRequest) -> Option<&v1::GetRunRequest> {
+    if let Some(Operation::GetRun(run)) = &request.operation { Some(run) } else { None }
+}
+
+fn has_valid_length(run: &v1::GetRunRequest) -> bool {
+    (1..=RUN_GETS_MAX).contains(&run.gets.len())
 }
 
 impl Reader {
-    /// Starts the gets at the front of `ready` that have the same collection and consistency. Returns whether there was one.
+    /// Starts the gets and runs at the front of `ready` that have the same collection and consistency. Returns whether there
+    /// was one.
     pub(super) async fn begin_gets(&self, ready: &mut Ready) -> bool {
-        let Some(first) = ready.front().and_then(|(request, _)| as_get(request)) else {
-            return false;
-        };
-        let Some(source) = self.source(&first.collection, first.consistency) else { return false };
-        let shard_of = |(request, _): &(v1::ExchangeRequest, usize)| {
-            let get = as_get(request)?;
-            let is_alike =
-                get.consistency == first.consistency && get.collection == first.collection;
-            source.route.shard_of(&get.key).ok().filter(|_| is_alike)
-        };
+        let target = ready.front().and_then(|(request, _)| target_of(request));
+        let Some(source) = target.and_then(|target| self.source(target)) else { return false };
+        let is_alone = self.context.node.is_alone();
+        let (requests, shards) = self.select_gets(ready, &source.route, is_alone);
+        for (shard, Collected { gets, ids, bytes }) in by_shard(ready.drain(..requests), &shards) {
+            self.charge(Direction::Read, ids.len() * REQUEST_BYTES_MIN);
+            let mut responder = Responder::new(self, Method::ExchangeGet, ids);
+            if is_alone {
+                self.reads.answer_gets(&source, shard, gets, responder).await;
+            } else {
+                responder.share = share(&self.bytes, bytes).await;
+                let (reads, source) = (self.reads.clone(), source.clone());
+                // The barrier has a timeout, and sending to a closed stream returns at once.
+                tokio::spawn(
+                    async move { reads.answer_gets(&source, shard, gets, responder).await },
+                );
+            }
+        }
+        requests > 0
+    }
+
+    /// Returns how many requests at the front of `ready` can be served together, and the shard of each of their gets.
+    fn select_gets(&self, ready: &Ready, route: &Route, is_alone: bool) -> (usize, Vec<u32>) {
         let mut shards = Vec::with_capacity(ready.len());
-        shards.extend(ready.iter().map_while(shard_of));
-        let gets = ready.drain(..shards.len()).filter_map(|(request, size)| {
-            let Some(Operation::Get(get)) = request.operation else { return None };
-            Some((request.id, get.key, size))
-        });
-        self.start_gets(&source, by_shard(gets, &shards), false).await;
-        !shards.is_empty()
+        let Some((first, _)) = ready.front() else { return (0, shards) };
+        let places = self.places.available_permits();
+        for (index, (request, _)) in ready.iter().enumerate() {
+            // A single node has no confirmation to share. It serves each run alone, so that the client gets a response sooner.
+            let is_separate = is_alone && index > 0 && as_run(first).or(as_run(request)).is_some();
+            if is_separate || target_of(request) != target_of(first) {
+                return (index, shards);
+            }
+            let selected = shards.len();
+            let mut add = |key: &Bytes| route.shard_of(key).map(|it| shards.push(it)).is_ok();
+            let is_routed = match &request.operation {
+                Some(Operation::Get(get)) => add(&get.key),
+                Some(Operation::GetRun(run)) => {
+                    has_valid_length(run) && run.gets.iter().all(|get| add(&get.key))
+                }
+                _ => false,
+            };
+            // Each get needs a place, and so does each request that stays in `ready`.
+            let remaining = ready.len() - index - 1;
+            if !is_routed || shards.len() + remaining > places {
+                shards.truncate(selected);
+                return (index, shards);
+            }
+        }
+        (ready.len(), shards)
     }
 
     /// Starts the run at the front of `ready`, which the client has put together. If its gets cannot be served together, or
     /// must wait for a rate, they take its place in `ready` as single requests.
     pub(super) async fn begin_get_run(&self, ready: &mut Ready, is_limited: bool) {
-        let Some((request, size)) = ready.pop_front() else { return };
-        let v1::ExchangeRequest { id, timeout_ms, operation } = request;
-        let Some(Operation::GetRun(run)) = operation else { return };
+        let Some(run) = ready.front().and_then(|(request, _)| as_run(request)) else { return };
         let count = run.gets.len();
-        if !(1..=RUN_GETS_MAX).contains(&count) {
+        if !has_valid_length(run) {
+            let Some((request, _)) = ready.pop_front() else { return };
             let message = format!("the run has {count} gets; send 1 to {RUN_GETS_MAX} (run-gets)");
-            let responder = Responder::new(self, Method::ExchangeGet, vec![id]);
+            let responder = Responder::new(self, Method::ExchangeGet, vec![request.id]);
             return responder.send(Err(of_a_read(invalid(message))));
         }
-        // Each get needs a place, and so does each request that was read with the run.
-        let places = u32::try_from(count + ready.len()).unwrap_or(u32::MAX);
+        // Only the first run waits for places. Further runs join it if their places are free.
+        let places = u32::try_from(count + ready.len() - 1).unwrap_or(u32::MAX);
         drop(self.places.acquire_many(places).await);
-        let source = self.source(&run.collection, run.consistency).filter(|_| !is_limited);
-        let shards = source.as_ref().and_then(|source| {
-            run.gets
-                .iter()
-                .map(|get| source.route.shard_of(&get.key).ok())
-                .collect::<Option<Vec<_>>>()
-        });
-        if let (Some(source), Some(shards)) = (source, shards) {
-            let gets = run.gets.into_iter().map(|get| (get.id, get.key, size / count));
-            self.start_gets(&source, by_shard(gets, &shards), true).await;
+        if !is_limited && self.begin_gets(ready).await {
             if !ready.is_empty() {
                 // The transport sends this response first, so that the client can work during the next run.
                 tokio::task::yield_now().await;
             }
             return;
         }
+        let Some((request, _)) = ready.pop_front() else { return };
+        let v1::ExchangeRequest { timeout_ms, operation, .. } = request;
+        let Some(Operation::GetRun(run)) = operation else { return };
         for v1::get_run_request::Get { id, key } in run.gets.into_iter().rev() {
             let (collection, consistency) = (run.collection.clone(), run.consistency);
             let operation = Some(Operation::Get(v1::GetRequest { collection, key, consistency }));
@@ -115,41 +164,43 @@ impl Reader {
         }
     }
 
-    fn source(&self, collection: &str, consistency: i32) -> Option<Source> {
+    fn source(&self, (collection, consistency): (&str, i32)) -> Option<Source> {
         let consistency = kv::consistency(consistency).ok()?;
         Some(Source { route: self.route_of_run(Action::Read, collection)?, consistency })
     }
-
-    async fn start_gets(&self, source: &Source, gets: BTreeMap<u32, Collected>, is_get_run: bool) {
-        for (shard, Collected { ids, keys, bytes }) in gets {
-            self.charge(Direction::Read, ids.len() * REQUEST_BYTES_MIN);
-            let mut responder = Responder::new(self, Method::ExchangeGet, ids);
-            responder.is_get_run = is_get_run;
-            if self.context.node.is_alone() {
-                self.reads.answer_run(source, shard, keys, responder).await;
-            } else {
-                responder.share = share(&self.bytes, bytes).await;
-                let (reads, source) = (self.reads.clone(), source.clone());
-                // The barrier has a timeout, and sending to a closed stream returns at once.
-                tokio::spawn(
-                    async move { reads.answer_run(&source, shard, keys, responder).await },
-                );
-            }
-        }
-    }
 }
 
-/// Groups gets by shard. `shards` has the shard of each get.
-fn by_shard(gets: impl Iterator<Item = RunGet>, shards: &[u32]) -> BTreeMap<u32, Collected> {
+/// Groups the gets of some requests by shard. `shards` has the shard of each get.
+fn by_shard(
+    requests: impl Iterator<Item = (v1::ExchangeRequest, usize)>,
+    shards: &[u32],
+) -> BTreeMap<u32, Collected> {
     let mut by_shard = BTreeMap::new();
-    for ((id, key, size), shard) in gets.zip(shards) {
-        let collected = by_shard.entry(*shard).or_insert_with(|| {
+    let mut next_shards = shards.iter();
+    let mut add = |run: Option<usize>, id: u64, key: Bytes, size: usize| {
+        let Some(shard) = next_shards.next() else { return };
+        let Collected { gets, ids, bytes } = by_shard.entry(*shard).or_insert_with(|| {
             let count = shards.iter().filter(|other| *other == shard).count();
-            Collected { ids: Vec::with_capacity(count), keys: Vec::with_capacity(count), bytes: 0 }
+            let gets = Gets { keys: Vec::with_capacity(count), parts: Vec::new() };
+            Collected { gets, ids: Vec::with_capacity(count), bytes: 0 }
         });
-        collected.ids.push(id);
-        collected.keys.push(key);
-        collected.bytes += size;
+        match gets.parts.last_mut() {
+            Some(part) if part.run == run => part.count += 1,
+            _ => gets.parts.push(Part { run, count: 1 }),
+        }
+        gets.keys.push(key);
+        ids.push(id);
+        *bytes += size;
+    };
+    for (index, (request, size)) in requests.enumerate() {
+        match request.operation {
+            Some(Operation::Get(get)) => add(None, request.id, get.key, size),
+            Some(Operation::GetRun(run)) => {
+                let size = size / run.gets.len();
+                run.gets.into_iter().for_each(|get| add(Some(index), get.id, get.key, size));
+            }
+            _ => {}
+        }
     }
     by_shard
 }
@@ -177,16 +228,16 @@ impl Reads {
         }
     }
 
-    async fn answer_run(
+    async fn answer_gets(
         &self,
         Source { route, consistency }: &Source,
         shard: u32,
-        keys: Vec<Bytes>,
+        Gets { keys, parts }: Gets,
         mut responder: Responder,
     ) {
         let is_stale = *consistency == v1::Consistency::Stale
             || (*consistency == v1::Consistency::Follower && bug!(FollowerReadIsStale))
-            || (responder.is_get_run && bug!(SharedGetsAreStale));
+            || (bug!(SharedGetsAreStale) && parts.iter().any(|part| part.run.is_some()));
         let barrier = async {
             let handle = self.context.node.shard(shard)?;
             if is_stale { Ok(handle) } else { handle.read_barrier().await.map(|()| handle) }
@@ -206,17 +257,17 @@ impl Reads {
         let _turn = self.turn.lock().await;
         responder.share = None;
         let mut keys = keys.as_slice();
-        loop {
-            let (results, bytes) = self.read_some(route, &handle, keys);
-            keys = keys.get(results.len()..).unwrap_or_default();
-            let share = share(&self.bytes, bytes).await;
-            if keys.is_empty() {
-                responder.share = share;
-                return responder.send_all(results);
+        for Part { run, count } in parts {
+            let (mut unread, later) = keys.split_at(count);
+            keys = later;
+            while !unread.is_empty() {
+                let (results, bytes) = self.read_some(route, &handle, unread);
+                unread = unread.get(results.len()..).unwrap_or_default();
+                let mut front = responder.split_front(results.len());
+                front.is_get_run = run.is_some();
+                front.share = share(&self.bytes, bytes).await;
+                front.send_all(results);
             }
-            let mut front = responder.split_front(results.len());
-            front.share = share;
-            front.send_all(results);
         }
     }
 
