@@ -17,7 +17,7 @@ use crate::support::{
     collection_arg::CollectionArg,
     input::{self, Encoding},
     output::{Cell, Column, Kind, Listing, Object, escape_bytes},
-    runtime::block_on_beside,
+    runtime::{block_on, block_on_beside},
     session::{self, Session},
 };
 
@@ -32,6 +32,9 @@ Examples:
 const SEQUENTIAL_KEYS: usize = 64;
 /// Number of keys of a longer list that are deleted at the same time; the node syncs them together.
 const CONCURRENT_KEYS: usize = 256;
+/// The output for so many keys with so many bytes in total fits into a pipe, even if every byte is escaped.
+const SMALL_OUTPUT_KEYS: usize = 64;
+const SMALL_OUTPUT_KEY_BYTES: usize = 4096;
 
 const LISTING: Listing = Listing {
     schema: "prkdb.delete/1",
@@ -97,13 +100,19 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         let failure = Failure::usage("delete --limit: more keys are given than the limit allows");
         return Err(failure.hint("pass fewer keys, or a higher --limit").into());
     }
-    let keys = args.keys.iter().map(|key| input::key(key, encoding)).collect::<Result<_>>()?;
-    if args.dry_run {
-        return block_on_beside(session, async |session| {
+    let keys: Vec<_> =
+        args.keys.iter().map(|key| input::key(key, encoding)).collect::<Result<_>>()?;
+    let is_small = keys.len() <= SMALL_OUTPUT_KEYS
+        && keys.iter().map(Vec::len).sum::<usize>() <= SMALL_OUTPUT_KEY_BYTES;
+    let command = async |session: &mut Session| {
+        if args.dry_run {
             Box::pin(preview(session, args, keys)).await
-        });
-    }
-    block_on_beside(session, async |session| Box::pin(each(session, args, keys)).await)
+        } else {
+            Box::pin(each(session, args, keys)).await
+        }
+    };
+    // A second thread slows down the command, and is needed only if the reader of stdout can block the first.
+    if is_small { block_on(session, command) } else { block_on_beside(session, command) }
 }
 
 /// Lists those of `keys` that exist, and fails where the deletion would fail.
@@ -134,7 +143,7 @@ async fn preview(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Resu
 
 async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
     let collection = args.collection.name(session);
-    let mut client = session.client().await?;
+    let mut client = session.client_to_write(&collection).await?;
     let mut missing = Vec::new();
     let mut deleted = 0;
     let at_once = if keys.len() <= SEQUENTIAL_KEYS { 1 } else { CONCURRENT_KEYS };

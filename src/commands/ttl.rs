@@ -93,7 +93,7 @@ fn not_found(key: &[u8]) -> Failure {
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     let (collection, key) = args.key.parse(session)?;
-    let client = session.client().await?;
+    let client = session.client_to_read().await?;
     let read = client.get(Get::new(collection, key.clone())).await;
     let found = read.map_err(|error| session::failure(&error))?.value;
     let expires = found.ok_or_else(|| not_found(&key))?.expires;

@@ -1,7 +1,7 @@
 //! The audit log records what has changed, and commands mention the credentials that stay valid or end.
 //! `tests/cluster/security/audit` has one row for each request.
 
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
 use prkdb_client::{Client, ClientOptions, Credentials, latest::wire};
 use prkdb_testkit::wait_until;
@@ -20,6 +20,46 @@ fn audit_log(mut node: Node, call: &str) -> Vec<String> {
     let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let lines = lines.filter(|line| line["call"].as_str().unwrap().contains(call));
     lines.map(|line| format!("{} x{}", line["object"].as_str().unwrap(), line["count"])).collect()
+}
+
+/// The commands save round trips, which must neither add a refused call nor change which call is refused.
+#[test]
+fn refused_key_commands_have_one_line_for_each_call() {
+    let mut node = Node::secured();
+    node.must("collection create other");
+    let user = |name: &str, role: &str| node.must(&format!("user create {name} --role {role}"));
+    let tokens = [user("ann", "reader:other"), user("bob", "reader:default"), user("eve", "admin")];
+    node.must(&format!("token revoke {}", tokens[2].trim()));
+    for token in &tokens {
+        for line in ["put k v", "delete k", "expire k", "persist k", "get k", "ttl k"] {
+            let may_read = *token == tokens[1] && ["get k", "ttl k"].contains(&line);
+            let said = said(node.prepare(line).env("PRKDB_TOKEN", token.trim()));
+            assert_eq!(said.code, if may_read { 3 } else { 6 }, "{line}: {}", said.stderr);
+        }
+    }
+    node.signal("-TERM");
+    assert_eq!(node.ended(), Some(0));
+    let mut counts = BTreeMap::new();
+    for line in fs::read_to_string(node.home.dir.path().join("d/audit.log")).unwrap().lines() {
+        let line: Value = serde_json::from_str(line).unwrap();
+        let [user, call, result] = ["user", "call", "result"].map(|it| line[it].as_str().unwrap());
+        if result != "ok" {
+            let count = counts.entry(format!("{result} {user} {call}")).or_insert(0);
+            *count += line["count"].as_u64().unwrap();
+        }
+    }
+    let expected = [
+        ("permission_denied ann Admin/Metadata", 2),
+        ("permission_denied ann Kv/Exchange", 2),
+        ("permission_denied ann Kv/Expire", 2),
+        ("permission_denied bob Kv/Exchange", 2),
+        ("permission_denied bob Kv/Expire", 2),
+        // Six greetings and two lookups.
+        ("unauthenticated anonymous caller Admin/Metadata", 8),
+        ("unauthenticated anonymous caller Kv/Exchange", 2),
+        ("unauthenticated anonymous caller Kv/Expire", 2),
+    ];
+    assert_eq!(counts, expected.map(|(line, count)| (line.to_owned(), count)).into());
 }
 
 // The log compared with the caller's last line, so the rewinds of further partitions were only counted.

@@ -1,4 +1,4 @@
-//! `consume --group` with a pipe that is full, because the next program reads slowly.
+//! Commands, mostly `consume --group`, with a pipe that is full, because the next program reads slowly.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _},
@@ -44,6 +44,24 @@ fn member_stays_in_its_group_if_less_than_a_page_is_read_per_timeout() {
     stdout.read_to_end(&mut read).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));
     assert_eq!(read.len(), RECORDS as usize * LINE_BYTES);
+}
+
+#[test]
+fn signal_stops_a_delete_whose_output_does_not_fit_into_the_pipe() {
+    let node = Node::start();
+    // A few long keys, and many short keys whose rows are long.
+    for (count, length, options) in [(40, 4000, "-o json"), (2000, 1, "-o json --dry-run")] {
+        let key = "k".repeat(length);
+        let mut args = vec!["delete"];
+        args.extend(options.split(' ').chain(std::iter::repeat_n(key.as_str(), count)));
+        node.done("put k v");
+        let mut child = node.follow(&args);
+        let stdout = child.stdout.take().unwrap();
+        wait_until("the pipe is full", || rustix::io::ioctl_fionread(&stdout).unwrap() >= 55_000);
+        signal(&child, "-TERM");
+        wait_until("the command exits", || child.try_wait().unwrap().is_some());
+        assert_eq!(child.wait().unwrap().code(), Some(143), "{options}");
+    }
 }
 
 #[test]

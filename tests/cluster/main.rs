@@ -53,6 +53,7 @@ mod relay;
 mod repair;
 mod reshape;
 mod restores;
+mod round_trips;
 mod runbooks;
 mod scaling;
 mod security;

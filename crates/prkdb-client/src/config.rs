@@ -9,7 +9,6 @@ use crate::{
     address::Endpoint,
     client::Client,
     error::ClientError,
-    failing::FailingServers,
     kv::{Consistency, Delete, Get, Put, Written},
     options::ClientOptions,
 };
@@ -95,8 +94,7 @@ impl PrkDbClient {
             ..ClientOptions::default()
         };
         let options = options.with_credentials(crate::Credentials::from_env()?);
-        let failing = FailingServers::new(config.unhealthy_threshold, config.unhealthy_cooldown);
-        Ok(Self { client: Client::open(options, failing).await? })
+        Ok(Self { client: Client::new(options, &config).open().await? })
     }
 
     /// Returns the client with all calls and collections.

@@ -31,8 +31,7 @@ use tokio_stream::Stream as _;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
-use self::requests::Requests;
-pub(crate) use self::requests::RunLimits;
+pub(crate) use self::requests::{Requests, RunLimits};
 use crate::channel::Channel;
 use crate::{
     address::Endpoint,
@@ -86,19 +85,21 @@ impl Hasher for IdHasher {
     }
 }
 
-/// An open stream.
+/// A stream. Requests can be queued before it is open.
 #[derive(Debug)]
 pub(crate) struct Exchange {
     requests: mpsc::Sender<Queued>,
     runtime: Handle,
     waiting: Arc<Waiting>,
     /// Stops with the stream or with its owner, whichever comes first.
-    _reader: AbortOnDropHandle<()>,
+    reader: Option<AbortOnDropHandle<()>>,
 }
 
 #[derive(Debug, Default)]
 struct Waiting {
     table: Mutex<Table>,
+    /// Set when the stream opens, if the node offers runs of gets on it.
+    accepts_get_runs: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -138,27 +139,27 @@ pub(crate) struct Ticket {
 }
 
 impl Exchange {
-    /// Opens the stream.
-    pub(crate) async fn open(
-        mut client: KvClient<Channel>,
-        limits: RunLimits,
-        (failing, server): (Arc<FailingServers>, Endpoint),
-    ) -> Result<Self, Status> {
+    /// Returns a stream that is not open yet, and the argument for [`Exchange::open`].
+    pub(crate) fn new(limits: RunLimits) -> (Self, Requests) {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let waiting = Arc::new(Waiting::default());
-        let accepts_get_runs = Arc::new(AtomicBool::new(false));
-        let queue =
-            Requests::new(queue, Arc::clone(&waiting), Arc::clone(&accepts_get_runs), limits);
+        let queue = Requests::new(queue, Arc::clone(&waiting), limits);
+        (Self { requests, runtime: Handle::current(), waiting, reader: None }, queue)
+    }
+
+    /// Opens the stream. The requests that are already queued are sent together with the call.
+    pub(crate) async fn open(
+        mut self,
+        mut client: KvClient<Channel>,
+        queue: Requests,
+        (failing, server): (Arc<FailingServers>, Endpoint),
+    ) -> Result<Self, Status> {
         let (headers, replies, _) = client.exchange(queue).await?.into_parts();
-        accepts_get_runs
-            .store(headers.contains_key(prkdb_proto::GET_RUNS_HEADER), Ordering::Release);
-        let reader = tokio::spawn(read(replies, Arc::clone(&waiting), failing, server));
-        Ok(Self {
-            requests,
-            runtime: Handle::current(),
-            waiting,
-            _reader: AbortOnDropHandle::new(reader),
-        })
+        let accepts_get_runs = headers.contains_key(prkdb_proto::GET_RUNS_HEADER);
+        self.waiting.accepts_get_runs.store(accepts_get_runs, Ordering::Release);
+        let reader = tokio::spawn(read(replies, Arc::clone(&self.waiting), failing, server));
+        self.reader = Some(AbortOnDropHandle::new(reader));
+        Ok(self)
     }
 
     /// Returns why the stream ended, if it did.

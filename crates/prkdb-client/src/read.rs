@@ -92,7 +92,7 @@ impl Shared {
         check_message(&link, &operation)?;
         match self.options.transport {
             Transport::Stream => {
-                let ticket = link.submit(operation, attempts).await?;
+                let ticket = link.submit(operation, attempts, || {}).await?;
                 link.answer(ticket, attempts).await
             }
             Transport::Unary => Box::pin(unary(&link, operation, attempts)).await,

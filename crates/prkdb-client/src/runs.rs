@@ -331,7 +331,7 @@ impl RunTask {
             Next::Again => partitions.leader(run.partition),
         };
         let link = shared.link_for_operations(address, attempts).await?;
-        let ticket = link.submit(run.operation(false), attempts).await?;
+        let ticket = link.submit(run.operation(false), attempts, || {}).await?;
         self.response(&link, ticket).await
     }
 }

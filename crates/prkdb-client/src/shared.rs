@@ -229,16 +229,10 @@ impl Shared {
             drop(turn);
             link = self.pool.home().await?;
         }
-        let request = v1::MetadataRequest { collections: vec![collection.to_owned()] };
-        let mut request = Request::new(request);
-        if effect != Effect::None {
-            request.metadata_mut().insert(prkdb_proto::FOR_WRITE_HEADER, 1.into());
-        }
-        let mut admin = link.admin();
-        let asked = admin.metadata(request);
+        let asked = link.lookup(collection, effect).response();
         let asked = pin!(async { asked.await.map_err(|status| link.fault(status)) });
         let reply = match link.watch(asked).await {
-            Ok(response) => response.into_inner(),
+            Ok(reply) => reply,
             // Only a read was sent, even if the caller is about to write.
             Err(Fault::Broken { address, status }) => {
                 return Err(Fault::Unsent { address, status });

@@ -185,8 +185,7 @@ impl Shared {
         check_size(&link, &course.write, &operation)?;
         match self.options.transport {
             Transport::Stream => {
-                let ticket = link.submit(operation, attempts).await?;
-                lane.set_in_flight(true);
+                let ticket = link.submit(operation, attempts, || lane.set_in_flight(true)).await?;
                 match link.answer(ticket, attempts).await? {
                     exchange_reply::Result::Write(reply) => Ok(reply),
                     _ => Err(link.wrong_answer("about a write")),

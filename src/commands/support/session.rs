@@ -33,6 +33,16 @@ struct Patience {
     limit: Option<Duration>,
 }
 
+/// What a command does with its client.
+#[derive(Clone, Copy, Debug)]
+enum Purpose<'a> {
+    Any,
+    /// Gets, or puts and deletes in the collection `written`.
+    Keys {
+        written: Option<&'a str>,
+    },
+}
+
 /// Context of a client command.
 pub struct Session {
     /// Output to stdout.
@@ -127,11 +137,25 @@ impl Session {
 
     /// Like [`Session::client`], for any cluster.
     pub(crate) async fn client_of(&self, options: &ClientOptions) -> Result<Client> {
+        self.connect(options, Purpose::Any).await
+    }
+
+    /// Like [`Session::client`], with fewer round trips for a command that only gets keys.
+    pub(crate) async fn client_to_read(&self) -> Result<Client> {
+        self.connect(&self.options, Purpose::Keys { written: None }).await
+    }
+
+    /// Like [`Session::client`], with fewer round trips for a command that only puts or deletes keys of one collection.
+    pub(crate) async fn client_to_write(&self, collection: &str) -> Result<Client> {
+        self.connect(&self.options, Purpose::Keys { written: Some(collection) }).await
+    }
+
+    async fn connect(&self, options: &ClientOptions, purpose: Purpose<'_>) -> Result<Client> {
         let Patience { mut retries, time, limit } = self.patience;
         let (started, mut pause) = (Instant::now(), CONNECT_PAUSES.0);
         loop {
             let deadline = limit.map(|limit| started + limit).or_else(|| self.deadline());
-            let connected = self.client_until(options, deadline).await;
+            let connected = self.client_until(options, purpose, deadline).await;
             let is_refused = matches!(&connected, Err(Stop::Failed(failure))
                 if failure.code() == ErrorCode::Unreachable.name());
             let next = started.elapsed() + pause;
@@ -179,9 +203,19 @@ impl Session {
     async fn client_until(
         &self,
         options: &ClientOptions,
+        purpose: Purpose<'_>,
         deadline: Option<Instant>,
     ) -> Result<Client> {
-        let connecting = Client::connect(options.clone());
+        let connecting = async {
+            match purpose {
+                Purpose::Any => Client::connect(options.clone()).await,
+                Purpose::Keys { written } => {
+                    Client::connect_for_keys(options.clone(), written).await
+                }
+            }
+        };
+        // Boxed, or the future of every command would be larger.
+        let connecting = Box::pin(connecting);
         let connected = match deadline {
             None => connecting.await,
             Some(deadline) => match tokio::time::timeout_at(deadline, connecting).await {

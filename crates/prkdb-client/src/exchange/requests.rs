@@ -5,10 +5,7 @@
 
 use std::{
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, ready},
 };
 
@@ -35,11 +32,9 @@ pub(crate) struct RunLimits {
     pub(crate) is_single_node: bool,
 }
 
-pub(super) struct Requests {
+pub(crate) struct Requests {
     queue: mpsc::Receiver<Queued>,
     waiting: Arc<Waiting>,
-    /// Set before the first request, if the node offers runs on this stream.
-    accepts_get_runs: Arc<AtomicBool>,
     run_bytes_max: usize,
     may_split: bool,
     /// The second half of a run that was split.
@@ -62,7 +57,6 @@ impl Requests {
     pub(super) fn new(
         queue: mpsc::Receiver<Queued>,
         waiting: Arc<Waiting>,
-        accepts_get_runs: Arc<AtomicBool>,
         limits: RunLimits,
     ) -> Self {
         let message_max = usize::try_from(limits.message_bytes_max).unwrap_or(usize::MAX);
@@ -70,7 +64,6 @@ impl Requests {
         Self {
             queue,
             waiting,
-            accepts_get_runs,
             run_bytes_max,
             may_split: limits.is_single_node,
             second: None,
@@ -142,7 +135,7 @@ impl Stream for Requests {
             None => ready!(self.queue.poll_recv(task)),
             following => following,
         };
-        let may_combine = self.accepts_get_runs.load(Ordering::Acquire);
+        let may_combine = self.waiting.accepts_get_runs.load(Ordering::Acquire);
         Poll::Ready(
             next.map(Queued::into_request)
                 .map(|request| if may_combine { self.combined(request) } else { request }),

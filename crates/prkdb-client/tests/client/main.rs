@@ -15,4 +15,5 @@ mod produces;
 mod reads;
 mod released;
 mod runs;
+mod shortcuts;
 mod writes;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prkdb_proto::v1::{self, admin_server};
 use tonic::{Request, Response, Status};
 
-use super::{Fake, Replies};
+use super::{Call, Fake, Replies};
 
 #[tonic::async_trait]
 impl admin_server::Admin for Fake {
@@ -56,9 +56,13 @@ impl admin_server::Admin for Fake {
         &self,
         request: Request<v1::MetadataRequest>,
     ) -> Result<Response<v1::MetadataReply>, Status> {
+        let names = request.into_inner().collections;
+        if !names.is_empty() {
+            self.wait_if_held(Call::Lookup).await;
+            self.check_call(Call::Lookup)?;
+        }
         let mut state = self.state();
         state.metadata_calls += 1;
-        let names = request.into_inner().collections;
         let collections = names.iter().map(|name| self.routed(&state, name));
         let own = v1::Node { id: 1, address: self.address.clone() };
         Ok(Response::new(v1::MetadataReply {

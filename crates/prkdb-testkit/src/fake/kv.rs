@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{Fake, Replies, State, Step, refusal, status_with};
+use super::{Call, Fake, Replies, State, Step, refusal, status_with};
 
 /// What the server does after an operation.
 enum Reaction {
@@ -228,6 +228,7 @@ impl kv_server::Kv for Fake {
         &self,
         request: Request<Streaming<v1::ExchangeRequest>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
+        self.check_call(Call::Exchange)?;
         let mut requests = request.into_inner();
         let (replies, receiver) = mpsc::channel(512);
         let fake = self.clone();
@@ -247,6 +248,7 @@ impl kv_server::Kv for Fake {
                 }
             }
         });
+        self.wait_if_held(Call::Exchange).await;
         let mut response = Response::new(Box::pin(ReceiverStream::new(receiver)) as Replies<_>);
         if self.state().accepts_get_runs {
             response.metadata_mut().insert(prkdb_proto::GET_RUNS_HEADER, 1.into());

@@ -77,6 +77,15 @@ pub enum Step {
     Serve,
 }
 
+/// A call that prepares operations on keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Call {
+    /// A call for the metadata of collections.
+    Lookup,
+    /// The call that opens a stream of single operations.
+    Exchange,
+}
+
 /// What the server stores, how it behaves, and what it has received.
 #[derive(Debug, Default)]
 pub struct State {
@@ -109,6 +118,10 @@ pub struct State {
     pub loses_last_answer: bool,
     /// A key whose deletion is refused.
     pub kept: Option<Vec<u8>>,
+    /// The error of the next such call.
+    pub failing_call: Option<(Call, Status)>,
+    /// The calls whose response headers [`Fake::hold_acks`] delays.
+    pub held_call: Option<Call>,
     /// The answer to a call for metrics.
     pub metrics_error: Option<Status>,
 
@@ -220,6 +233,17 @@ impl Fake {
     /// Sends the answers that were kept back, and all later ones.
     pub fn release_acks(&self) {
         self.acks.send_replace(true);
+    }
+
+    fn check_call(&self, call: Call) -> Result<(), Status> {
+        let failing = self.state().failing_call.take_if(|(failing, _)| *failing == call);
+        failing.map_or(Ok(()), |(_, status)| Err(status))
+    }
+
+    async fn wait_if_held(&self, call: Call) {
+        if self.state().held_call == Some(call) {
+            self.acks.subscribe().wait_for(|is_released| *is_released).await.unwrap();
+        }
     }
 }
 
