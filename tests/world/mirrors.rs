@@ -3,6 +3,7 @@
 #[path = "../../src/mirror/tests/broker.rs"]
 #[expect(dead_code, reason = "the tests of the mirror's crate use the rest")]
 mod broker;
+mod frozen;
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, time::Duration};
 
@@ -13,9 +14,15 @@ use prkdb_mirror::{
     promotion::{LostSource, Promotion},
     target::ClusterTarget,
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::RwLock,
+    time::{sleep, timeout},
+};
 
-use self::broker::{Broker, Hosted, Log, Records, add_records, table};
+use self::{
+    broker::{Broker, Hosted, Log, Records, add_records, table},
+    frozen::Frozen,
+};
 use crate::{
     chance, faults, log, operator, rewinds,
     run::{Run, refuse_internal},
@@ -23,8 +30,15 @@ use crate::{
 };
 
 /// What the seeds of CI must reach.
-pub(crate) const SITUATIONS: [&str; 6] =
-    ["promoted", "diverged", "moves", "mirror_rewinds", "mirrored_keys", "mirrored_groups"];
+pub(crate) const SITUATIONS: [&str; 7] = [
+    "promoted",
+    "diverged",
+    "moves",
+    "mirror_rewinds",
+    "late_appends",
+    "mirrored_keys",
+    "mirrored_groups",
+];
 
 const TOPICS: [&str; 2] = ["orders", "prices"];
 const ERAS: usize = 2;
@@ -54,6 +68,8 @@ struct Sites<'a> {
     may_diverge: bool,
     /// Every record that a reader of the target has seen, by topic and partition.
     seen: RefCell<BTreeMap<(&'static str, usize), Records>>,
+    /// Each running process shares this lock.
+    processes: RwLock<()>,
 }
 
 fn options(pattern: &str, exits_at_end: bool) -> Options {
@@ -78,7 +94,8 @@ pub(crate) async fn live(run: &Run, seed: u64) {
         (0..broker.below(30)).for_each(|_| broker.step(name, false));
     }
     broker.failure_odds.set(chance::one_of(&[0, 40]));
-    let sites = Sites { run, broker, may_diverge, seen: RefCell::default() };
+    let sites =
+        Sites { run, broker, may_diverge, seen: RefCell::default(), processes: RwLock::default() };
     operator::await_healthy(run).await;
     let story = async {
         let mut saved = Vec::new();
@@ -149,13 +166,27 @@ impl Sites<'_> {
     /// Runs a process, and kills and starts it at random times. A client without a timeout repeats a call for ever.
     async fn process(&self, call_time_max: Option<Duration>) {
         loop {
+            let running = self.processes.read().await;
             let target = ClusterTarget::new(self.run.hosts.client(call_time_max).await);
             let mut copier = Copier::new(&self.broker, &target, &Notes, options("*", false));
             if let Ok(Err(failure)) = timeout(chance::millis(200..15_000), copier.run()).await {
                 assert_eq!(failure.exit(), 7, "{failure:?}");
             }
+            drop(running);
             sleep(chance::millis(0..2000)).await;
         }
+    }
+
+    /// Rewinds the target while the only process is frozen just before its appends, which it then sends.
+    async fn rewind_under_a_frozen_process(&self, saved: &mut Vec<rewinds::Saved>) {
+        let _stopped = self.processes.write().await;
+        let frozen = Frozen::new(self.run.hosts.client(None).await);
+        (0..10).for_each(|_| self.broker.step(chance::one_of(&TOPICS), false));
+        let mut copier = Copier::new(&self.broker, &frozen, &Notes, options("*", false));
+        let _still_frozen = timeout(Duration::from_secs(3), Box::pin(copier.run())).await;
+        Box::pin(rewinds::rewind(self.run, saved, None, None)).await;
+        let sent = Box::pin(frozen.resume(self.run.hosts.client(None).await)).await;
+        self.run.count_up("late_appends", sent);
     }
 
     /// Changes the source, and moves the mirrors' partitions. Never returns.
@@ -202,7 +233,11 @@ impl Sites<'_> {
         Box::pin(self.check()).await;
         if !self.may_diverge && chance::one_in(2) {
             run.count("mirror_rewinds");
-            Box::pin(rewinds::rewind(run, saved, None, None)).await;
+            if chance::one_in(2) {
+                Box::pin(self.rewind_under_a_frozen_process(saved)).await;
+            } else {
+                Box::pin(rewinds::rewind(run, saved, None, None)).await;
+            }
             Box::pin(self.check()).await;
         }
     }
