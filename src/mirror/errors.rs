@@ -23,7 +23,9 @@ pub(crate) fn code(failure: &Failure) -> Option<ErrorCode> {
 pub(crate) fn severity(failure: &Failure) -> Severity {
     use ErrorCode as E;
     match code(failure) {
-        Some(E::OutOfOrder | E::OffsetOutOfRange | E::CollectionNotFound) => Severity::Outdated,
+        Some(
+            E::OutOfOrder | E::OffsetOutOfRange | E::CollectionNotFound | E::PartitionNotFound,
+        ) => Severity::Outdated,
         Some(
             E::Unreachable
             | E::NodeUnreachable

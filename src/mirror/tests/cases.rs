@@ -358,6 +358,26 @@ fn outage_of_the_source_is_reported_and_a_failed_login_ends_the_service() {
 }
 
 #[test]
+fn service_continues_if_a_recovery_of_the_target_has_lost_a_partition_or_a_mirror() {
+    for code in [ErrorCode::PartitionNotFound, ErrorCode::CollectionNotFound] {
+        paused(async {
+            let sites = Sites::copied().await;
+            sites.add("orders", 5);
+            sites.fail("ends", Failure::of(code, "it is missing"));
+            sites
+                .serve(async {
+                    sleep(seconds(2)).await;
+                    sites.target.failing.take();
+                    sleep(seconds(10)).await;
+                })
+                .await;
+            sites.assert_said(&[]);
+            assert_eq!(sites.end("orders"), 15);
+        });
+    }
+}
+
+#[test]
 fn failing_reports_do_not_stop_the_copy() {
     paused(async {
         let sites = Sites::new();
