@@ -5,7 +5,7 @@ use std::time::Duration;
 use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, Get, wire};
 use prkdb_documents::{
     failure::{Failure, Result, Stop},
-    values,
+    status, values,
 };
 use prkdb_types::{ErrorCode, ErrorKind};
 use tokio::time::Instant;
@@ -144,10 +144,16 @@ async fn ask(
         {
             Ok(Answer::Unexplained)
         }
-        Ok(Answer::Yes) if probe.latest().is_catching_up().await? => {
+        Ok(Answer::Yes) => {
             // The read may have redirected `client` to another node.
             let status = Client::connect(options.clone()).await?.latest().status().await?;
-            Ok(Answer::No(why_not_caught_up(&status.view.unwrap_or_default().aside_because)))
+            if probe.latest().is_catching_up().await? {
+                let view = status.view.unwrap_or_default();
+                return Ok(Answer::No(why_not_caught_up(&view.aside_because)));
+            }
+            let mut reasons = status.reasons.into_iter();
+            let cut_off = reasons.find(|it| it.shard == Some(0) && status::says_no_leader(it));
+            Ok(cut_off.map_or(Answer::Yes, |reason| Answer::No(reason.message)))
         }
         answer => answer,
     }

@@ -169,6 +169,7 @@ pub async fn ask_others(
     asked.sort_by_key(|asked| asked.id);
     Box::pin(views::ask_starting(options, &mut asked)).await;
     Box::pin(views::probe_silent(options, &mut asked)).await;
+    views::correct_cut_off_starts(&mut asked);
     asked
 }
 

@@ -443,6 +443,7 @@ def check(binary: str, name: str, seconds: int) -> str:
             cause_of_aside = "has stepped aside, because its disk is stalled"
             wait_until("health names the cause", lambda: cause_of_aside in site.attempt("health", "--ready", count=1).stderr)
         if fault == "one_way":
+            wait_until("health fails at that node", lambda: site.attempt("health", "--ready", count=1).returncode == 10)
             lost = ",".join(str(it.number) for it in site.machines[1:])
             plan = site.attempt("recover", "--lost", lost, "--dry-run", timeout=60, count=1)
             expect(plan.returncode == 7, f"recover declares working nodes lost: {plan.returncode} {plan.stderr}")

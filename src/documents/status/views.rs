@@ -66,7 +66,18 @@ fn check_links(id: u64, others: &[u64]) -> String {
     format!("check the firewalls and the MTU between node {id} and {}", node_list(others))
 }
 
-/// Returns the problem of a node whose start waits for working nodes. Its own message would treat them as lost.
+/// Replaces the error of each node whose start waits for working nodes, because its own message treats them as lost.
+pub(super) fn correct_cut_off_starts(asked: &mut [Asked]) {
+    let unreached: Vec<_> = asked.iter().map(|node| node.unreached(asked)).collect();
+    for (node, unreached) in asked.iter_mut().zip(unreached) {
+        if node.is_starting() && !unreached.is_empty() {
+            let message = format!("it has no contact with {}", node_list(&unreached));
+            node.answer = Err(Failure::of(ErrorCode::Replaying, message));
+        }
+    }
+}
+
+/// Returns the problem of a node whose start waits for working nodes.
 pub(super) fn of_cut_off_start(node: &Asked, asked: &[Asked]) -> Option<wire::Reason> {
     let (id, unreached) = (node.id, node.unreached(asked));
     (node.is_starting() && !unreached.is_empty()).then(|| wire::Reason {
@@ -302,7 +313,11 @@ mod tests {
             let second = Asked { starting, ..Asked::new(2, String::new(), Err(waiting)) };
             let first = Asked::new(1, String::new(), Ok(reply(1, view(&[0], &[]), &[])));
             let third = Asked::new(3, String::new(), Ok(reply(3, view(&[], &[]), &[])));
-            let [reason] = &reasons(&[first, second, third])[..] else { panic!("one reason") };
+            let mut asked = [first, second, third];
+            correct_cut_off_starts(&mut asked);
+            let [reason] = &reasons(&asked)[..] else { panic!("one reason") };
+            let error = asked[1].answer.as_ref().unwrap_err().message();
+            assert_eq!(error.contains("recover"), reason.message.contains("recover"));
             (reason.message.contains("recover"), reason.hint.contains("firewalls"))
         };
         assert_eq!(hints(&[1]), (false, true));
