@@ -1,6 +1,9 @@
 //! Linearizable reads: waits until this replica has every write acknowledged before the read.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use openraft::ReadPolicy;
 use prkdb_proto::v1;
@@ -15,6 +18,8 @@ const READ_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 /// How long the leader may take to say its read index. After that another replica may lead: the client tries again and
 /// finds it.
 const INDEX_TIME_MAX: PeerTimeout = PeerTimeout::from_millis(800);
+/// How long a read waits for the rounds before its own. A task whose thread hangs in a disk read may never end its round.
+const TURN_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 
 /// How long a read waits for the first sweep of a term. A full disk or a lost majority may hold that up.
 const FIRST_SWEEP_TIME_MAX: PeerTimeout = PeerTimeout::from_millis(500);
@@ -100,21 +105,33 @@ impl Group {
     }
 
     async fn read_index_of_round(&self) -> Result<ReadIndex, String> {
-        let number = self.read_rounds.asked.fetch_add(1, Ordering::SeqCst) + 1;
-        let mut last = self.read_rounds.last.lock().await;
+        loop {
+            let rounds = self.read_rounds.load_full();
+            if let Some(result) = self.take_part(&rounds).await {
+                return result;
+            }
+            drop(self.read_rounds.compare_and_swap(&rounds, Arc::default()));
+        }
+    }
+
+    /// Returns the result of a round that begins after this call, or `None` if an earlier round does not end.
+    async fn take_part(&self, rounds: &Rounds) -> Option<Result<ReadIndex, String>> {
+        let number = rounds.asked.fetch_add(1, Ordering::SeqCst) + 1;
+        let turn = tokio::time::timeout(self.timeouts().of(TURN_TIME_MAX), rounds.last.lock());
+        let mut last = turn.await.ok()?;
         if last.0 >= number
             && let Some(result) = &last.1
         {
-            return result.clone();
+            return Some(result.clone());
         }
         // Everybody who has asked until now is answered by this round.
-        let covered = self.read_rounds.asked.load(Ordering::SeqCst);
+        let covered = rounds.asked.load(Ordering::SeqCst);
         let result = self.ask_read_index().await;
         *last = (covered, Some(result.clone()));
         if bug!(RunSharesEarlierConfirmation) {
-            last.0 = self.read_rounds.asked.load(Ordering::SeqCst);
+            last.0 = rounds.asked.load(Ordering::SeqCst);
         }
-        result
+        Some(result)
     }
 
     async fn ask_read_index(&self) -> Result<ReadIndex, String> {
