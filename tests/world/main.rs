@@ -212,6 +212,16 @@ fn clients_continue_and_status_names_the_cause_during_half_failures() {
 }
 
 #[test]
+fn reads_of_a_shard_continue_while_one_read_hangs_in_the_disk() {
+    simulate(HALF, 700_409, None).unwrap();
+}
+
+#[test]
+fn node_is_not_safe_to_stop_beside_a_voter_that_lags_behind_a_slow_link() {
+    simulate(HALF, 700_429, None).unwrap();
+}
+
+#[test]
 fn switch_succeeds_right_after_a_restart_of_the_standby() {
     simulate(SWITCHES, 2_686_008_639, None).unwrap();
 }

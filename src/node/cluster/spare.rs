@@ -14,7 +14,7 @@ use super::{
     Cluster, Survey,
     changes::refused,
     lead::eligibility::{is_full, is_stalled},
-    survey::has_log,
+    survey::{Goal, has_log},
 };
 use crate::{outcome::Failure, timeouts::PeerTimeout};
 
@@ -72,6 +72,7 @@ struct Votes {
     shard: u32,
     /// The shard is on some nodes only, so a removal from the cluster does not change its voters at once.
     is_placed: bool,
+    committed: u64,
     voters: BTreeMap<u64, Option<Fault>>,
 }
 
@@ -178,7 +179,20 @@ fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64)
     }
 }
 
-impl Cluster<'_> {
+impl<'a> Cluster<'a> {
+    /// Asks all nodes, and tests their links. For a stop, the voters must also receive the committed entries in time.
+    async fn survey_for(self, absence: Absence) -> Survey<'a> {
+        let survey = self.survey().await.with_links().await;
+        let shards = self.node.shards().numbers().filter(|_| absence == Absence::Stop);
+        let goals = shards.filter_map(|shard| self.votes(&survey, shard)).flat_map(|votes| {
+            let Votes { shard, committed: index, voters, .. } = votes;
+            let working = voters.into_iter().filter(|(_, fault)| fault.is_none());
+            working.map(move |(node, _)| Goal { node, shard, index })
+        });
+        let goals = goals.collect();
+        survey.with_goals(goals).await
+    }
+
     /// Returns the voters of a shard; `None` for a new shard, which has no partitions yet.
     fn votes(self, survey: &Survey<'_>, shard: u32) -> Option<Votes> {
         let layout = self.node.shards().layout();
@@ -199,13 +213,19 @@ impl Cluster<'_> {
         let voters = voters.map(|it| {
             let stalled = survey.is_stalled(shard, it.node).then_some(Fault::Stalled);
             let stuck = stalled.or(survey.loses_large(it.node).then_some(Fault::Unlinked));
-            let fault = match fault_of(survey.of(it.node), &view, it.replica) {
+            let slow = survey.has_missed_goal(shard, it.node).then_some(Fault::Behind);
+            let fault = match fault_of(survey.of(it.node), &view, it.replica).or(slow) {
                 mild @ (None | Some(Fault::Behind | Fault::Drained)) => stuck.or(mild),
                 severe => severe,
             };
             (it.node, fault)
         });
-        Some(Votes { shard, is_placed: row.is_some(), voters: voters.collect() })
+        Some(Votes {
+            shard,
+            is_placed: row.is_some(),
+            committed: view.committed,
+            voters: voters.collect(),
+        })
     }
 
     /// Lists the voters of all shards, and why each is unavailable.
@@ -214,9 +234,7 @@ impl Cluster<'_> {
     /// [`prkdb_types::ErrorCode::NotLeader`] unless this node leads the metadata shard.
     pub async fn list_voters(self) -> Result<v1::ListVotersReply, Failure> {
         self.node.check_leads(0)?;
-        Ok(v1::ListVotersReply {
-            shards: self.shard_voters(&self.survey().await.with_links().await),
-        })
+        Ok(v1::ListVotersReply { shards: self.shard_voters(&self.survey_for(Absence::Stop).await) })
     }
 
     pub(super) fn shard_voters(self, survey: &Survey<'_>) -> Vec<v1::ShardVoters> {
@@ -251,7 +269,7 @@ impl Cluster<'_> {
     pub(super) async fn check_spare(self, node: u64, absence: Absence) -> Result<(), Failure> {
         let until = Instant::now() + self.node.timeouts().of(ANSWER_TIME_MAX);
         loop {
-            let survey = self.survey().await.with_links().await;
+            let survey = self.survey_for(absence).await;
             let asked =
                 self.node.shards().numbers().filter(|it| *it == 0 || !bug!(OnlyShardZeroAsked));
             let mut shards = asked.filter_map(|it| self.votes(&survey, it));
@@ -302,8 +320,12 @@ mod tests {
 
     /// Returns whether a shard does without node 1, for a stop, a removal and a loss.
     fn spares(is_placed: bool, faults: &[Option<Fault>]) -> [bool; 3] {
-        let votes =
-            Votes { shard: 1, is_placed, voters: (1..).zip(faults.iter().copied()).collect() };
+        let votes = Votes {
+            shard: 1,
+            is_placed,
+            committed: 0,
+            voters: (1..).zip(faults.iter().copied()).collect(),
+        };
         assert_eq!(votes.objection(9, Loss), None, "node 9 has no vote");
         [Stop, Removal, Loss].map(|absence| votes.objection(1, absence).is_none())
     }
@@ -348,7 +370,7 @@ mod tests {
         let is_lost = |third: Option<v1::Introduction>| {
             let fault = if third.is_some() { Empty } else { Silent };
             let voters = [(1, None), (2, Some(Empty)), (3, Some(fault))].into();
-            let votes = Votes { shard: 1, is_placed: true, voters };
+            let votes = Votes { shard: 1, is_placed: true, committed: 0, voters };
             votes.is_lost([&complete, &empty].into_iter().chain(third.as_ref()))
         };
         assert!(is_lost(Some(empty.clone())));

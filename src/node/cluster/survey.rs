@@ -1,9 +1,10 @@
 //! Finds the best replica of each shard among the nodes that answer. It needs no leader.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use prkdb_proto::v1::{self, peer_client::PeerClient};
+use tokio::time::{Instant, sleep};
 
 use super::Cluster;
 use crate::{
@@ -13,6 +14,25 @@ use crate::{
 
 /// How long a node may take to prove that it leads.
 const PROOF_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
+/// How long a voter may take to receive an entry that is already committed, and the pause between two questions.
+const LAG_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
+const LAG_PAUSE: Duration = Duration::from_millis(50);
+
+/// An entry that the replica of a node should have.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Goal {
+    pub(super) node: u64,
+    pub(super) shard: u32,
+    pub(super) index: u64,
+}
+
+impl Goal {
+    /// Older releases report no index.
+    fn is_missed_by(self, answer: &v1::Introduction) -> bool {
+        let mut own = answer.replicas.iter().filter(|it| it.shard == self.shard && !it.is_filling);
+        own.any(|it| (1..self.index).contains(&it.last_index))
+    }
+}
 
 /// What this node and the others that answer have just said about their replicas.
 #[derive(Debug)]
@@ -22,6 +42,8 @@ pub struct Survey<'a> {
     nodes: Vec<v1::Introduction>,
     /// The responding nodes that a large message has not reached.
     losing_large: Vec<u64>,
+    /// The goals that replicas have not reached in time.
+    missed: Vec<Goal>,
 }
 
 /// Where the best replica of a shard is.
@@ -45,7 +67,7 @@ impl<'a> Cluster<'a> {
         let asked = others.values().map(|member| self.ask_member(member));
         let nodes =
             join_all(asked).await.into_iter().flatten().chain([self.introduction()]).collect();
-        Survey { cluster: self, nodes, losing_large: Vec::new() }
+        Survey { cluster: self, nodes, losing_large: Vec::new(), missed: Vec::new() }
     }
 }
 
@@ -67,6 +89,33 @@ impl Survey<'_> {
             cluster.node.peers().replace_suspicion(*node, true);
         }
         self
+    }
+
+    /// Also waits until replicas have reached some entries. Behind a slow link, a few large entries can take minutes.
+    pub(super) async fn with_goals(mut self, goals: Vec<Goal>) -> Self {
+        let (cluster, survey) = (self.cluster, &self);
+        let until = Instant::now() + cluster.node.timeouts().of(LAG_TIME_MAX);
+        let members = cluster.node.other_replicas().into_iter().map(|replica| replica.member);
+        let waits = members.map(|member| {
+            let mut open: Vec<Goal> =
+                goals.iter().copied().filter(|it| it.node == member.node_id).collect();
+            async move {
+                open.retain(|goal| survey.of(goal.node).is_some_and(|it| goal.is_missed_by(it)));
+                while !open.is_empty() && Instant::now() < until {
+                    sleep(LAG_PAUSE).await;
+                    if let Some(answer) = cluster.ask_member(&member).await {
+                        open.retain(|goal| goal.is_missed_by(&answer));
+                    }
+                }
+                open
+            }
+        });
+        self.missed = join_all(waits).await.into_iter().flatten().collect();
+        self
+    }
+
+    pub(super) fn has_missed_goal(&self, shard: u32, node: u64) -> bool {
+        self.missed.iter().any(|it| (it.shard, it.node) == (shard, node))
     }
 
     pub(super) fn loses_large(&self, node: u64) -> bool {
