@@ -118,8 +118,9 @@ impl Votes {
     /// Returns what to do so that the shard can do without a node.
     fn hint(&self, node: u64) -> String {
         let other = |fault| self.voters.keys().find(|it| **it != node && self.has(**it, fault));
-        let stalled =
-            [Fault::DiskStalled, Fault::Stalled, Fault::Unlinked].into_iter().find_map(other);
+        let stalled = [Fault::DiskStalled, Fault::Stalled, Fault::Unlinked, Fault::Behind]
+            .into_iter()
+            .find_map(other);
         if let Some(stalled) = stalled.filter(|_| other(Fault::Full).is_none()) {
             return format!(
                 "check the disk, the links and the log of node {stalled}: prkdb status"

@@ -14,8 +14,9 @@ use crate::{
 
 /// How long a node may take to prove that it leads.
 const PROOF_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
-/// How long a voter may take to receive an entry that is already committed, and the pause between two questions.
-const LAG_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
+/// How long a voter may take to receive an entry that is already committed. It does not grow with the election timeout,
+/// because `status --safe-to-stop` waits twice within the client's timeout.
+const LAG_TIME_MAX: Duration = Duration::from_secs(3);
 const LAG_PAUSE: Duration = Duration::from_millis(50);
 
 /// An entry that the replica of a node should have.
@@ -94,7 +95,7 @@ impl Survey<'_> {
     /// Also waits until replicas have reached some entries. Behind a slow link, a few large entries can take minutes.
     pub(super) async fn with_goals(mut self, goals: Vec<Goal>) -> Self {
         let (cluster, survey) = (self.cluster, &self);
-        let until = Instant::now() + cluster.node.timeouts().of(LAG_TIME_MAX);
+        let until = Instant::now() + LAG_TIME_MAX;
         let members = cluster.node.other_replicas().into_iter().map(|replica| replica.member);
         let waits = members.map(|member| {
             let mut open: Vec<Goal> =
