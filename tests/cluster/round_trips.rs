@@ -131,7 +131,7 @@ async fn key_commands_need_two_round_trips_and_a_write_through_a_follower_needs_
     ] {
         for (after_leader, expected) in [(0, at_leader), (1, at_follower)] {
             // On a busy machine the client also probes a slow node, or the leader changes. That only adds round trips.
-            wait_until_async(&format!("'{line}' needs only {expected}"), async || {
+            Box::pin(wait_until_async(&format!("'{line}' needs only {expected}"), async || {
                 let node = (cluster.leader_among(&[0, 1, 2]).await + after_leader) % 3;
                 let mut command = cluster.line(node, line);
                 command.env("PRKDB_SERVER", proxies.addresses[node].1.to_string());
@@ -141,7 +141,7 @@ async fn key_commands_need_two_round_trips_and_a_write_through_a_follower_needs_
                 let found = std::mem::take(&mut *proxies.round_trips.lock().unwrap()).join(" ");
                 eprintln!("{line}: {found}");
                 found == expected
-            })
+            }))
             .await;
         }
     }

@@ -178,7 +178,7 @@ impl Sites<'_> {
     }
 
     /// Rewinds the target while the only process is frozen just before its appends, which it then sends.
-    async fn rewind_under_a_frozen_process(&self, saved: &mut Vec<rewinds::Saved>) {
+    async fn rewind_under_a_frozen_process(&self, saved: &[rewinds::Saved]) {
         let _stopped = self.processes.write().await;
         let frozen = Frozen::new(self.run.hosts.client(None).await);
         (0..10).for_each(|_| self.broker.step(chance::one_of(&TOPICS), false));
