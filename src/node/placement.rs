@@ -9,6 +9,7 @@ use prkdb_types::ErrorCode;
 
 use super::{
     Node,
+    health::Standing,
     outcome::Failure,
     proposer::no_leader,
     raft::{Member, Replica},
@@ -42,7 +43,7 @@ impl Node {
         };
         // Raft does not learn of a new leader while it waits for the disk, or while no leader reaches it.
         if !handle.is_leading()
-            && self.health.standing().ailment().is_some()
+            && self.health.standing() != Standing::Normal
             && let Some(leader) = self.cluster().reported_writer(shard)
         {
             return Some(leader);

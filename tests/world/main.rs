@@ -222,6 +222,11 @@ fn node_is_not_safe_to_stop_beside_a_voter_that_lags_behind_a_slow_link() {
 }
 
 #[test]
+fn former_leader_names_its_successor_while_its_vote_is_being_synced() {
+    simulate(HALF, 710_029, None).unwrap();
+}
+
+#[test]
 fn switch_succeeds_right_after_a_restart_of_the_standby() {
     simulate(SWITCHES, 2_686_008_639, None).unwrap();
 }
