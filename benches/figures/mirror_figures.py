@@ -41,15 +41,18 @@ class Copy:
     peak_mib: float
 
 
-def tool(name: str, broker: str, line: str) -> None:
-    """Runs one of Kafka's tools."""
-    programs.run("java", "-cp", CACHE / "tools/*", f"org.apache.kafka.tools.{name}", "--bootstrap-server", broker, *line.split())
+def tool(name: str, broker: str, line: str) -> str:
+    """Runs one of Kafka's tools, and returns its output."""
+    java = ["java", "-cp", CACHE / "tools/*", f"org.apache.kafka.tools.{name}"]
+    return programs.run(*java, "--bootstrap-server", broker, *line.split())
 
 
-def fill(broker: str, topic: str, partitions: int, records: int) -> None:
-    """Creates a topic that Kafka does not sync, and writes its records."""
+def fill(broker: str, topic: str, partitions: int, records: int) -> int:
+    """Creates and fills a topic that Kafka does not sync. Returns its records, because the producer ignores failures."""
     tool("TopicCommand", broker, f"--create --topic {topic} --partitions {partitions} --config flush.messages={2**62}")
     tool("ProducerPerformance", broker, f"--topic {topic} --num-records {records} --record-size {RECORD_BYTES} --throughput -1")
+    ends = tool("GetOffsetShell", broker, f"--topic {topic}").splitlines()
+    return sum(int(line.rpartition(":")[2]) for line in ends if line.startswith(f"{topic}:"))
 
 
 def mirror_maker(home: Path, broker: str, listener: str, topic: str) -> list[str]:
@@ -60,7 +63,8 @@ def mirror_maker(home: Path, broker: str, listener: str, topic: str) -> list[str
     # An offset.lag.max of 0 writes a record about each copied one, so MirrorMaker gets its faster default.
     more = f"topics={topic}\ntasks.max={PARTITIONS}\noffset.lag.max=100\nplugin.discovery=service_load\n"
     (home / "mm2.properties").write_text(settings + more)
-    java = ["java", "-Xmx1g", *servers.JVM_OPTIONS.split(), "-cp", f"{CACHE}/mirror-maker/*"]
+    # With its default heap of 1 GiB, MirrorMaker runs out of memory during this copy.
+    java = ["java", "-Xmx6g", *servers.JVM_OPTIONS.split(), "-cp", f"{CACHE}/mirror-maker/*"]
     return [*java, "org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties", "--clusters", "prkdb"]
 
 
@@ -103,13 +107,13 @@ def main(binary: str, records: str = "10000000", rounds: str = "3") -> None:
     copies: dict[str, list[Copy]] = {"prkdb": [], "MirrorMaker": []}
     with servers.kafka(1) as kafka:
         broker = kafka.addresses[0]
-        fill(broker, "orders", PARTITIONS, int(records))
+        stored = fill(broker, "orders", PARTITIONS, int(records))
         for number in range(int(rounds)):
             for side in sorted(copies, reverse=number % 2 == 0):
-                copies[side].append(copy(Path(binary), side, broker, "orders", int(records)))
+                copies[side].append(copy(Path(binary), side, broker, "orders", stored))
                 programs.say(f"{side}: {copies[side][-1]}")
-        fill(broker, "many", MANY_PARTITIONS, int(records))
-        many = copy(Path(binary), "prkdb", broker, "many", int(records))
+        stored = fill(broker, "many", MANY_PARTITIONS, int(records))
+        many = copy(Path(binary), "prkdb", broker, "many", stored)
     print("| | `prkdb mirror run` | MirrorMaker 2 | ratio |\n|---|---|---|---|")
     for label, field in [
         ("records/s", "records_per_second"),
