@@ -8,7 +8,9 @@ use std::{
 
 use prkdb_client::{Client, Consistency, Get};
 use prkdb_proto::v1;
-use prkdb_testkit::{TIME_LIMIT, fake::Step};
+use prkdb_testkit::{Rng, TIME_LIMIT, fake::Step};
+use prkdb_types::limits::RUN_BYTES_MAX;
+use prost::Message as _;
 use tokio::time::Instant;
 
 use crate::server::Fake;
@@ -65,6 +67,32 @@ async fn gets_form_runs_only_if_the_stream_offers_them() {
         for (count, sizes) in cases {
             read_together(alike(&client, count), 0).await;
             assert_eq!(run_sizes(&fake), if accepts { sizes } else { &[] }, "{count} gets");
+        }
+    }
+}
+
+#[tokio::test]
+async fn runs_stay_within_the_size_limits_for_keys_of_any_length() {
+    let mut rng = Rng::from_env();
+    for message_bytes_max in [8 << 10, 32 << 10, 1 << 20] {
+        let fake = Fake::start().await;
+        fake.state().limits.max_message_bytes = message_bytes_max as u64;
+        let (fake, client) = connected_to(fake, true).await;
+        for lengths in [&[3, 100][..], &[1000], &[3, 3, 100, 1000, 4096]] {
+            let mut gets = Vec::new();
+            for number in 0..200_u32 {
+                let length = if number < 2 { 3 } else { rng.pick(lengths) };
+                let key = format!("{number:0length$}");
+                fake.state().put(key.as_bytes(), Some(number.to_string().as_bytes()));
+                gets.push((client.clone(), Get::new("default", key)));
+            }
+            read_together(gets, 0).await;
+            let runs = std::mem::take(&mut fake.state().get_runs);
+            let largest = runs.iter().map(v1::GetRunRequest::encoded_len).max().unwrap();
+            assert!(
+                largest <= RUN_BYTES_MAX.min(message_bytes_max),
+                "a run has {largest} bytes, with keys of {lengths:?} and a limit of {message_bytes_max}"
+            );
         }
     }
 }
