@@ -271,11 +271,54 @@ mod tests {
     }
 
     #[test]
-    fn group_without_offsets_counts_only_if_a_member_reads_the_collection() {
-        let members =
-            vec![GroupMember { collections: vec!["events".into()], ..Default::default() }];
-        let group = GroupDescription { members, ..Default::default() };
-        assert!(Reader::of(group.clone(), "other").is_none());
-        assert_eq!(end_with(&[Reader::of(group, "events").unwrap()]), CUT.start);
+    fn group_counts_only_if_it_has_an_offset_in_the_collection_or_a_member_reads_it() {
+        let lists: [(&[&str], bool); 5] = [
+            (&[], false),
+            (&["other"], false),
+            (&["Events"], true),
+            (&["other", "events"], true),
+            (&["events", "other"], true),
+        ];
+        let member = |names: &[&str]| GroupMember {
+            collections: names.iter().map(|name| (*name).to_owned()).collect(),
+            ..Default::default()
+        };
+        let offset = |name: &&str| GroupPartition { collection: (*name).into(), ..at(Some(5)) };
+        for (committed, has_offset) in lists {
+            for (first, first_reads) in lists {
+                for (second, second_reads) in lists {
+                    let subscribed = [first, second].into_iter().filter(|it| !it.is_empty());
+                    let group = GroupDescription {
+                        partitions: committed.iter().map(offset).collect(),
+                        members: subscribed.map(member).collect(),
+                        ..Default::default()
+                    };
+                    let end = if has_offset { 5 } else { CUT.start };
+                    assert_eq!(
+                        Reader::of(group, "events").map(|reader| end_with(&[reader])),
+                        (has_offset || first_reads || second_reads).then_some(end),
+                        "offsets in {committed:?}, members of {first:?} and {second:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn uncommitted_offsets_are_unread_unless_they_are_known_to_have_no_record() {
+        let without_lag = GroupPartition { lag: Some(0), ..at(Some(5)) };
+        let empty = GroupPartition { is_empty: true, ..at(None) };
+        for (partition, start) in [
+            (GroupPartition { lag: Some(1), ..at(Some(7)) }, Some(7)),
+            (GroupPartition { lag: Some(2), ..at(Some(8)) }, None),
+            // Records may have been appended after the group was described.
+            (GroupPartition { log_end: 7, ..without_lag.clone() }, Some(5)),
+            (GroupPartition { log_end: 7, ..empty.clone() }, Some(CUT.start)),
+            (GroupPartition { log_end: 8, ..without_lag }, None),
+            (empty, None),
+        ] {
+            let unread = reader(partition.clone()).unread(&CUT);
+            assert_eq!(unread, start.map(|start| Cut { start, ..CUT }), "{partition:?}");
+        }
     }
 }
