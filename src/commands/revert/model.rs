@@ -2,6 +2,8 @@
 //!
 //! The log remembers removed records, so the test knows the value that each key would have without the selected records.
 
+mod disturbances;
+
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},
@@ -469,7 +471,12 @@ enum Ending {
 }
 
 /// Runs a revert as the command does.
-async fn revert(store: &Connection<'_>, selection: &Selection, allowances: Allowances) -> Ending {
+async fn revert(
+    store: &impl Store,
+    writer: Writer,
+    selection: &Selection,
+    allowances: Allowances,
+) -> Ending {
     let run = async {
         let mut plan = Plan::make(store, selection.clone(), allowances).await?;
         let mut review = Review::of(store, &mut plan, |_, _| Ok(())).await?;
@@ -477,7 +484,7 @@ async fn revert(store: &Connection<'_>, selection: &Selection, allowances: Allow
             return Ok(Ending::Refused);
         }
         if plan.counts().writes() > 0 {
-            let (writer, written) = (store.writer, &Written::default());
+            let written = &Written::default();
             Execution {
                 store,
                 plan: &mut plan,
@@ -591,7 +598,7 @@ async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
             requests_left: left.into(),
         },
     );
-    let run = |at: usize| revert(&connections[at], &selection, allowances);
+    let run = |at: usize| revert(&connections[at], connections[at].writer, &selection, allowances);
     let mut endings =
         Vec::from(<[Ending; 2]>::from(futures_util::future::join(run(0), run(1)).await));
     world.is_busy.set(false);
