@@ -1,7 +1,7 @@
 //! `revert` and `get --history` on a real node. The model in `src/commands/revert` covers the decisions and the races.
 
-use prkdb_testkit::wait_until;
-use serde_json::Value;
+use prkdb_testkit::{Rng, wait_until};
+use serde_json::{Value, json};
 
 use crate::{
     archive::json,
@@ -75,6 +75,57 @@ fn wrong_load_is_reverted_and_the_revert_can_be_undone() {
     assert_eq!(history, format!("{old}\t1\n{wrong}\t2\n{own}\t1\n"));
     node.done(&format!("revert -c c {own} --yes"));
     assert_eq!(keys(&node), "a=1 b=2 c=3 d=2 ");
+}
+
+#[test]
+fn list_describes_each_writer_of_several_records_with_the_newest_writer_first() {
+    let node = with_collection("--partitions 1");
+    let mut rng = Rng::from_env();
+    let mut items = Vec::new();
+    for (puts, deletes) in [(2, 0), (1, 0), (0, 2), (1, 1), (0, 1), (4, 3)] {
+        let mut values = [vec![Some("v"); puts], vec![None; deletes]].concat();
+        values.rotate_left(rng.below(puts + deletes));
+        let keys: Vec<_> = values.iter().map(|_| format!("k{}", rng.below(3))).collect();
+        let millis: Vec<_> = values.iter().map(|_| 101 + 2 * rng.below(400)).collect();
+        let record = |at: usize| {
+            let timestamp = 1_700_000_000_000 + millis[at] as u64;
+            json!({"key": keys[at], "value": values[at], "timestamp": timestamp}).to_string()
+        };
+        node.write("load.jsonl", (0..values.len()).map(record).collect::<Vec<_>>().join("\n"));
+        let writer = writer_of(&node, "produce c load.jsonl --batch-size 3");
+        let [first, last] = [millis.iter().min(), millis.iter().max()]
+            .map(|millis| format!("2023-11-14T22:13:20.{}Z", millis.unwrap()));
+        if let Some(key) = keys.get(1) {
+            let item = json!({
+                "writer": writer, "first": first, "last": last,
+                "puts": puts, "deletes": deletes, "key": key,
+            });
+            items.insert(0, item);
+        }
+    }
+    for (options, items) in [("", &items[..]), ("--limit 2", &items[..2])] {
+        let listed = node.run(&format!("revert -c c --list -o json {options}"));
+        assert_eq!((listed.code, listed.stderr.as_str()), (0, ""));
+        let document: Value = serde_json::from_slice(&listed.stdout).unwrap();
+        assert_eq!(document, json!({"schema": "prkdb.revert-list/1", "items": items}));
+    }
+}
+
+#[test]
+fn plan_is_refused_as_soon_as_a_truncation_reaches_the_first_record_of_the_load() {
+    let node = with_collection("--partitions 1");
+    load(&node, "a,1\n", "");
+    let wrong = load(&node, "a,2\nb,2\nc,2\nd,2\ne,2\n", "--batch-size 2");
+    // No key needs an earlier value, so only the sequence numbers show that records are missing.
+    load(&node, "a,3\nb,3\nc,3\nd,3\ne,3\n", "");
+    // A random ID can have the mark of a writer with several lanes, whose first record is not a proof.
+    let has_lanes = wrong.starts_with(&format!("{:02x}", prkdb_client::FAMILY_MARK));
+    for start in 0..=5 {
+        node.done(&format!("collection truncate c --before {start} --yes"));
+        let is_complete = start == 0 || start == 1 && !has_lanes;
+        let plan = node.run(&format!("revert -c c {wrong} --dry-run"));
+        assert_eq!(plan.code, if is_complete { 0 } else { 7 }, "{start}: {}", plan.stderr);
+    }
 }
 
 #[test]
