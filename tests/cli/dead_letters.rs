@@ -1,18 +1,24 @@
 //! Retries and dead letters of `consume --exec`.
 
-use prkdb_testkit::wait_until;
+use std::{fs, process::Stdio};
+
+use prkdb_testkit::{Process, free_addresses, wait_until};
+use prkdb_types::{Batch, BatchBuilder, Compression, ProducerStamp};
 use serde_json::{Value, json};
+use tonic::Code;
 
 use crate::{
+    fake::Fake,
     serve::Node,
-    support::{Said, lines},
+    support::{Home, Said, lines, said},
 };
 
 /// Appends the value and the number of its delivery to the file `seen`.
 const NOTE: &str = "v=$(cat); echo $v:$PRKDB_RECORD_DELIVERY >> seen";
 
 fn with_jobs(values: &str) -> Node {
-    let node = Node::start();
+    // A private address is still free after a restart.
+    let node = Node::start_at(Home::new(), &free_addresses(1)[0].to_string());
     node.done("collection create jobs --no-index --partitions 1");
     node.done("collection create dead --no-index --partitions 1");
     node.write("values", values.replace(' ', "\n"));
@@ -168,4 +174,59 @@ fn missing_collection_is_reported_at_the_start_and_after_a_pause() {
         worker.join().unwrap()
     });
     assert_eq!(ended.code, 3, "{}", ended.stderr);
+}
+
+/// Without retries, the outage ends the idle stream of dead letters, so the worker must open another stream.
+#[test]
+#[ignore = "slow"]
+fn dead_letters_are_stored_once_before_and_after_an_outage() {
+    for retries in [0, 3] {
+        let node = with_jobs("before good");
+        assert_eq!(dead(&node), "");
+        let line = format!(
+            "consume jobs -n 3 --dead-letters dead --retries {retries} --reconnect-timeout 100s --exec"
+        );
+        let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+        command.env("PRKDB_SERVER", &node.address).env("PATH", "/usr/bin:/bin");
+        command.args(line.split(' ')).arg(format!("{NOTE}; [ $v = good ]"));
+        let mut worker = Process::spawn(command.stderr(Stdio::piped()));
+        wait_until("the first dead letter is acknowledged", || node.words_in("seen").len() == 2);
+        let address = node.address.clone();
+        let node = Node::start_at(node.killed(), &address);
+        assert_eq!(dead(&node), "before,");
+        node.write("values", "after");
+        node.done("produce jobs values");
+        let (code, stderr) = worker.wait_with_stderr();
+        assert_eq!(code, Some(8), "{retries} retries: {stderr}");
+        assert_eq!(take_seen(&node), "before:1 good:1 after:1");
+        assert_eq!(dead(&node), "before,after,");
+    }
+}
+
+#[test]
+fn error_of_the_group_during_a_pause_stops_the_worker_only_if_it_is_permanent() {
+    for (error, delay, code, deliveries) in
+        [(Code::Unavailable, "2s", 1, "a:1\na:2\n"), (Code::PermissionDenied, "1h", 6, "a:1\n")]
+    {
+        let fake = Fake::new();
+        let stamp = ProducerStamp { id: 1, epoch: 0, base_sequence: 0 };
+        let mut batch = BatchBuilder::with_capacity(stamp, Compression::None, 0);
+        batch.push_with::<&[u8]>(1, Some(b"k"), Some(b"a"), &[]).unwrap();
+        fake.state().stream.push(0, Batch::parse(batch.finish_bytes().unwrap()).unwrap());
+        fake.assign("default", &[0]);
+        let mut command = fake.command(&format!(
+            "consume default --group g --session-timeout 2m --max-deliveries 2 --retry-delay {delay} --exec"
+        ));
+        command.arg(format!("{NOTE}; false")).env("PATH", "/usr/bin:/bin");
+        let seen = || fs::read_to_string(fake.home.dir.path().join("seen")).unwrap_or_default();
+        let ended = std::thread::scope(|scope| {
+            let worker = scope.spawn(|| said(&mut command));
+            wait_until("the first delivery", || !seen().is_empty() || worker.is_finished());
+            // The member fails to look up the start of its new partition.
+            fake.state().stream.offsets_error = Some(error);
+            fake.assign("default", &[0, 1]);
+            worker.join().unwrap()
+        });
+        assert_eq!((ended.code, seen().as_str()), (code, deliveries), "{}", ended.stderr);
+    }
 }

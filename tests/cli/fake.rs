@@ -27,6 +27,11 @@ impl Fake {
         self.server.state()
     }
 
+    /// Assigns partitions of a collection to the members of all groups.
+    pub(crate) fn assign(&self, collection: &str, partitions: &[u32]) {
+        self.server.assign(collection, partitions);
+    }
+
     /// Prepares a command against the node.
     pub(crate) fn command(&self, line: &str) -> assert_cmd::Command {
         let mut command = self.home.command(line.split_whitespace());
