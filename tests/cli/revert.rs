@@ -118,13 +118,10 @@ fn plan_is_refused_as_soon_as_a_truncation_reaches_the_first_record_of_the_load(
     let wrong = load(&node, "a,2\nb,2\nc,2\nd,2\ne,2\n", "--batch-size 2");
     // No key needs an earlier value, so only the sequence numbers show that records are missing.
     load(&node, "a,3\nb,3\nc,3\nd,3\ne,3\n", "");
-    // A random ID can have the mark of a writer with several lanes, whose first record is not a proof.
-    let has_lanes = wrong.starts_with(&format!("{:02x}", prkdb_client::FAMILY_MARK));
     for start in 0..=5 {
         node.done(&format!("collection truncate c --before {start} --yes"));
-        let is_complete = start == 0 || start == 1 && !has_lanes;
         let plan = node.run(&format!("revert -c c {wrong} --dry-run"));
-        assert_eq!(plan.code, if is_complete { 0 } else { 7 }, "{start}: {}", plan.stderr);
+        assert_eq!(plan.code, if start <= 1 { 0 } else { 7 }, "{start}: {}", plan.stderr);
     }
 }
 

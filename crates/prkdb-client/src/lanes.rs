@@ -36,11 +36,15 @@ pub(crate) fn sequence_after(sequence: u32, records: u32) -> u32 {
     sequence.wrapping_add(records) & SEQUENCE_MASK
 }
 
-/// Draws a producer id: 63 random bits.
+/// Draws the id of a producer that belongs to no family.
 fn draw_producer_id() -> Result<u64, ClientError> {
-    getrandom::u64()
-        .map(|bits| bits & PRODUCER_MASK)
-        .map_err(|source| ClientError::Random { source })
+    getrandom::u64().map(producer_id_of).map_err(|source| ClientError::Random { source })
+}
+
+/// Returns a producer id without the mark of a family, for which `prkdb revert` would need further proof.
+fn producer_id_of(random: u64) -> u64 {
+    let id = random & PRODUCER_MASK;
+    if id >> 56 == u64::from(FAMILY_MARK) { id >> 1 } else { id }
 }
 
 /// The highest byte of the producer ids of a family. Its ids differ only in their lowest 16 bits, so that `prkdb revert` can
@@ -320,5 +324,13 @@ mod tests {
         assert!(tokio::time::timeout(soon, &mut waiting).await.is_err());
         held.pop();
         waiting.await.unwrap();
+    }
+
+    #[test]
+    fn single_producer_has_a_positive_id_without_the_mark_of_a_family() {
+        for highest in 0..=u8::MAX {
+            let id = producer_id_of(u64::from_be_bytes([highest, 1, 2, 3, 4, 5, 6, 7]));
+            assert!(id <= PRODUCER_MASK && id >> 56 != u64::from(FAMILY_MARK), "{id:x}");
+        }
     }
 }
