@@ -85,6 +85,7 @@ HEADLINES = [
     Headline("One producer", "waiting prkdb kafka-cache rate", "records/s", "Kafka"),
     Headline("Large batches", "batches prkdb kafka-cache mb_s", "MB/s", "Kafka"),
     Headline("Pipelined puts, three nodes", "put-64 three etcd-three rate", "puts/s", "etcd"),
+    Headline("Pipelined gets, three nodes", "get-64 three etcd-three rate", "gets/s", "etcd"),
     Headline("Pipelined puts", "put-64 prkdb pipeline rate", "puts/s", "synced Valkey"),
     Headline("Pipelined gets", "get-64 prkdb pipeline rate", "gets/s", "Valkey"),
     Headline("Load a CSV file", "load-csv prkdb sqlite load_s", "s", "SQLite"),
