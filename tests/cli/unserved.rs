@@ -2,9 +2,10 @@
 
 use std::thread;
 
+use prkdb_proto::v1;
 use prkdb_testkit::{Process, free_addresses, wait_until};
 
-use crate::{serve::Node, support::Home};
+use crate::{fake::Fake, serve::Node, support::Home};
 
 fn start(home: &Home, id: &str, address: &str, peer: &str) -> Process {
     let flags = ["--node-id", id, "--peers", peer];
@@ -52,4 +53,19 @@ fn commands_say_that_there_is_no_majority() {
     let explains = |error: &str| error.contains("majority") || error.contains("has no leader");
     let lines = ["put k v", "get k", "leader show", "collection list", "health"];
     all_fail(&home, &lines, &servers, explains);
+}
+
+#[test]
+fn health_of_a_node_that_serves_reads_fails_only_without_a_leader_of_shard_0() {
+    let node = Fake::new();
+    for (code, shard, exit) in [
+        ("no_quorum", 0, 10),
+        ("leaderless_shard", 0, 10),
+        ("leaderless_shard", 1, 0),
+        ("clock_skew", 0, 0),
+    ] {
+        let reason = v1::Reason { code: code.to_owned(), shard: Some(shard), ..Default::default() };
+        node.state().reasons = vec![reason];
+        assert_eq!(node.run("health").code, exit, "{code} of shard {shard}");
+    }
 }

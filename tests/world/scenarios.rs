@@ -3,6 +3,7 @@
 mod backlog;
 mod get_runs;
 mod half;
+mod half_reports;
 mod limits;
 mod members;
 mod reads;
@@ -74,6 +75,7 @@ scenarios! {
     reads_see_an_acknowledged_write_at_a_node_that_is_behind: 104, 3, reads::nodes_that_are_behind;
     runs_that_arrive_together_share_one_confirmation: 131, 3, get_runs::shared_confirmation;
     runs_that_arrive_together_keep_their_own_results_and_limits: 132, 3, get_runs::mixed_requests;
+    exchange_reads_only_a_limited_amount_ahead_of_its_client: 134, 1, get_runs::unread_responses;
     run_that_arrives_during_a_confirmation_is_linearizable: 133, 3, get_runs::overlapping_runs;
     slow_follower_limits_its_backlog_and_catches_up_across_elections: 105, 3, backlog::slow_follower;
     requests_above_the_smallest_limits_keep_their_deadlines: 106, 3, limits::large_requests;
@@ -121,6 +123,14 @@ scenarios! {
     forgotten_standby_does_not_stop_three_nodes_in_use: 118, 3, half::emptied_voters, true;
     old_copy_of_a_standby_is_rebuilt_at_a_new_address: 119, 1, half::old_copy_of_a_standby;
     stalled_leader_steps_aside_while_a_follower_is_drained: 120, 3, half::drained_follower;
+    status_and_readiness_report_a_disk_on_which_every_call_hangs: 141, 3, half_reports::idle_hanging_disk;
+    problems_of_a_stalled_follower_do_not_suggest_a_restart: 142, 3, half_reports::follower_without_syncs;
+    command_is_refused_if_it_needs_a_follower_with_a_hanging_disk: 143, 2, half_reports::needed_follower;
+    pause_during_a_sync_does_not_count_as_a_stalled_disk: 144, 1, half_reports::pause_during_a_sync;
+    follower_that_catches_up_in_time_counts_for_a_stop: 145, 3, half_reports::briefly_lagging_follower;
+    bad_link_that_a_survey_finds_in_an_idle_cluster_is_reported: 146, 3, half_reports::idle_link;
+    status_suggests_a_drain_for_a_leader_that_only_clients_cannot_reach: 147, 3, half_reports::leader_without_clients;
+    rebalance_does_not_let_a_drained_node_lead: 148, 3, half_reports::rebalance_beside_a_drained_node;
     a_replaced_first_node_does_not_bootstrap_a_second_cluster: 32, 3, members::replaced_first_node;
     the_id_of_a_removed_node_is_not_assigned_to_another_address: 28, 3, members::former_ids;
     a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;

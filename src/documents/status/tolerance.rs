@@ -136,6 +136,16 @@ mod tests {
     }
 
     #[test]
+    fn refusal_refers_to_status_only_if_healthy_voters_would_allow_the_stop() {
+        for (voters, stopped) in (1..=5).flat_map(|all| (1..=all).map(move |count| (all, count))) {
+            let nodes: Vec<u64> = (1..=stopped).collect();
+            let check = |down| check_safe_to_stop(&[shard(voters, down)], &[], &nodes);
+            let hint = check(u64::MAX).unwrap_err().hint_text().unwrap();
+            assert_eq!(hint.contains("prkdb status"), check(0).is_ok(), "{stopped} of {voters}");
+        }
+    }
+
+    #[test]
     fn voter_with_a_stalled_disk_is_unavailable_even_if_the_leader_counts_it() {
         let code = "disk_stalled".to_owned();
         let reasons = [wire::Reason { code, node: Some(1), ..Default::default() }];

@@ -215,6 +215,19 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+    use crate::{Config, testing::Running};
+
+    #[test]
+    fn link_is_not_reported_for_an_older_release_or_a_former_member() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::new(dir.path().join("data"), 1 << 30);
+        let running = Running::boot(Config { segment_bytes: 1 << 20, ..config }).unwrap();
+        let node = &running.node;
+        node.peers().note_call(v1::Introduction { node_id: 2, links: None, ..Default::default() });
+        assert!(!node.cluster().has_bad_link_to(2));
+        node.peers().set_loses_large(2, true);
+        assert_eq!(node.cluster().losing_large(), [0; 0]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn link_loses_large_messages_only_after_repeated_failures_and_until_one_success() {

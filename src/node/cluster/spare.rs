@@ -406,5 +406,25 @@ mod tests {
         let replicas = vec![report(1, false), report(2, true)];
         let node = v1::Introduction { replicas, ..Default::default() };
         assert_eq!(fault_of(Some(&node), &view, 7), Some(Full), "the shards share a disk");
+        for (is_stalled, is_aside, expected) in
+            [(false, false, None), (false, true, Some(Stalled)), (true, true, Some(DiskStalled))]
+        {
+            let health = v1::NodeHealth { is_stalled, is_aside, avoids_leading: true, sync_ms: 0 };
+            let replicas = vec![report(1, false)];
+            let node = v1::Introduction { replicas, health: Some(health), ..Default::default() };
+            assert_eq!(fault_of(Some(&node), &view, 7), expected, "{health:?}");
+        }
+    }
+
+    #[test]
+    fn hint_points_to_the_running_voter_that_needs_attention() {
+        let hint = |second, third| {
+            let voters = [(1, Some(Stalled)), (2, Some(second)), (3, third)].into();
+            Votes { shard: 1, is_placed: true, committed: 0, voters }.hint(1)
+        };
+        for fault in [Full, Behind, DiskStalled, Stalled, Unlinked, Drained] {
+            assert!(hint(fault, None).contains("node 2"), "{fault:?}");
+        }
+        assert!(hint(Behind, Some(Full)).contains("node 3"), "a full disk comes first");
     }
 }

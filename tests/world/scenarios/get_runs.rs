@@ -7,6 +7,7 @@ use prkdb_proto::v1::{
     self, ExchangeReply, ExchangeRequest, exchange_reply::Result as Answer,
     exchange_request::Operation, kv_client::KvClient,
 };
+use prkdb_types::limits::STREAM_CREDIT_BYTES;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
@@ -178,6 +179,26 @@ pub(super) async fn mixed_requests(run: &Run) {
             assert_eq!(Some(outcome), expected.remove(&id), "get {id}");
         }
     }
+}
+
+/// A client does not take its responses. The values that the node reads meanwhile are in memory, so their size must be limited.
+pub(super) async fn unread_responses(run: &Run) {
+    const GETS: u64 = 64;
+    const VALUE_BYTES: usize = 1_000_000;
+    let client = start_with_shards(run, 1).await;
+    client.put(Put::new("default", key(0), "0".repeat(VALUE_BYTES))).await.unwrap();
+    let mut stream = Stream::open(1).await;
+    stream.send((0..GETS).map(|number| get(number * KEYS)));
+    sleep(Duration::from_secs(2)).await;
+    // Only the gets that were read before this write return the large value.
+    client.put(Put::new("default", key(0), "1")).await.unwrap();
+    let mut bytes_ahead = 0;
+    for _ in 0..GETS {
+        let (_, outcome) = stream.next().await.pop_first().unwrap();
+        bytes_ahead += if outcome.unwrap() == Some(0) { VALUE_BYTES } else { 0 };
+    }
+    // The transport's buffers hold some more.
+    assert!((1..2 * STREAM_CREDIT_BYTES).contains(&bytes_ahead), "{bytes_ahead} bytes");
 }
 
 /// A follower waits for the read index of one run. Meanwhile a write is acknowledged, and then a second run arrives.

@@ -21,19 +21,23 @@ use crate::{
 const LARGE: &[u8] = &[b'x'; 3000];
 
 /// Starts nodes with Kafka listeners, and makes node 1 lead.
-async fn start(run: &Run) -> Client {
+pub(super) async fn start(run: &Run) -> Client {
     run.hosts.configure(|host, config| config.kafka.listen = vec![hosts::kafka_address(host)]);
     let client = start_with_shards(run, 1).await;
     client.transfer_leader(Some(1)).await.unwrap();
     client
 }
 
-async fn client_of(host: u8) -> Client {
+pub(super) async fn client_of(host: u8) -> Client {
     Hosts::hasty_client_of(host, Duration::from_secs(10)).await.unwrap()
 }
 
 /// Runs checks while one host has a fault.
-async fn during(run: &Run, (host, fault): (u8, Fault), checks: impl Future<Output = ()>) {
+pub(super) async fn during(
+    run: &Run,
+    (host, fault): (u8, Fault),
+    checks: impl Future<Output = ()>,
+) {
     let hosts = [host];
     tokio::select! {
         biased;
@@ -41,6 +45,11 @@ async fn during(run: &Run, (host, fault): (u8, Fault), checks: impl Future<Outpu
         () = checks => {}
     }
     fault.last(run, &hosts, Duration::ZERO).await;
+}
+
+/// Returns whether a node responds to `status` with a problem of this code.
+pub(super) async fn has_reason(host: u8, code: &str) -> bool {
+    operator::reasons_of(host).await.is_some_and(|all| all.iter().any(|it| it.code == code))
 }
 
 /// Returns whether a node reports that it is not ready, and refuses Kafka clients.
@@ -61,6 +70,9 @@ pub(super) async fn slow_followers(run: &Run) {
             .await
             .unwrap_err();
         assert!(!is_aside(1).await);
+        let reasons = operator::reasons_of(1).await.unwrap();
+        let stall = reasons.iter().find(|it| it.code == "disk_stalled").unwrap();
+        assert_eq!(stall.severity(), wire::Severity::Critical, "writes wait for this leader");
     })
     .await;
     client.put(Put::new("default", "key", "second")).await.unwrap();
@@ -125,6 +137,8 @@ pub(super) async fn follower_without_entries(run: &Run) {
     let client = start(run).await;
     during(run, (3, Fault::Link(Partial::Port)), async {
         assert_soon("a follower without entries is ready", async || is_aside(3).await).await;
+        assert_soon("a blocked port is not reported", async || has_reason(3, "link_down").await)
+            .await;
     })
     .await;
     assert_soon("a follower stays aside", async || !is_aside(3).await).await;
@@ -166,6 +180,8 @@ pub(super) async fn hanging_reads(run: &Run) {
     for _ in 0..20 {
         client.put(Put::new("default", "filler", vec![b'x'; 500_000])).await.unwrap();
     }
+    // Raft would wait for the disk too if it still had to read entries for a follower.
+    sleep(Duration::from_secs(5)).await;
     let readers = join_all([1; 4].map(client_of)).await;
     during(run, (1, Fault::HangingReads), async {
         let reads = join_all(readers.iter().map(|it| it.get(Get::new("default", "old")))).await;

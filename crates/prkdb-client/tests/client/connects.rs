@@ -60,3 +60,16 @@ async fn the_timeout_of_the_whole_bounds_connecting_too() {
     let error = Client::connect(options).await.unwrap_err();
     assert_eq!(error.exit_code(), 5);
 }
+
+#[tokio::test]
+async fn https_address_without_credentials_is_refused_instead_of_used_unencrypted() {
+    let fake = Fake::start().await;
+    let [plain, secure] = ["http", "https"]
+        .map(|scheme| Endpoint::parse(&format!("{scheme}://{}", fake.address)).unwrap());
+    let connect = |servers| Client::connect(ClientOptions { servers, ..fake.options() });
+    connect(vec![plain.clone()]).await.unwrap();
+    for servers in [vec![secure.clone()], vec![plain, secure]] {
+        let error = connect(servers).await.unwrap_err();
+        assert!(matches!(error, ClientError::Address { .. }), "{error}");
+    }
+}

@@ -94,7 +94,7 @@ impl admin_server::Admin for Fake {
             ..v1::NodeStatus::default()
         };
         node.set_role(v1::Role::Leader);
-        let mut reasons = Vec::new();
+        let mut reasons = state.reasons.clone();
         if state.fails_after == Some(0) {
             let mut full = v1::Reason {
                 code: "disk_full".to_owned(),

@@ -108,6 +108,8 @@ pub struct State {
     pub leader: String,
     /// The other nodes that the metadata lists.
     pub peers: Vec<v1::Node>,
+    /// The problems that `status` reports.
+    pub reasons: Vec<v1::Reason>,
     /// The limits that the server announces.
     pub limits: v1::Limits,
     /// The credit of each stream of batches.
