@@ -64,7 +64,7 @@ fn node_user(dir: &Path) -> Option<(PathBuf, User)> {
 /// Checks whether this process would create files in a data directory that belongs to another user.
 pub fn new_files(dir: &Path) -> Option<Mismatch> {
     let own = User::of_process();
-    let (place, user) = node_user(dir).filter(|_| User::owning(dir) != Some(own) || own == ROOT)?;
+    let (place, user) = node_user(dir)?;
     (user != own).then(|| Mismatch {
         found: format!("{} belongs to user {user}, but new files belong to {own}", place.display()),
         hint: format!("if the node runs as {user}, run this afterwards: {}", chown(user, dir)),
