@@ -36,15 +36,16 @@ const CONFIG_VARIABLE: &str = "PRKDB_SERVER_CONFIG";
 ///
 /// `--config` is a global option. Its variable and default paths are for the client's file, and are ignored here.
 pub fn config_file(global: &Global) -> Option<PathBuf> {
-    global.config.clone().or_else(named_config_file).filter(|path| !config::is_none(path))
+    selected_file(global).filter(|path| !config::is_none(path))
+}
+
+fn selected_file(global: &Global) -> Option<PathBuf> {
+    global.config.clone().or_else(named_config_file)
 }
 
 /// Returns a warning if the package's file exists, but no option or variable selects a file or `none`.
 pub(crate) fn ignored_file(global: &Global) -> Option<String> {
-    warning_of_ignored(
-        global.config.is_some() || named_config_file().is_some(),
-        DEFAULT_FILE.as_ref(),
-    )
+    warning_of_ignored(selected_file(global).is_some(), DEFAULT_FILE.as_ref())
 }
 
 fn warning_of_ignored(is_selected: bool, file: &Path) -> Option<String> {
