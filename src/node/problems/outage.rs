@@ -62,13 +62,15 @@ fn remedy_of(node: &Node, shard: u32) -> Option<String> {
     full.retain(|id| node.cluster().has_full_disk(*id));
     let mut stalled = voters.up.clone();
     stalled.retain(|id| node.cluster().has_stalled_disk(*id));
-    match remedy(&voters, &command(node, &voters)) {
-        None if !stalled.is_empty() => Some(format!("check the disk of {}", nodes(&stalled))),
-        None if !full.is_empty() => {
-            Some(format!("free disk space on {}, or enlarge the disk", nodes(&full)))
-        }
-        hint => hint,
+    remedy(&voters, &command(node, &voters)).or_else(|| disk_remedy(&stalled, &full))
+}
+
+/// Returns what to do about the disks of running voters; `None` if all of them work.
+fn disk_remedy(stalled: &[u64], full: &[u64]) -> Option<String> {
+    if !stalled.is_empty() {
+        return Some(format!("check the disk of {}", nodes(stalled)));
     }
+    (!full.is_empty()).then(|| format!("free disk space on {}, or enlarge the disk", nodes(full)))
 }
 
 /// Returns the command that shows the plan of a recovery without the members that are down.
@@ -146,6 +148,18 @@ fn nodes(ids: &[u64]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn remedy_for_disks_lists_the_stalled_nodes_or_else_the_full_ones() {
+        let listed = |stalled: &[u64], full: &[u64]| {
+            disk_remedy(stalled, full)
+                .map(|hint| hint.matches(char::is_numeric).collect::<String>())
+        };
+        assert_eq!(listed(&[], &[]), None);
+        assert_eq!(listed(&[1], &[]).unwrap(), "1");
+        assert_eq!(listed(&[], &[2, 3]).unwrap(), "23");
+        assert_eq!(listed(&[1], &[2, 3]).unwrap(), "1");
+    }
 
     #[test]
     fn the_remedy_is_the_mildest_that_can_give_a_majority() {
