@@ -3,6 +3,7 @@
 //! The log remembers removed records, so the test knows the value that each key would have without the selected records.
 
 mod disturbances;
+mod holes;
 
 use std::{
     cell::{Cell, RefCell},
