@@ -130,6 +130,8 @@ fn a_wrong_server_file_fails_with_its_place() {
         assert_eq!(status, expected, "{text}");
         assert!(status == "OK" || text.contains("s.toml:1:1: unknown key 'node_idd'"), "{text}");
     }
+    let mut command = home.command(["doctor", "-s", NOBODY, "-o", "json"]);
+    assert_eq!(status(&said(command.env("PRKDB_SERVER_CONFIG", "none")), "server-config"), "SKIP");
 }
 
 #[test]

@@ -2,13 +2,13 @@
 
 use std::{
     fs,
-    os::unix::fs::{PermissionsExt as _, chown},
+    os::unix::fs::{PermissionsExt as _, chown, symlink},
     path::Path,
     process::Command,
 };
 
 use crate::{
-    serve::Node,
+    archive::{Vault, sync},
     support::{Home, NOBODY},
 };
 
@@ -34,7 +34,9 @@ fn give(path: &Path) {
 #[test]
 #[ignore = "slow"]
 fn files_of_root_in_a_directory_of_another_user_cause_a_hint_with_chown() {
-    let node = Node::start();
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &[]);
+    sync(&node);
     node.done("backup create b");
     let home = node.killed();
     let (top, state) = (home.dir.path(), home.dir.path().join("state"));
@@ -44,6 +46,14 @@ fn files_of_root_in_a_directory_of_another_user_cause_a_hint_with_chown() {
     chown(&state, Some(USER), None).expect("this test needs root");
     let (hint, dir) = (format!("chown -R {USER} state/node"), state.join("node"));
     assert!(home.run("backup restore b --data-dir state/node").stderr.contains(&hint));
+    for line in [
+        format!("archive restore {} --data-dir state/other", vault.url()),
+        "wal repair --data-dir state/own --to state/other".to_owned(),
+    ] {
+        let printed = home.run(&line).stderr;
+        assert!(printed.contains(&format!("chown -R {USER} state/other")), "{line}: {printed}");
+        let _absent = fs::remove_dir_all(state.join("other"));
+    }
 
     let check = "serve --check --data-dir state/node";
     let serve = "serve --listen 127.0.0.1:0 --http none --data-dir state/node";
@@ -59,7 +69,9 @@ fn files_of_root_in_a_directory_of_another_user_cause_a_hint_with_chown() {
 
     give(&dir);
     fs::create_dir(dir.join("lost+found")).unwrap();
+    symlink(top, dir.join("link")).unwrap();
     assert_eq!(hints(), [false; 2]);
+    fs::remove_file(dir.join("link")).unwrap();
     assert!(!as_user(&home, check).contains("chown"));
     assert!(home.run("wal repair --data-dir state/node --in-place").stderr.contains(&hint));
     give(&dir);
@@ -75,4 +87,6 @@ fn files_of_root_in_a_directory_of_another_user_cause_a_hint_with_chown() {
     );
     let outside = as_user(&home, "serve --listen 127.0.0.1:0 --http none --data-dir new");
     assert!(outside.contains("belongs to user root") && !outside.contains("chown"), "{outside}");
+    let is_hidden = top.starts_with("/home") || top.starts_with("/root");
+    assert_eq!(outside.contains("systemd unit"), is_hidden, "{outside}");
 }

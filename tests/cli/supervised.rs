@@ -194,6 +194,37 @@ fn status_of_a_starting_node_has_the_reason_why_it_waits() {
 }
 
 #[test]
+fn starting_node_only_requests_more_time_also_with_a_watchdog_and_after_a_reload() {
+    let home = Home::new();
+    let dir = home.dir.path();
+    let socket = listen(dir);
+    fs::write(dir.join("server.toml"), "").unwrap();
+    let script = format!(
+        "WATCHDOG_PID=$$ exec \"$0\" serve --listen {} --http none --data-dir d --config server.toml --node-id 1 \
+         --peers 2={NOBODY} 2> node.log",
+        free_addresses(1)[0]
+    );
+    let mut command = prkdb_testkit::command("/bin/sh", dir);
+    command.args(["-c", &script, env!("CARGO_BIN_EXE_prkdb")]).env("WATCHDOG_USEC", "100000");
+    let node = Process::spawn(command.env("NOTIFY_SOCKET", dir.join("notify")));
+    let request = || {
+        let told = receive(&socket);
+        assert!(told.starts_with("EXTEND_TIMEOUT_USEC="), "{told}");
+        told
+    };
+    wait_until("the node waits", || request().contains("\nSTATUS=waiting for node 2"));
+    node.signal("-HUP");
+    wait_until("the file is reloaded", || {
+        request();
+        fs::read_to_string(dir.join("node.log")).unwrap().contains("configuration reloaded")
+    });
+    // More than were queued before the reload.
+    for _ in 0..12 {
+        request();
+    }
+}
+
+#[test]
 fn ready_node_notifies_the_watchdog() {
     let home = Home::new();
     let dir = home.dir.path();

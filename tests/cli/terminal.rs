@@ -4,7 +4,11 @@ use std::{path::Path, process::Command};
 
 use rexpect::session::{PtySession, spawn_command};
 
-use crate::{fake::Fake, serve::Node, support::NOBODY};
+use crate::{
+    fake::Fake,
+    serve::Node,
+    support::{Home, NOBODY},
+};
 
 const TIMEOUT_MS: u64 = prkdb_testkit::TIME_LIMIT.as_secs() * 1000;
 
@@ -150,4 +154,14 @@ fn events_are_escaped_on_a_terminal_and_come_before_it_waits() {
         let (_, status) = end(session);
         assert!(status.contains("SIGINT"), "{status}");
     }
+}
+
+#[test]
+fn log_of_a_node_is_text_on_a_terminal_and_json_elsewhere() {
+    let home = Home::new();
+    assert_eq!(home.run("auth init").code, 0);
+    let line = "serve --check --data-dir d --cluster-key cluster.key --audit-log missing/a";
+    let (shown, _) = end(start_in(home.dir.path(), NOBODY, &line.split(' ').collect::<Vec<_>>()));
+    assert!(shown.contains(" ERROR "), "{shown}");
+    assert!(home.run(line).stderr.contains(r#""level":"ERROR""#));
 }
