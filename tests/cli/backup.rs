@@ -377,6 +377,10 @@ fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
     };
     let before = records("a");
     assert_eq!(before.len(), 502);
+    // This name leaves no space for the suffix of a temporary name.
+    let long = "n".repeat(240);
+    node.done(&format!("backup restore b.backup --collection a --as {long}"));
+    assert_eq!(records(&long), before);
     for (line, code) in [
         ("backup restore b.backup --collection a", 7),
         ("backup restore b.backup --collection nope", 3),

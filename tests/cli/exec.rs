@@ -105,6 +105,7 @@ fn signal_lets_the_command_finish_and_a_kill_takes_it_along() {
     assert_eq!(stopped.wait(), Some(143));
     let both = node.run_script(line, "kill $PPID; sleep 1; kill $$");
     assert!(both.code == 143 && !both.stderr.contains("reset-offset"), "{}", both.stderr);
+    assert!(both.stderr.contains("not committed"), "{}", both.stderr);
     let mut killed = node.spawn_script(line, &format!("{NOTE}; sleep 1000 & echo $! > pid; wait"));
     let has_exited = node.process_in("pid");
     killed.kill();
@@ -122,4 +123,29 @@ fn empty_command_is_refused_and_the_hint_of_a_failure_skips_exactly_one_record()
     let failed = node.run_script(line, "false").stderr;
     node.done(&format!("{} --execute", failed.split_once(" prkdb ").unwrap().1.trim()));
     assert_eq!(node.done("consume c --group h -n 1 -f %v"), "2");
+}
+
+#[test]
+fn background_process_outlives_the_worker_if_its_command_succeeded() {
+    let node = with_records(1);
+    // The loop also ends if the directory is removed.
+    let script =
+        "touch hold; (while [ -e hold ]; do sleep 0.05; done; echo done > seen) > /dev/null 2>&1 &";
+    assert_eq!(node.run_script("consume c --exit-at-end --exec", script).code, 0);
+    fs::remove_file(node.home.dir.path().join("hold")).unwrap();
+    wait_until("the background process has finished", || node.words_in("seen") == ["done"]);
+}
+
+#[test]
+fn background_process_of_a_failed_command_is_killed_before_the_worker_leaves_its_group() {
+    let node = with_records(1);
+    let script = "sleep 1000 & echo $! > pid; until [ -e go ]; do sleep 0.05; done; exit 127";
+    let mut worker = node.spawn_script("consume c --group g --timeout 1h --exec", script);
+    let has_exited = node.process_in("pid");
+    // The worker cannot leave while the node is frozen.
+    node.signal("-STOP");
+    node.write("go", "");
+    wait_until("the background process is killed", has_exited);
+    node.signal("-CONT");
+    assert_ne!(worker.wait(), Some(0));
 }

@@ -44,9 +44,9 @@ fn load_warns_only_if_it_may_have_guessed_wrong() {
         ("a.csv", "Ann,17\n", "--key-column 2 --value-column 1", "17=Ann;", ""),
         (
             "a.csv",
-            "id,name\n1,A\n2,B\n1,C\n",
+            "id,name\n1,A\n2,B\n1,C\n2,D\n",
             columns,
-            "1=A;2=B;1=C;",
+            "1=A;2=B;1=C;2=D;",
             "line 4 repeats the key '1'",
         ),
         ("a.csv", "1,A\n1,B\n", "--key-column 1 --skip 1", "1=B;", ""),
@@ -65,12 +65,24 @@ fn load_warns_only_if_it_may_have_guessed_wrong() {
         ("a.tsv", "1\t\"Smith, Ann\"\n", "", "1=\"Smith, Ann\";", "in quotes"),
         ("a.tsv", "1\t\"5\"\" nail\"\n", "", "1=\"5\"\" nail\";", "in quotes"),
         ("a.tsv", "1\t\"Smith, Ann\"\n", "--format csv --separator \\t", "1=Smith, Ann;", ""),
+        ("a.tsv", "1|a\t\"x,y\"\n", "--separator | --value-column 2", "1=a\t\"x,y\";", ""),
         ("a.tsv", "1\t\"Ann\"\n2\t\"a\", \"b\"\n", "", "1=\"Ann\";2=\"a\", \"b\";", ""),
     ] {
         let (printed, found) = put(&node, name, text, options);
         assert_eq!(found, stored, "{text:?} {options}");
         assert!(printed.contains(warning), "{text:?} {options}: {printed}");
         assert_eq!(printed.is_empty(), warning.is_empty(), "{text:?} {options}: {printed}");
+    }
+}
+
+#[test]
+fn csv_without_a_header_is_refused_whatever_its_separator() {
+    let home = Home::new();
+    for separator in [",", ";", "\t"] {
+        let text = "\"1\",\"2\"\n\"3\",\"4\"\n".replace(',', separator);
+        let mut load = home.command("produce c --dry-run --format csv --separator".split(' '));
+        let refused = said(load.arg(separator).write_stdin(text));
+        assert!(refused.code == 2 && refused.stderr.contains("--header-row"), "{}", refused.stderr);
     }
 }
 

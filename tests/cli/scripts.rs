@@ -183,3 +183,14 @@ fn child_command_warns_if_the_profile_of_its_parent_has_another_collection() {
     assert_eq!(warned(&format!("lock inner -- {BINARY} put k v")), warning);
     assert_eq!(warned("put k v -c default") + &warned("collection list"), "");
 }
+
+#[test]
+fn watch_stops_at_the_smaller_of_two_limits() {
+    let node = Node::start();
+    node.write("pairs", "a,1\nb,1\nc,1\n");
+    node.done("batch-put pairs");
+    for limits in ["-n 1 --limit 2", "-n 2 --limit 1"] {
+        let printed = node.done(&format!("watch --initial --exit-at-end --no-headers {limits}"));
+        assert_eq!(printed.lines().count(), 1, "{limits}");
+    }
+}

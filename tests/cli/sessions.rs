@@ -101,6 +101,7 @@ fn lists_have_a_header_and_end_well() {
     assert_eq!(node.run("health").text(), "ready\n");
     assert_eq!(node.run("health --live").text(), "live\n");
     assert_eq!(node.run("health --wait 0").text(), "ready\n");
+    assert_eq!(node.run(&format!("health --node {}", crate::support::NOBODY)).code, 4);
 }
 
 #[test]
