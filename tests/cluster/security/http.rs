@@ -189,3 +189,50 @@ fn from_applies_to_a_requested_partition_without_an_offset_of_its_group() {
         assert_eq!(page["items"].as_array().unwrap().len(), count, "{page}");
     }
 }
+
+#[test]
+fn puts_and_appends_of_a_user_are_one_writer() {
+    let cluster = Cluster::configured(1, "").started();
+    for (method, path) in [("PUT", "keys/a"), ("POST", "records"), ("PUT", "keys/b")] {
+        let options = ["-X", method, "-H", "Content-Type: application/json", "-d", "{}"];
+        assert_eq!(cluster.api(0, &format!("collections/default/{path}"), &options).0, 200);
+    }
+    assert_eq!(cluster.ok(NOBODY, "revert --list --no-headers --columns puts").trim(), "3");
+}
+
+#[test]
+fn groups_of_a_collection_are_listed_with_their_latest_commit_there() {
+    let cluster = Cluster::configured(1, "").started();
+    cluster.ok(NOBODY, "collection create t --partitions 2 --no-index");
+    for (group, topic) in [("g", "t:0"), ("other", "default"), ("g", "t:1"), ("g", "default")] {
+        cluster.ok(
+            NOBODY,
+            &format!("reset-offset {group} --topic {topic} --to-latest --allow-new --yes"),
+        );
+    }
+    let (_, described) = cluster.api(0, "groups/g", &[]);
+    let own = described["items"].as_array().unwrap().iter().filter(|it| it["collection"] == "t");
+    let latest = own.map(|it| it["committed"].as_str().unwrap()).max();
+    let (_, page) = cluster.api(0, "groups?collection=t", &[]);
+    let items = page["items"].as_array().unwrap().iter();
+    let listed: Vec<_> =
+        items.map(|it| (it["group"].as_str(), it["last_commit"].as_str())).collect();
+    assert_eq!(listed, [(Some("g"), latest)]);
+}
+
+#[test]
+fn creation_of_a_collection_warns_only_of_a_condition_that_may_not_hold() {
+    let cluster = Cluster::configured(1, "").started();
+    for (name, header, status, is_warned) in [
+        ("a", "Accept: */*", 201, false),
+        ("a", "Accept: */*", 200, false),
+        ("b", "If-None-Match: *", 201, false),
+        ("b", "If-None-Match: *", 200, true),
+        ("c", "If-Match: *", 201, true),
+        ("c", "If-Match: *", 200, true),
+    ] {
+        let options = ["-X", "PUT", "-H", header, "-d", "{}"];
+        let (found, document) = cluster.api(0, &format!("collections/{name}"), &options);
+        assert_eq!((found, document["warning"].is_string()), (status, is_warned), "{header}");
+    }
+}
