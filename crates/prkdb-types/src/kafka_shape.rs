@@ -148,3 +148,16 @@ impl<'a> Walk<'a> {
         Err(Malformed::new("a length has more than five bytes"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn item_limit_is_inclusive_and_counts_all_lists_together() {
+        let (bytes, list) = ([0, 0, 0, 2, 7, 7, 0, 0, 0, 1, 7], Field::List(&Field::Fixed(1)));
+        let accepts =
+            |limit| Walk::new(&bytes, 0, false, (limit, "items")).structure(&[list, list]).is_ok();
+        assert_eq!([2, 3].map(accepts), [false, true]);
+    }
+}

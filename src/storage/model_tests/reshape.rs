@@ -21,7 +21,7 @@ use crate::{
     kv::{
         catalog::CollectionEntry,
         layout::{Activity, Layout},
-        lineage::is_annex,
+        lineage::{is_annex, owner_of},
         tree::NEVER,
     },
     sequencer::{Answer, Condition, Verdict, WriteRequest},
@@ -257,6 +257,8 @@ impl World {
             return false;
         };
         let (partition, keys, reason) = (expired.partition, expired.keys, Operation::Expired);
+        let phase = engine.shard.catalog().phase(owner_of(partition));
+        assert!(phase.is_served(), "keys that cannot be swept displace the others: {phase:?}");
         engine.decide(&WriteRequest::Sweep { partition, collection: COLLECTION, keys, reason });
         true
     }
