@@ -453,3 +453,72 @@ impl Source for NativeSource {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use prkdb_storage::sequencer::JUMP_OFFSET_MIN;
+    use prkdb_types::{Batch, ProducerStamp};
+
+    use super::*;
+
+    #[test]
+    fn mirror_is_marked_as_movable_only_if_its_original_is() {
+        use wire::{KeyIndex, Placement};
+        for (key_index, placement, movable, is_marked) in [
+            (KeyIndex::On, Placement::Spread, true, true),
+            (KeyIndex::On, Placement::Spread, false, false),
+            (KeyIndex::Off, Placement::Colocated, true, true),
+            (KeyIndex::Off, Placement::Colocated, false, false),
+            (KeyIndex::Off, Placement::Spread, true, false),
+        ] {
+            let mut settings = wire::CollectionSettings::default();
+            settings.set_key_index(key_index);
+            settings.set_placement(placement);
+            let collection =
+                wire::Collection { settings: Some(settings), movable, ..Default::default() };
+            let Ok(Original::Collection(request)) = original(&collection) else {
+                panic!("not a collection")
+            };
+            assert_eq!(request.collection.unwrap().movable, is_marked, "{collection:?}");
+        }
+    }
+
+    /// Returns a batch that takes the offsets from `start` to `end`, and has a record only at the first.
+    fn batch(&(start, end): &(u64, u64)) -> Bytes {
+        let mut batch = Batch::single(ProducerStamp::NONE, 0, None, Some(b"v"), &[]).unwrap();
+        batch.set_base_offset(start);
+        mirrored::checked(&batch.to_bytes(), end, None).unwrap().to_bytes()
+    }
+
+    #[test]
+    fn piece_is_thinned_only_by_a_hole_after_the_requested_offset_that_is_not_a_gap() {
+        const JUMP: u64 = JUMP_OFFSET_MIN;
+        let replies: [(&[(u64, u64)], u64, (u64, bool)); 11] = [
+            (&[], 5, (5, false)),
+            (&[], 0, (5, false)),
+            (&[(5, 6), (6, 7)], 7, (7, false)),
+            (&[(2, 5), (5, 6)], 6, (6, false)),
+            (&[(2, 3), (5, 6)], 6, (6, false)),
+            (&[(5, 6), (JUMP, JUMP + 1)], JUMP + 1, (JUMP + 1, false)),
+            (&[(5, 6)], JUMP, (JUMP, false)),
+            (&[(2, 6)], 6, (6, true)),
+            (&[(6, 7), (7, 8)], 8, (8, true)),
+            (&[(5, 7), (7, 8)], 8, (8, true)),
+            (&[(5, 6)], 7, (7, true)),
+        ];
+        for (offsets, next_offset, (end, is_thinned)) in replies {
+            let batches: Vec<_> = offsets.iter().map(batch).collect();
+            let reply = wire::FetchReply {
+                batches: batches.clone(),
+                next_offset,
+                log_start: 1,
+                high_watermark: 2 * JUMP,
+                ..Default::default()
+            };
+            let mut piece = Piece { end: 5, ..Piece::default() };
+            add_reply(&mut piece, 5, reply).unwrap();
+            let wanted = Piece { batches, end, log_start: 1, stable_end: 2 * JUMP, is_thinned };
+            assert_eq!(piece, wanted, "{offsets:?}");
+        }
+    }
+}

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Partition 0 of `t` has 100 records, a gap and 5 records. Partition 1 has only the gap. Returns a watch token from before it.
-fn with_gap() -> (Node, String) {
+pub(crate) fn with_gap() -> (Node, String) {
     let node = Node::start();
     node.done("collection create t --partitions 2 --no-index");
     node.write("old", lines(100, |number| format!("old-{number}")));
@@ -57,7 +57,7 @@ fn unix_time_is_not_taken_for_an_offset_in_a_gap() {
 }
 
 /// Kills the node after a checkpoint, and damages the first batch after the gap.
-fn damaged_after_gap(node: Node) -> Home {
+pub(crate) fn damaged_after_gap(node: Node) -> Home {
     node.done("snapshot create");
     let home = node.killed();
     for path in crate::directory::segments(&home) {

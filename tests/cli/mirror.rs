@@ -1,10 +1,13 @@
 //! Mirrors between two nodes. `src/mirror/tests` has the rare situations, and `tests/kafka` has Apache Kafka as the source.
 
 mod service;
+mod source;
+mod target;
 
 use std::fs;
 
-use prkdb_testkit::{free_addresses, wait_until};
+use prkdb_client::ClientOptions;
+use prkdb_testkit::{TIME_LIMIT, free_addresses, wait_until};
 use serde_json::Value;
 
 use crate::{
@@ -14,6 +17,10 @@ use crate::{
 };
 
 const RECORDS: &str = "consume orders --exit-at-end -f %p:%o:%k=%v@%T\\n";
+
+fn client_options(node: &Node) -> ClientOptions {
+    ClientOptions { timeout: Some(TIME_LIMIT), ..ClientOptions::at(&node.address).unwrap() }
+}
 
 /// A source with the stream `orders` and the table `prices`, and an empty target.
 struct Sites {
@@ -128,6 +135,8 @@ fn mirror_refuses_changes_until_it_is_promoted_without_its_source() {
     ] {
         let said = target.run(line);
         assert!(said.code == 7 && said.stderr.contains("mirror"), "{line}\n{}", said.stderr);
+        let name = if line.contains("prices") { "prices" } else { "orders" };
+        assert!(said.stderr.contains(name), "{line}\n{}", said.stderr);
     }
     sites.assert_equal(RECORDS);
     assert!(!target.done("export").contains("orders"));
@@ -168,6 +177,9 @@ fn mistakes_are_refused_with_their_exit_codes() {
     sites.target.done("collection create orders");
     let existing = sites.mirror("run orders --exit-at-end", 7);
     assert!(existing.stderr.contains("collection drop"), "{}", existing.stderr);
+    sites.target.done("put -c orders key value");
+    let used = sites.mirror("run orders --exit-at-end", 7);
+    assert!(!used.stderr.contains("collection drop"), "{}", used.stderr);
     sites.mirror("run orders prices --dry-run", 8);
     sites.mirror("run orders prices --exit-at-end", 8);
     sites.mirror("promote orders prices --yes", 7);

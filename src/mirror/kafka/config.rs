@@ -201,7 +201,7 @@ mod tests {
     fn login_is_read_with_any_line_break_and_beside_other_properties() {
         for line_break in ["\n", "\r\n", "\r"] {
             let text = format!(
-                "# The old cluster\n\n{LOGIN}  sasl.password=a=b #c \nacks=all\nclient.id=move\nlinger.ms=5"
+                "# The old cluster\n! Since May\n\n{LOGIN}  sasl.password=a=b #c \nacks=all\nclient.id=move\nlinger.ms=5"
             );
             let Config { tls, login, client_id } =
                 Config::parse(&text.replace('\n', line_break)).unwrap();
@@ -221,7 +221,10 @@ mod tests {
             ("ssl.key.password=secret".to_owned(), "ssl.key.password has no effect"),
             ("security.protocol=secret".to_owned(), "must be PLAINTEXT"),
             (LOGIN.to_owned(), "sasl.password is missing"),
+            (format!("{LOGIN}sasl.password="), "sasl.password is missing"),
             (format!("{LOGIN}sasl.password secret"), "line 4 is not"),
+            (format!("{LOGIN}=secret"), "line 4 is not"),
+            (format!("{LOGIN}secret7=="), "line 4 is not"),
             (format!("{LOGIN}sasl.password: secret=1"), "line 4 is not"),
             (
                 format!("{LOGIN}sasl.password=secret\nsasl.kerberos.keytab=secret"),

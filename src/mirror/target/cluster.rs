@@ -336,7 +336,7 @@ impl Target for ClusterTarget {
 #[cfg(test)]
 mod tests {
     use prkdb_testkit::Rng;
-    use prkdb_types::{Batch, ProducerStamp};
+    use prkdb_types::{Batch, BatchBuilder, Compression, ProducerStamp};
 
     use super::*;
 
@@ -403,5 +403,24 @@ mod tests {
             }
             assert_eq!(joined, appends);
         }
+    }
+
+    #[test]
+    fn limits_of_a_request_and_of_a_batch_are_inclusive() {
+        let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
+        for _ in 0..REQUEST_RECORDS / 100 {
+            builder.push(0, None, None, &[]).unwrap();
+        }
+        let batch = builder.finish().unwrap().to_bytes();
+        let (bytes, batches) = (batch.len(), vec![batch; 101]);
+        let append = wire::MirrorAppend { batches, ..Default::default() };
+        for (bytes_max, taken) in [(usize::MAX, 100), (3 * bytes, 3), (3 * bytes - 1, 2), (1, 1)] {
+            let request = next_request(&mut VecDeque::from([append.clone()]), bytes_max);
+            assert_eq!(request[0].batches.len(), taken);
+        }
+        let accepts = |message_bytes_max| {
+            Route { message_bytes_max, ..Route::default() }.check_sizes(&append).is_ok()
+        };
+        assert_eq!([bytes - 1, bytes].map(accepts), [false, true]);
     }
 }

@@ -108,6 +108,8 @@ pub(crate) struct Broker {
     pub(crate) failure_odds: Cell<usize>,
     /// The calls that fail until further notice, by their name in [`Source`].
     pub(crate) failing: RefCell<BTreeMap<&'static str, Failure>>,
+    /// A fetch leaves out the partitions after this many, as if its quota were used up.
+    pub(crate) served_max: Cell<usize>,
     /// Makes values and topic IDs unique.
     counter: Cell<u64>,
 }
@@ -405,6 +407,7 @@ impl Broker {
             groups: RefCell::default(),
             failure_odds: Cell::new(0),
             failing: RefCell::default(),
+            served_max: Cell::new(usize::MAX),
             counter: Cell::new(0),
         }
     }
@@ -642,7 +645,9 @@ impl Source for Broker {
                     usize::from(!matches!(&fetched, Fetched::Piece(piece) if piece.end > *from));
                 Ok(fetched)
             };
-            cursors.iter().map(|cursor| requested.clone().and_then(|()| fetch(cursor))).collect()
+            let served = cursors.iter().take(self.served_max.get());
+            let served = served.map(|cursor| requested.clone().and_then(|()| fetch(cursor)));
+            served.chain(std::iter::repeat(Ok(Fetched::Unread))).take(cursors.len()).collect()
         })
     }
 

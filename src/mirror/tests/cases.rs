@@ -1,6 +1,7 @@
 //! Fixed situations: the errors, messages and reports of `run`, and the rules for groups.
 
 mod promotions;
+mod resuming;
 
 use std::time::Duration;
 

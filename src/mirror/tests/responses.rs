@@ -1,5 +1,7 @@
 //! The Kafka client against a scripted broker on loopback: the responses that a real broker rarely sends.
 
+mod logins;
+
 use std::{cell::RefCell, time::Duration};
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -37,8 +39,11 @@ struct Script {
     fetch: kafka::FetchResponse,
     groups: kafka::ListGroupsResponse,
     commits: kafka::OffsetFetchResponse,
-    /// The error code of each request for an offset.
-    offsets_error: i16,
+    /// The error code of each request for an offset, by partition.
+    offsets_errors: [i16; 2],
+    /// The end, the stable end and the log start of partition 0. Those of partition 1 are higher by 10.
+    bounds: [i64; 3],
+    logins: logins::Logins,
     /// It is sent instead of the next response.
     raw: Option<Vec<u8>>,
     connections: usize,
@@ -84,6 +89,7 @@ impl Script {
                 .with_cluster_id(Some(text("paris")))
                 .with_brokers(vec![broker])
                 .with_topics(vec![topic.with_partitions(vec![partition(1), partition(0)])]),
+            bounds: [9, 8, 3],
             ..Self::default()
         }
     }
@@ -91,13 +97,13 @@ impl Script {
     fn offsets(&self, request: &kafka::ListOffsetsRequest) -> kafka::ListOffsetsResponse {
         let partitions = request.topics[0].partitions.iter().map(|asked| {
             assert_eq!(asked.current_leader_epoch, asked.partition_index + 4);
-            let offset =
-                if asked.timestamp == -2 { 3 } else { 9 - i64::from(request.isolation_level) };
+            let kind = if asked.timestamp == -2 { 2 } else { request.isolation_level };
+            let offset = self.bounds[usize::try_from(kind).unwrap()];
             let found = offsets::ListOffsetsPartitionResponse::default()
                 .with_partition_index(asked.partition_index);
-            found
-                .with_offset(offset + i64::from(10 * asked.partition_index))
-                .with_error_code(self.offsets_error)
+            found.with_offset(offset + i64::from(10 * asked.partition_index)).with_error_code(
+                self.offsets_errors[usize::try_from(asked.partition_index).unwrap()],
+            )
         });
         let topic = offsets::ListOffsetsTopicResponse::default().with_name(text("orders").into());
         kafka::ListOffsetsResponse::default()
@@ -142,6 +148,11 @@ impl Script {
                 );
                 encoded(&self.commits, version)
             }
+            ApiKey::SaslHandshake => encoded(&self.logins.handshake, version),
+            ApiKey::SaslAuthenticate => {
+                let step = kafka::SaslAuthenticateRequest::decode(&mut request, version).unwrap();
+                encoded(&self.logins.respond(&step), version)
+            }
             _ => panic!("a mirror does not send {key:?}"),
         };
         let length = u32::try_from(body.len() + 4).unwrap();
@@ -165,6 +176,10 @@ async fn serve(mut socket: TcpStream, script: &RefCell<Script>) {
 
 /// Runs a test with a source whose first bootstrap server closes every connection.
 fn with_broker(test: impl AsyncFnOnce(&KafkaSource, &RefCell<Script>)) {
+    with_configured_broker(Config::default(), test);
+}
+
+fn with_configured_broker(config: Config, test: impl AsyncFnOnce(&KafkaSource, &RefCell<Script>)) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let (closing, listener) = (
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
@@ -172,7 +187,7 @@ fn with_broker(test: impl AsyncFnOnce(&KafkaSource, &RefCell<Script>)) {
         );
         let script = RefCell::new(Script::new(listener.local_addr().unwrap().port()));
         let bootstrap = [&closing, &listener].map(|it| it.local_addr().unwrap().to_string()).into();
-        let source = KafkaSource::new(bootstrap, Config::default(), Duration::from_mins(1));
+        let source = KafkaSource::new(bootstrap, config, Duration::from_mins(1));
         let accepted = futures_util::stream::unfold((), async |()| {
             Some((listener.accept().await.unwrap().0, ()))
         });
@@ -214,7 +229,7 @@ fn bounds_and_settings_are_read_over_one_connection() {
             (ResponseError::TopicAuthorizationFailed, "permission_denied"),
             (ResponseError::InvalidRequest, "invalid_argument"),
         ] {
-            script.borrow_mut().offsets_error = error.code();
+            script.borrow_mut().offsets_errors = [error.code(); 2];
             source.bounds(&places).await.iter().for_each(|bounds| assert_code(bounds, code));
         }
         let topics = [places[0].topic.clone()];
@@ -249,12 +264,40 @@ fn bounds_and_settings_are_read_over_one_connection() {
 }
 
 #[test]
+fn each_partition_has_its_own_bounds_whose_end_is_the_highest_offset() {
+    with_broker(async |source, script| {
+        let places = places(source).await;
+        script.borrow_mut().offsets_errors[1] = ResponseError::NotLeaderOrFollower.code();
+        // The three offsets are requested one after another, while the partition grows.
+        for (sent, log_start, stable_end, end) in
+            [([9, 8, 3], 3, 8, 9), ([5, 8, 3], 3, 8, 8), ([5, 6, 7], 7, 6, 7)]
+        {
+            script.borrow_mut().bounds = sent;
+            let mut found = source.bounds(&places).await;
+            assert_code(&found[1], "no_leader");
+            assert_eq!(found.remove(0).unwrap(), Bounds { log_start, stable_end, end });
+        }
+        script.borrow_mut().raw = Some(vec![0, 0, 0, 1, 0]);
+        source.bounds(&places).await.iter().for_each(|bounds| assert_code(bounds, "batch_invalid"));
+    });
+}
+
+#[test]
 fn topic_with_an_error_or_a_missing_partition_has_no_leaders() {
     with_broker(async |source, script| {
         script.borrow_mut().metadata.topics[0].error_code =
             ResponseError::LeaderNotAvailable.code();
         assert!(places(source).await.is_empty());
+        // Kafka sends no ID with some errors, which must not fail the other topics.
+        script.borrow_mut().metadata.topics[0].topic_id = Uuid::nil();
+        let topics = source.catalog().await.unwrap().topics;
+        script.borrow_mut().configs.results =
+            vec![configs::DescribeConfigsResult::default().with_resource_name(text("orders"))];
+        assert_code(&source.settings(&topics).await[0], "no_leader");
+        script.borrow_mut().metadata.topics[0].topic_id = TOPIC_ID;
         script.borrow_mut().metadata.topics[0].error_code = 0;
+        script.borrow_mut().metadata.topics[0].partitions[0].partition_index = 2;
+        assert!(places(source).await.is_empty());
         script.borrow_mut().metadata.topics[0].partitions.pop();
         assert!(places(source).await.is_empty());
         script.borrow_mut().metadata.topics[0].topic_id = Uuid::nil();
@@ -294,6 +337,9 @@ fn topic_counts_as_deleted_only_if_its_id_is_unknown() {
         assert_code(&source.confirm_deleted("orders", &id).await, "permission_denied");
         script.borrow_mut().metadata.topics[0].error_code = ResponseError::UnknownTopicId.code();
         source.confirm_deleted("orders", &id).await.unwrap();
+        script.borrow_mut().metadata.brokers.clear();
+        places(source).await;
+        assert_code(&source.confirm_deleted("orders", &id).await, "no_leader");
     });
 }
 

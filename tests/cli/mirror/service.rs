@@ -14,7 +14,7 @@ use kafka_protocol::{
     protocol::{Decodable as _, Encodable as _},
 };
 use prkdb_client::{
-    Client, ClientError, ClientOptions, ErrorCode,
+    Client, ClientError, ErrorCode,
     latest::{
         Latest,
         wire::{self, define_mirror_request},
@@ -22,7 +22,8 @@ use prkdb_client::{
 };
 use prkdb_types::{Batch, ProducerStamp};
 
-use crate::{serve::Node, support::Home};
+use super::client_options;
+use crate::{gaps::with_gap, serve::Node, support::Home};
 
 /// A node with the mirror `m`, which has one partition.
 struct Target {
@@ -31,7 +32,7 @@ struct Target {
     id: u32,
 }
 
-fn definition(name: &str, cluster_id: &str, policy: &str) -> wire::DefineMirrorRequest {
+pub(super) fn definition(name: &str, cluster_id: &str, policy: &str) -> wire::DefineMirrorRequest {
     let settings = [("cleanup.policy".to_owned(), policy.to_owned())].into();
     let topic = define_mirror_request::Topic { partitions: 1, settings };
     wire::DefineMirrorRequest {
@@ -59,10 +60,38 @@ fn code<T>(result: Result<T, ClientError>) -> Option<ErrorCode> {
     result.err().map(|error| error.code())
 }
 
+/// Returns the error code and the high watermark of a Kafka fetch, and whether it has a batch.
+async fn fetch(
+    client: &Client,
+    (name, number): (&'static str, i32),
+    version: u8,
+    isolation: i8,
+    offset: i64,
+) -> (i16, i64, bool) {
+    let address = client.latest().status().await.unwrap().node.unwrap().kafka_address;
+    let partition =
+        FetchPartition::default().with_partition(number).with_partition_max_bytes(1 << 20);
+    let topic = FetchTopic::default()
+        .with_topic(TopicName(name.into()))
+        .with_partitions(vec![partition.with_fetch_offset(offset)]);
+    let request = FetchRequest::default().with_isolation_level(isolation);
+    let mut bytes = vec![0, 1, 0, version, 0, 0, 0, 0, 0, 0];
+    request.with_topics(vec![topic]).encode(&mut bytes, version.into()).unwrap();
+    let (mut socket, mut length) = (TcpStream::connect(address).unwrap(), [0; 4]);
+    socket.write_all(&u32::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
+    socket.write_all(&bytes).unwrap();
+    socket.read_exact(&mut length).unwrap();
+    let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
+    socket.read_exact(&mut bytes).unwrap();
+    let response = FetchResponse::decode(&mut Bytes::from(bytes).slice(4..), version.into());
+    let data = &response.unwrap().responses[0].partitions[0];
+    (data.error_code, data.high_watermark, data.records.iter().any(|it| !it.is_empty()))
+}
+
 impl Target {
     async fn new(policy: &str) -> Self {
         let node = Node::start_with(Home::new(), &["--shards", "2", "--kafka", "127.0.0.1:0"]);
-        let client = Client::connect(ClientOptions::at(&node.address).unwrap()).await.unwrap();
+        let client = Client::connect(client_options(&node)).await.unwrap();
         let defined = client.latest().define_mirror(definition("m", "paris", policy)).await;
         Self { id: defined.unwrap().collection.unwrap().id, node, client }
     }
@@ -80,25 +109,8 @@ impl Target {
         self.send(vec![append]).await.map_err(|error| error.code())
     }
 
-    /// Returns the error code and the high watermark of a Kafka fetch, and whether it has a batch.
     async fn fetch(&self, version: u8, isolation: i8, offset: i64) -> (i16, i64, bool) {
-        let address = self.client.latest().status().await.unwrap().node.unwrap().kafka_address;
-        let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
-        let topic = FetchTopic::default()
-            .with_topic(TopicName("m".into()))
-            .with_partitions(vec![partition.with_fetch_offset(offset)]);
-        let request = FetchRequest::default().with_isolation_level(isolation);
-        let mut bytes = vec![0, 1, 0, version, 0, 0, 0, 0, 0, 0];
-        request.with_topics(vec![topic]).encode(&mut bytes, version.into()).unwrap();
-        let (mut socket, mut length) = (TcpStream::connect(address).unwrap(), [0; 4]);
-        socket.write_all(&u32::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
-        socket.write_all(&bytes).unwrap();
-        socket.read_exact(&mut length).unwrap();
-        let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
-        socket.read_exact(&mut bytes).unwrap();
-        let response = FetchResponse::decode(&mut Bytes::from(bytes).slice(4..), version.into());
-        let data = &response.unwrap().responses[0].partitions[0];
-        (data.error_code, data.high_watermark, data.records.iter().any(|it| !it.is_empty()))
+        fetch(&self.client, ("m", 0), version, isolation, offset).await
     }
 
     async fn commit(&self, offset: u64, continues: Option<u64>, note: usize) -> Option<ErrorCode> {
@@ -140,6 +152,7 @@ async fn append_must_continue_at_the_end_with_ordered_offsets() {
         (append(0, &[1, 3], 5, 0), ErrorCode::OutOfOrder),
         (append(6, &[6], 7, 0), ErrorCode::OutOfOrder),
         (append(4, &[], 4, 2), ErrorCode::OutOfOrder),
+        (append(4, &[], 4, 4), ErrorCode::OutOfOrder),
         (append(4, &[], 9, 9), ErrorCode::OutOfOrder),
         (append(5, &[7, 6], 9, 0), ErrorCode::BatchInvalid),
         (append(5, &[4], 9, 0), ErrorCode::BatchInvalid),
@@ -166,6 +179,8 @@ async fn log_start_never_passes_the_current_value_of_a_key() {
     let target = Target::new("compact").await;
     assert_eq!(target.append(append(0, &[1, 2], 3, 0)).await, Ok((0, 3)));
     assert_eq!(target.append(append(3, &[], 3, 2)).await, Ok((0, 3)));
+    assert_eq!(target.append(append(3, &[], 3, 3)).await, Ok((0, 3)));
+    assert_eq!(target.append(append(2, &[], 9, 9)).await, Err(ErrorCode::OutOfOrder));
     assert_eq!(target.append(append(3, &[], 9, 9)).await, Err(ErrorCode::MirrorBroken));
     assert_eq!(target.append(append(3, &[11], 12, 2)).await, Ok((2, 12)));
     assert_eq!(
@@ -235,6 +250,45 @@ async fn status_and_metrics_show_a_report_until_the_promotion() {
     assert_eq!(target.promote(vec![0]).await, None);
     assert!(!node.run("status -o json").text().contains("mirror"));
     assert!(!node.run("metrics").text().contains("prkdb_mirror_lag_offsets\t"));
+}
+
+#[tokio::test]
+async fn status_lists_the_first_stalled_mirrors_and_each_mirror_keeps_its_own_report() {
+    let target = Target::new("delete").await;
+    assert_eq!(target.promote(vec![0]).await, None);
+    let latest = target.client.latest();
+    for (name, listed) in [
+        ("f", "f"),
+        ("e", "e, f"),
+        ("d", "d, e, f"),
+        ("c", "c, d, e, f"),
+        ("b", "b, c, d, e, f"),
+        ("a", "a, b, c, d, e, and others"),
+    ] {
+        let defined = latest.define_mirror(definition(name, "paris", "delete")).await.unwrap();
+        let broken = wire::MirrorReport {
+            collection: name.to_owned(),
+            collection_id: defined.collection.unwrap().id,
+            error: "diverged".to_owned(),
+            is_broken: true,
+            ..Default::default()
+        };
+        let reports = vec![broken];
+        latest.report_mirrors(wire::ReportMirrorsRequest { reports }).await.unwrap();
+        let reasons = latest.status().await.unwrap().reasons;
+        let stalled = reasons.iter().find(|it| it.code == "mirror_stalled").unwrap();
+        assert_eq!(stalled.message.split_once(": ").unwrap().1, listed);
+    }
+}
+
+#[tokio::test]
+async fn old_kafka_client_waits_before_a_gap_at_the_end_of_an_ordinary_collection() {
+    let node = Node::start_with(with_gap().0.killed(), &["--kafka", "127.0.0.1:0"]);
+    node.done("consume t --partition 1 --exit-at-end");
+    let client = Client::connect(client_options(&node)).await.unwrap();
+    let (error, end, has_batch) = fetch(&client, ("t", 1), 11, 0, 0).await;
+    assert!(error == 0 && end > 1 << 40 && has_batch, "{error} {end} {has_batch}");
+    assert_eq!(fetch(&client, ("t", 1), 10, 0, 0).await, (0, 0, false));
 }
 
 // kafka-go repeated its partition without end after an empty batch.

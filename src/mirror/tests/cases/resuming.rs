@@ -1,0 +1,140 @@
+//! What a process must check again, and what it must remember, after one side has changed.
+
+use tokio::time::sleep;
+
+use super::{Sites, TABLE, assert_fails, seconds};
+use crate::{
+    broker::{Kind, down},
+    paused,
+};
+
+#[test]
+fn comparison_reaches_each_partition_of_a_source_with_a_quota() {
+    paused(async {
+        let sites = Sites::new();
+        sites.broker.create("orders", Kind::default(), 2);
+        sites.add("orders", 1);
+        // The comparison of this hole takes several fetches, all of which leave out the second partition.
+        for _ in 0..10 {
+            sites.broker.log("orders", 0, |log| {
+                log.append(vec![("k".to_owned(), None)], Some(1));
+                log.end_transaction(1, true);
+            });
+        }
+        sites.broker.log("orders", 1, |log| log.append(sites.broker.records(1, 3), None));
+        sites.copy().await.unwrap();
+        sites.broker.served_max.set(0);
+        assert_fails(sites.copy().await, 4, "orders");
+        sites.broker.served_max.set(1);
+        sites.copy().await.unwrap();
+        sites.broker.log("orders", 1, |log| {
+            log.lose(1);
+            log.append(sites.broker.records(1, 3), None);
+        });
+        assert_fails(sites.copy().await, 8, "1 of 2");
+        assert!(sites.listed("orders").is_broken);
+    });
+}
+
+#[test]
+fn divergence_is_found_if_it_happens_between_two_rounds() {
+    paused(async {
+        let sites = Sites::new();
+        let mut copier = sites.copier(true);
+        Box::pin(copier.run()).await.unwrap();
+        // No fetch is in flight, so only the new leader epoch shows the election.
+        sites.broker.log("orders", 0, |log| log.lose(1));
+        sites.add("orders", 12);
+        assert_fails(Box::pin(copier.run()).await, 8, "1 of 2");
+        assert!(sites.listed("orders").is_broken);
+    });
+}
+
+#[test]
+fn divergence_is_remembered_if_it_cannot_be_reported_and_a_trim_hides_it() {
+    paused(async {
+        let sites = Sites::new();
+        sites.fail("report", down());
+        sites
+            .serve(async {
+                sleep(seconds(2)).await;
+                sites.broker.log("orders", 0, |log| log.lose(1));
+                sites.add("orders", 20);
+                sleep(seconds(12)).await;
+                sites.broker.log("orders", 0, |log| log.trim(15, false));
+                sleep(seconds(20)).await;
+                sites.target.failing.take();
+                sleep(seconds(12)).await;
+            })
+            .await;
+        assert_eq!((sites.end("orders"), sites.listed("orders").is_broken), (10, true));
+    });
+}
+
+#[test]
+fn settings_are_copied_again_if_a_recovery_of_the_target_has_lost_them() {
+    paused(async {
+        let sites = Sites::new();
+        let cleanup = || sites.target.row("orders").unwrap().entry.settings.cleanup;
+        sites
+            .serve(async {
+                sleep(seconds(2)).await;
+                let (rows, image) = (sites.target.rows.borrow().clone(), sites.target.image());
+                let before = cleanup();
+                sites.broker.topics.borrow_mut().get_mut("orders").unwrap().kind =
+                    Kind { has_retention: true, ..TABLE };
+                sleep(seconds(12)).await;
+                let changed = cleanup();
+                assert_ne!(changed, before);
+                sites.target.rows.replace(rows);
+                sites.target.rewind(image);
+                sleep(seconds(12)).await;
+                assert_eq!(cleanup(), changed);
+            })
+            .await;
+    });
+}
+
+#[test]
+fn mirror_stops_if_a_recovery_sets_it_back_by_more_than_the_tombstones_last() {
+    for (lost, is_broken) in [(10, false), (100, true)] {
+        paused(async {
+            let sites = Sites::new();
+            sites.broker.create("orders", TABLE, 1);
+            sites.add("orders", 30);
+            sites
+                .serve(async {
+                    sleep(seconds(2)).await;
+                    let image = sites.target.image();
+                    sites.add("orders", 30);
+                    sleep(seconds(lost)).await;
+                    sites.broker.log("orders", 0, |log| log.compact(seconds(60)));
+                    sites.target.rewind(image);
+                    sleep(seconds(20)).await;
+                })
+                .await;
+            assert_eq!(
+                (sites.listed("orders").is_broken, sites.end("orders")),
+                (is_broken, if is_broken { 30 } else { 60 })
+            );
+        });
+    }
+}
+
+#[test]
+fn idle_service_writes_nothing_after_it_has_followed_the_log_start() {
+    paused(async {
+        let sites = Sites::copied().await;
+        sites.broker.log("orders", 0, |log| log.trim(4, false));
+        sites
+            .serve(async {
+                sleep(seconds(2)).await;
+                assert_eq!(sites.target.read("orders")[0].1, 4..10);
+                let writes = || ["append", "define", "commit"].map(|call| sites.calls(call));
+                let before = writes();
+                sleep(seconds(30)).await;
+                assert_eq!(writes(), before);
+            })
+            .await;
+    });
+}
