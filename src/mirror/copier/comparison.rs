@@ -160,9 +160,8 @@ impl Check {
         }
         match self.last {
             // Compaction leaves no gap, so the source has lost the record in a restore or a recovery.
-            Some(last)
-                if !self.is_compacted || (after > self.end && is_jump(last.offset..after)) =>
-            {
+            // A gap before the target's end was copied, so it is not a sign of a loss.
+            Some(last) if !self.is_compacted || is_jump(self.end..after) => {
                 Err(self
                     .diverged(&format!("it does not have the record at offset {}", last.offset)))
             }

@@ -1,11 +1,13 @@
 //! What a process must check again, and what it must remember, after one side has changed.
 
+use prkdb_testkit::Rng;
 use tokio::time::sleep;
 
 use super::{Sites, TABLE, assert_fails, seconds};
 use crate::{
     broker::{Kind, down},
     paused,
+    shard::AFTER_GAP,
 };
 
 #[test]
@@ -137,4 +139,31 @@ fn idle_service_writes_nothing_after_it_has_followed_the_log_start() {
             })
             .await;
     });
+}
+
+/// The comparison took a gap that the mirror had already copied for a new one, and stopped the mirror permanently.
+#[test]
+fn compaction_around_a_copied_gap_is_not_a_divergence() {
+    // The seed decides how many batches a fetch returns.
+    for (seed, added) in (0..4).flat_map(|seed| [(seed, 1), (seed, 2)]) {
+        paused(async {
+            let sites = Sites::new();
+            let records = |count| vec![("k".to_owned(), Some("v".to_owned())); count];
+            sites.broker.rng.replace(Rng::new(seed));
+            sites.broker.create("orders", TABLE, 1);
+            sites.broker.log("orders", 0, |log| {
+                log.append(records(1), None);
+                log.end = AFTER_GAP;
+                log.append(records(1), Some(1));
+                log.end_transaction(1, true);
+            });
+            sites.copy().await.unwrap();
+            sites.broker.log("orders", 0, |log| {
+                log.append(records(added), None);
+                log.compact(seconds(60));
+            });
+            sites.copy().await.unwrap();
+            assert_eq!(sites.listed("orders").synced_ends, [AFTER_GAP + 2 + added as u64]);
+        });
+    }
 }
