@@ -196,6 +196,11 @@ impl<L> Replicas<L> {
         &self.sound
     }
 
+    /// Returns the replica of shard 0, unless the shard is still being copied to it.
+    fn complete_metadata(&self) -> Option<&Found<L>> {
+        self.sound.iter().find(|found| found.dir.shard() == 0 && found.filling.is_none())
+    }
+
     /// Returns the number of shards that have left a trace in the directory.
     pub(crate) fn shards(&self) -> u32 {
         let numbers = self.sound.iter().map(|found| found.dir.shard());
@@ -311,8 +316,7 @@ impl Replicas<JudgedShard> {
 
     /// Returns whether shard 0 was restored from another cluster, and has not had another member since.
     pub(crate) fn is_restored_and_alone(&self, cluster_id: [u8; 16]) -> bool {
-        let own = self.sound.iter().find(|found| found.dir.shard() == 0 && found.filling.is_none());
-        let membership = own.and_then(|found| found.log.membership());
+        let membership = self.complete_metadata().and_then(|found| found.log.membership());
         membership.is_some_and(|bytes| prkdb_proto::membership::is_of_other(bytes, cluster_id))
     }
 
@@ -389,5 +393,33 @@ impl Replicas<Open> {
         }
         sound.sort_by_key(|found| (found.dir.shard(), found.filling.is_some()));
         Ok(sound)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_comes_only_from_a_complete_replica_of_shard_0() {
+        let is_found = |sound: &[(u32, bool)]| {
+            let found = |&(shard, is_filling): &(u32, bool)| Found {
+                dir: ReplicaDir::first(Path::new("d"), shard),
+                id: 1,
+                filling: is_filling.then(|| Finding::new(Cause::Missing, &"")),
+                log: (),
+                took: Duration::ZERO,
+            };
+            let replicas = Replicas {
+                sound: sound.iter().map(found).collect(),
+                losses: BTreeMap::new(),
+                to_retire: Vec::new(),
+                is_placed: false,
+            };
+            replicas.complete_metadata().is_some()
+        };
+        assert!(is_found(&[(0, false), (0, true), (1, false)]));
+        assert!(!is_found(&[(0, true), (1, false)]));
+        assert!(!is_found(&[(1, false)]));
     }
 }
