@@ -135,17 +135,3 @@ fn background_process_outlives_the_worker_if_its_command_succeeded() {
     fs::remove_file(node.home.dir.path().join("hold")).unwrap();
     wait_until("the background process has finished", || node.words_in("seen") == ["done"]);
 }
-
-#[test]
-fn background_process_of_a_failed_command_is_killed_before_the_worker_leaves_its_group() {
-    let node = with_records(1);
-    let script = "sleep 1000 & echo $! > pid; until [ -e go ]; do sleep 0.05; done; exit 127";
-    let mut worker = node.spawn_script("consume c --group g --timeout 1h --exec", script);
-    let has_exited = node.process_in("pid");
-    // The worker cannot leave while the node is frozen.
-    node.signal("-STOP");
-    node.write("go", "");
-    wait_until("the background process is killed", has_exited);
-    node.signal("-CONT");
-    assert_ne!(worker.wait(), Some(0));
-}

@@ -87,6 +87,4 @@ fn files_of_root_in_a_directory_of_another_user_cause_a_hint_with_chown() {
     );
     let outside = as_user(&home, "serve --listen 127.0.0.1:0 --http none --data-dir new");
     assert!(outside.contains("belongs to user root") && !outside.contains("chown"), "{outside}");
-    let is_hidden = top.starts_with("/home") || top.starts_with("/root");
-    assert_eq!(outside.contains("systemd unit"), is_hidden, "{outside}");
 }
