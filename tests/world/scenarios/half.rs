@@ -180,8 +180,6 @@ pub(super) async fn hanging_reads(run: &Run) {
     for _ in 0..20 {
         client.put(Put::new("default", "filler", vec![b'x'; 500_000])).await.unwrap();
     }
-    // Raft would wait for the disk too if it still had to read entries for a follower.
-    sleep(Duration::from_secs(5)).await;
     let readers = join_all([1; 4].map(client_of)).await;
     during(run, (1, Fault::HangingReads), async {
         let reads = join_all(readers.iter().map(|it| it.get(Get::new("default", "old")))).await;

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     half::faults::Fault,
     hosts,
-    network::Partial,
+    network::{self, Partial},
     operator,
     run::{Run, assert_soon},
     scheduler,
@@ -99,32 +99,40 @@ pub(super) async fn needed_follower(run: &Run) {
 /// A sync appears to be slow if the whole process is paused during it.
 pub(super) async fn pause_during_a_sync(run: &Run) {
     let client = start(run).await;
-    sleep(Duration::from_secs(3)).await;
-    run.hosts.disk(1).before_each_sync(|| scheduler::pause(Duration::from_millis(500)));
-    let pause = async {
-        sleep(Duration::from_millis(200)).await;
-        run.hosts.disk(1).before_each_sync(hosts::wait_for_sync);
-        run.hosts.freeze(1, Duration::from_secs(7));
-    };
-    let (put, ()) = tokio::join!(client.put(Put::new("default", "key", "value")), pause);
-    put.unwrap();
-    for _ in 0..10 {
-        assert!(!has_reason(1, "disk_stalled").await);
-        client.transfer_leader(Some(1)).await.unwrap();
-        sleep(Duration::from_millis(100)).await;
+    // The slow sync counts only until the next sync, which may follow at once.
+    for _ in 0..6 {
+        sleep(Duration::from_secs(3)).await;
+        run.hosts.disk(1).before_each_sync(|| scheduler::pause(Duration::from_millis(500)));
+        let pause = async {
+            sleep(Duration::from_millis(200)).await;
+            run.hosts.disk(1).before_each_sync(hosts::wait_for_sync);
+            run.hosts.freeze(1, Duration::from_secs(7));
+        };
+        let (put, ()) = tokio::join!(client.put(Put::new("default", "key", "value")), pause);
+        put.unwrap();
+        for _ in 0..10 {
+            assert!(!has_reason(1, "disk_stalled").await);
+            client.transfer_leader(Some(1)).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
     }
 }
 
 /// Under load, a follower is nearly always missing the latest entries.
 pub(super) async fn briefly_lagging_follower(run: &Run) {
     let client = start(run).await;
-    run.hosts.disk(3).before_each_sync(|| scheduler::pause(Duration::from_millis(300)));
-    for _ in 0..3 {
-        for _ in 0..5 {
+    network::slow_down([((3, 1), Duration::from_millis(30))]);
+    let write = async {
+        for _ in 0..100 {
             client.put(Put::new("default", "key", "value")).await.unwrap();
         }
-        assert_eq!(unavailable_voters(&client).await, [0; 0]);
-    }
+    };
+    let check = async {
+        for _ in 0..3 {
+            assert_eq!(unavailable_voters(&client).await, [0; 0]);
+        }
+    };
+    tokio::join!(write, check);
 }
 
 /// No entry tests the links of an idle cluster. Once a check has found a bad link, `status` must explain the refusal.
