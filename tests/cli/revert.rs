@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{
     archive::json,
+    fake::Fake,
     serve::Node,
     support::{Home, lines},
     terminal::{end, start_with},
@@ -112,6 +113,28 @@ fn list_describes_each_writer_of_several_records_with_the_newest_writer_first() 
 }
 
 #[test]
+fn list_orders_the_writers_of_different_partitions_by_their_time() {
+    let node = with_collection("--partitions 2 --no-index");
+    let mut writers = Vec::new();
+    for (day, partition, count) in [(1, 0, 4), (2, 1, 2), (3, 0, 2)] {
+        let record = json!({"value": "v", "timestamp": format!("2020-01-0{day}T00:00:00Z")});
+        node.write("load.jsonl", lines(count, |_| record.to_string()));
+        let line = format!("produce c load.jsonl --partition {partition}");
+        writers.insert(0, writer_of(&node, &line));
+    }
+    let listed = node.done("revert -c c --list --columns writer --no-headers");
+    assert_eq!(listed.lines().collect::<Vec<_>>(), writers);
+}
+
+#[test]
+fn timeout_before_the_first_write_is_not_reported_as_a_partial_revert() {
+    let fake = Fake::new();
+    fake.state().stream.offsets_error = Some(tonic::Code::DeadlineExceeded);
+    let run = fake.run("revert 0123456789abcdef --yes");
+    assert!(run.code == 5 && !run.stderr.contains("undo"), "{}: {}", run.code, run.stderr);
+}
+
+#[test]
 fn plan_is_refused_as_soon_as_a_truncation_reaches_the_first_record_of_the_load() {
     let node = with_collection("--partitions 1");
     load(&node, "a,1\n", "");
@@ -135,6 +158,7 @@ fn mistakes_are_refused_before_the_first_write() {
         ("--prefix a", 2, "no records are selected"),
         ("W --prefix=", 2, "is empty"),
         ("W --limit 1", 2, "--limit"),
+        ("W --sort key --dry-run", 2, "--sort"),
         ("--between 2020-01-01 2200-01-01", 2, "future"),
         ("W 0123456789abcdef", 3, "no records of writer 0123456789abcdef"),
         ("W --prefix z", 3, "no record is selected"),

@@ -284,6 +284,7 @@ mod tests {
         assert_eq!(decide("2*", 1), Action::Unknown);
         // The hole may have had another value, which a `persist` of the wrong one does not bring back.
         assert_eq!(decide("2 2* 2", 1), Action::Unknown);
+        assert_eq!(decide("2 2* 2 2", 1), Action::Unknown);
         assert_eq!(decide("2 2* 2 3*", 1), Action::Unknown);
     }
 

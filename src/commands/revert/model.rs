@@ -332,7 +332,7 @@ impl Connection<'_> {
         self.requests_left.set(left.ok_or_else(|| Failure::of(ErrorCode::Unreachable, "killed"))?);
         let (log, rng) = (&mut *self.world.log.borrow_mut(), &mut *self.world.rng.borrow_mut());
         let key = draw_key(rng);
-        let put = Record { key: [key], value: Some([9]), ..Record::default() };
+        let put = put(key, 9);
         let delete = Record { value: None, ..put };
         match rng.below(150) {
             _ if !self.world.is_busy.get() => {}
@@ -476,6 +476,7 @@ async fn revert(
     writer: Writer,
     selection: &Selection,
     allowances: Allowances,
+    written: &Written,
 ) -> Ending {
     let run = async {
         let mut plan = Plan::make(store, selection.clone(), allowances).await?;
@@ -484,7 +485,6 @@ async fn revert(
             return Ok(Ending::Refused);
         }
         if plan.counts().writes() > 0 {
-            let written = &Written::default();
             Execution {
                 store,
                 plan: &mut plan,
@@ -545,6 +545,10 @@ fn draw_selection(log: &Log, rng: &mut Rng) -> Selection {
     }
 }
 
+fn put(key: u8, value: u8) -> Record {
+    Record { key: [key], value: Some([value]), ..Record::default() }
+}
+
 /// What has removed records from the log of a seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Holes {
@@ -598,7 +602,10 @@ async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
             requests_left: left.into(),
         },
     );
-    let run = |at: usize| revert(&connections[at], connections[at].writer, &selection, allowances);
+    let written: [Written; 4] = Default::default();
+    let run = |at: usize| {
+        revert(&connections[at], connections[at].writer, &selection, allowances, &written[at])
+    };
     let mut endings =
         Vec::from(<[Ending; 2]>::from(futures_util::future::join(run(0), run(1)).await));
     world.is_busy.set(false);

@@ -1,4 +1,4 @@
-//! Disturbs a revert of each drawn history with an open transaction, a failed request or a change of the collection.
+//! Disturbs a revert of each drawn history with an open transaction, a failed request, another client or a change of the collection.
 
 use std::cell::Cell;
 
@@ -7,8 +7,8 @@ use prkdb_documents::failure::{Failure, Result};
 use prkdb_testkit::{Rng, sweep};
 
 use super::{
-    Allowances, Change, Connection, Ending, Entry, KEYS, Span, State, Store, World, Writer,
-    draw_history, draw_selection, revert,
+    Allowances, Bounds, Change, Connection, Ending, Entry, KEYS, Log, Record, Span, State, Store,
+    World, Writer, Written, draw_history, draw_selection, put, revert,
 };
 
 /// The number of pauses until the timeout, as in [`Connection`].
@@ -19,7 +19,7 @@ const CHANGES: [fn(&mut State); 5] = [
     |state| state.collection.id += 1,
     |state| state.collection.version += 1,
     |state| state.last_recovery += 1,
-    |state| state.bounds.push(super::Bounds::default()),
+    |state| state.bounds.push(Bounds::default()),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +31,8 @@ enum Disturbance {
     Failure(usize),
     /// The state with this number and all later states show a change.
     Change(usize, fn(&mut State)),
+    /// A client writes the key of the first write just before that write, and each other key just after its write.
+    Overwrites,
 }
 
 /// What a revert has done.
@@ -41,6 +43,10 @@ struct Counters {
     pauses: Cell<u32>,
     writes: Cell<usize>,
     has_met_hidden_records: Cell<bool>,
+    /// The writes that were sent after the failed request.
+    late_writes: Cell<usize>,
+    /// The puts and the deletions that have succeeded.
+    applied: [Cell<u64>; 2],
 }
 
 struct Disturbed<'a> {
@@ -114,8 +120,25 @@ impl<'a> Store for Disturbed<'a> {
         if let Disturbance::Change(first, _) = self.disturbance {
             assert!(self.counters.states.get() <= first, "a write follows a change");
         }
-        self.counters.writes.update(|count| count + 1);
-        self.connection.write(change, condition).await
+        if let Disturbance::Failure(failing) = self.disturbance
+            && failing < self.counters.requests.get()
+        {
+            self.counters.late_writes.update(|count| count + 1);
+        }
+        let overwrite = || {
+            if matches!(self.disturbance, Disturbance::Overwrites) {
+                self.connection.world.log.borrow_mut().append(put(change.key[0], 9));
+            }
+        };
+        if self.counters.writes.replace(self.counters.writes.get() + 1) == 0 {
+            overwrite();
+        }
+        let holds = self.connection.write(change, condition).await?;
+        if holds {
+            self.counters.applied[usize::from(change.value.is_none())].update(|count| count + 1);
+            overwrite();
+        }
+        Ok(holds)
     }
 
     async fn pause(&self, earlier: u32) -> bool {
@@ -132,10 +155,14 @@ impl<'a> Store for Disturbed<'a> {
 /// How a revert has ended, and the value of each key afterwards.
 type Outcome = (Ending, Vec<Option<[u8; 1]>>);
 
-/// Reverts the history of a seed, without other clients.
+/// Reverts the history of a seed.
 fn run(seed: u64, disturbance: Disturbance) -> (Outcome, Counters) {
     let mut rng = Rng::new(seed);
-    let log = draw_history(&mut rng);
+    run_on(draw_history(&mut rng), rng, disturbance)
+}
+
+/// Reverts the wrong records of a log, and checks the numbers of writes that the revert reports.
+fn run_on(log: Log, mut rng: Rng, disturbance: Disturbance) -> (Outcome, Counters) {
     let selection = draw_selection(&log, &mut rng);
     let allowances = Allowances {
         restart_ttl: true,
@@ -148,7 +175,10 @@ fn run(seed: u64, disturbance: Disturbance) -> (Outcome, Counters) {
     let connection = Connection { world: &world, writer, requests_left: usize::MAX.into() };
     let store = Disturbed { connection, disturbance, counters: Counters::default() };
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let ending = runtime.block_on(Box::pin(revert(&store, writer, &selection, allowances)));
+    let written = Written::default();
+    let ending =
+        runtime.block_on(Box::pin(revert(&store, writer, &selection, allowances, &written)));
+    assert_eq!([written.restored, written.deleted], store.counters.applied, "{disturbance:?}");
     let log = world.log.borrow();
     let values = (0..).take(KEYS).map(|key| log.live(key).and_then(|it| it.value)).collect();
     ((ending, values), store.counters)
@@ -203,5 +233,34 @@ fn revert_stops_as_soon_as_it_sees_a_change_of_the_collection() {
                 );
             }
         }
+    }
+}
+
+#[test]
+fn revert_stops_sending_writes_after_a_failure() {
+    const WRITES: u8 = 200;
+    let run = |disturbance| {
+        let mut log = Log { bounds: vec![Bounds::default()], ..Log::default() };
+        for key in 0..WRITES {
+            log.append(Record { writer: Some(Writer::of(1)), is_wrong: true, ..put(key, 1) });
+        }
+        run_on(log, Rng::new(1), disturbance).1
+    };
+    let counters = run(Disturbance::None);
+    assert_eq!(counters.writes.get(), usize::from(WRITES));
+    for number in (0..counters.requests.get()).step_by(20) {
+        let late = run(Disturbance::Failure(number)).late_writes.get();
+        assert!(late < usize::from(WRITES / 2), "{late} writes after request {number}");
+    }
+}
+
+#[test]
+fn writes_of_a_client_during_a_revert_are_kept() {
+    for (seed, ((_, expected), _)) in writing_seeds() {
+        let ((_, values), _) = run(seed, Disturbance::Overwrites);
+        let (overwritten, others): (Vec<_>, Vec<_>) =
+            values.into_iter().zip(expected).partition(|(found, _)| *found == Some([9]));
+        assert!(!overwritten.is_empty(), "seed {seed}");
+        assert!(others.iter().all(|(found, expected)| found == expected), "seed {seed}");
     }
 }
