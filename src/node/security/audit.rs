@@ -305,13 +305,17 @@ mod tests {
     }
 
     #[test]
-    fn many_refusals_hide_no_change_and_lost_lines_are_counted() {
-        let (dir, log) = (tempfile::tempdir().unwrap(), AuditLog::default());
-        (0..WAITING_MAX).for_each(|number| add(&log, object(number), "permission_denied", 0));
-        add(&log, object(0), OK, 0);
-        assert_eq!(log.lost(), (WAITING_MAX - WAITING_REFUSALS_MAX) as u64);
-        log.write(dir.path(), 1, FILE_BYTES_MAX);
-        assert_eq!(log.lost(), WAITING_MAX as u64 + 1);
+    fn many_refusals_and_dry_runs_hide_no_change_and_lost_lines_are_counted() {
+        for (is_dry_run, result) in [(false, "permission_denied"), (true, OK)] {
+            let (dir, log) = (tempfile::tempdir().unwrap(), AuditLog::default());
+            for number in 0..WAITING_MAX {
+                add(&log, Subject { is_dry_run, ..object(number) }, result, 0);
+            }
+            add(&log, object(0), OK, 0);
+            assert_eq!(log.lost(), (WAITING_MAX - WAITING_REFUSALS_MAX) as u64);
+            log.write(dir.path(), 1, FILE_BYTES_MAX);
+            assert_eq!(log.lost(), WAITING_MAX as u64 + 1);
+        }
     }
 
     #[test]

@@ -117,7 +117,7 @@ impl Scene {
             &admin("user create ann --role owner:shop.* --role owner:k --role reader:t"),
         );
         cluster.write("records", &"k,v\n".repeat(10));
-        cluster.write("settings.toml", "[collections.d]\npartitions = 2\n");
+        cluster.write("settings.toml", "[collections.d]\npartitions = 2\nttl = '1h'\n");
         admin("collection create t --partitions 1 --no-index --colocate");
         admin("produce t records");
         let options = prkdb_client::ClientOptions::at(&cluster.addresses[0].to_string()).unwrap();
