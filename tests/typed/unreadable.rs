@@ -248,6 +248,33 @@ fn field_that_is_written_under_an_unread_name_is_refused_unless_it_is_computed()
     db.put(&computed).wait().unwrap();
 }
 
+#[test]
+fn unread_name_is_refused_although_its_default_has_the_same_bytes_in_another_order() {
+    fn ascending() -> [u8; 2] {
+        [1, 2]
+    }
+    #[derive(Collection, Serialize, Deserialize, Debug)]
+    struct Renamed {
+        id: u64,
+        #[serde(default = "ascending", rename(serialize = "sequence"))]
+        order: [u8; 2],
+    }
+    #[derive(Collection, Serialize, Deserialize, Clone, Debug)]
+    #[serde(into = "Renamed")]
+    struct Converted {
+        id: u64,
+        #[serde(default = "ascending")]
+        order: [u8; 2],
+    }
+    impl From<Converted> for Renamed {
+        fn from(Converted { id, order }: Converted) -> Self {
+            Self { id, order }
+        }
+    }
+    assert_refused(&Renamed { id: 1, order: [2, 1] }, &["`sequence`"]);
+    assert_refused(&Converted { id: 1, order: [2, 1] }, &["`sequence`"]);
+}
+
 // A type with `flatten` does not list the names that it reads, so it was not checked.
 #[test]
 fn unread_name_is_refused_beside_a_flattened_field() {

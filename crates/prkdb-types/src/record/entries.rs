@@ -427,6 +427,47 @@ mod tests {
         assert!(Form::of_message_pack(&vec![0x91; 100_000]).is_none());
     }
 
+    fn number(digit: u8) -> Form {
+        Form::Scalar(vec![b'0' + digit])
+    }
+
+    fn object<const N: usize>(entries: [(&str, Form); N]) -> Form {
+        let entry = |(name, value): (&str, Form)| Entry {
+            key: format!("\"{name}\"").into_bytes(),
+            name: name.to_owned(),
+            value,
+        };
+        Form::map(entries.map(entry).into())
+    }
+
+    #[test]
+    fn json_is_written_with_the_probed_keys() {
+        let form = object([("a", Form::List(vec![number(1), Form::Null])), ("b", object([]))]);
+        let probes = Probes::from([(ptr::from_ref(&form), vec![&b"\"c\""[..]])]);
+        let mut written = Vec::new();
+        form.write(Syntax::Json, &probes, &mut written);
+        assert_eq!(written, br#"{"a":[1,null],"b":{},"c":[[{}]]}"#);
+    }
+
+    #[test]
+    fn value_is_unread_if_it_is_missing_or_altered_but_not_if_it_is_null_or_added() {
+        let form = object([("altered", number(1)), ("missing", number(1)), ("null", Form::Null)]);
+        let again = object([("altered", number(2)), ("added", number(1))]);
+        let differences = form.differences(&again);
+        let unread = differences.iter().filter(|it| it.is_unread()).map(|it| it.field);
+        assert_eq!(unread.collect::<Vec<_>>(), ["altered", "missing"]);
+    }
+
+    #[test]
+    fn item_of_a_reordered_set_is_compared_with_the_item_that_has_all_its_values() {
+        let stored = |y| object([("x", number(1)), ("y", number(y)), ("z", number(0))]);
+        let read = |y| object([("x", number(1)), ("y", number(y))]);
+        let form = Form::List([1, 2].map(stored).into());
+        let again = Form::List([2, 1].map(read).into());
+        let changes: Vec<_> = form.differences(&again).iter().map(|it| it.change).collect();
+        assert_eq!(changes, [Change::Unwritten; 2]);
+    }
+
     #[test]
     fn warning_is_logged_once_for_each_type_and_name() {
         let logged = Logged::new();
