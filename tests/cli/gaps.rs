@@ -2,6 +2,13 @@
 
 use std::fs;
 
+use prkdb_client::{
+    Client, ClientOptions,
+    latest::wire::{
+        self,
+        plan_offset_reset_request::{Destination, Scope},
+    },
+};
 use prkdb_testkit::{Process, free_addresses};
 
 use crate::{
@@ -109,4 +116,27 @@ fn plan_of_a_reset_counts_records_and_not_the_gap() {
     let said = node.run(&format!("reset-offset g {lags} --to-earliest"));
     assert_eq!(said.text(), "5\t105\n");
     assert!(said.stderr.contains("(lag 5 -> 105)"), "{}", said.stderr);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn forced_reset_counts_the_gap_again_if_the_group_has_passed_it_since_the_plan() {
+    let (node, _) = with_gap();
+    node.done("reset-offset g --topic t:0 --to-earliest --allow-new");
+    let client = Client::connect(ClientOptions::at(&node.address).unwrap()).await.unwrap();
+    let plan = wire::PlanOffsetResetRequest {
+        group: "g".to_owned(),
+        scopes: vec![Scope { collection: "t".to_owned(), partitions: vec![0] }],
+        destination: Some(Destination::Earliest(true)),
+        ..Default::default()
+    };
+    let offsets = client.latest().plan_offset_reset(plan).await.unwrap().offsets;
+    let gap = offsets[0].vacant_before;
+    assert!(gap > 0, "{offsets:?}");
+    node.done("reset-offset g --topic t:0 --to-latest");
+    let group = "g".to_owned();
+    let reset =
+        wire::ResetConsumerOffsetRequest { group, offsets, force: true, ..Default::default() };
+    let applied = client.latest().reset_consumer_offset(reset).await.unwrap().offsets;
+    assert_eq!((applied[0].vacant_before, applied[0].vacant_after), (0, gap));
 }

@@ -132,6 +132,7 @@ async fn work(run: &Run) {
     Box::pin(reports::check_moving_log_start(&client)).await;
     Box::pin(reports::check_expiring(&client)).await;
     Box::pin(commits::check_several_partitions(run, &client)).await;
+    Box::pin(reports::check_removed_commit(run)).await;
 }
 
 async fn create(client: &Client, name: &str, partitions: u32) {

@@ -81,3 +81,22 @@ fn duration_has_the_same_value_and_warning_at_every_entry() {
         assert!(cluster.ok(NOBODY, line).ends_with("retention by age 8h 20m"), "{line}");
     }
 }
+
+#[test]
+fn time_that_is_also_a_position_causes_a_warning_at_every_entry_of_the_api() {
+    let cluster = Cluster::configured(1, "").started();
+    cluster.write("records", &"k,v\n".repeat(10));
+    cluster.ok(NOBODY, "produce t records --create=1");
+    cluster.ok(NOBODY, "reset-offset g --topic t --to-earliest --allow-new");
+    for (time, is_position) in [("0:10", true), ("00:10", false), ("0:11", false), ("1:10", false)]
+    {
+        let body = format!(r#"{{"collection": "t", "to": "{time}"}}"#);
+        for (_, document) in [
+            cluster.api(0, &format!("collections/t/records?from={time}"), &[]),
+            cluster.api(0, "groups/g/reset", &["-d", &body]),
+        ] {
+            let warning = document["warning"].as_str().unwrap_or_default();
+            assert_eq!(warning.contains("'after'"), is_position, "{time}: {document}");
+        }
+    }
+}

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use kafka_protocol::messages::{
-    ConsumerProtocolSubscription, JoinGroupRequest, OffsetCommitRequest,
+    ConsumerProtocolSubscription, JoinGroupRequest, OffsetCommitRequest, OffsetFetchRequest,
     join_group_request::JoinGroupRequestProtocol,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+    offset_fetch_request::OffsetFetchRequestTopic,
 };
 use prkdb_client::{
     Client, CollectionChanges, Consumer, ConsumerOptions, ErrorCode, StartAt,
@@ -166,10 +167,33 @@ pub(super) async fn check_expiring(client: &Client) {
     }
 }
 
+/// A Kafka client that removes its commit must get "no offset" back, also in the partition that [`check_out_of_range`] has added.
+pub(super) async fn check_removed_commit(run: &Run) {
+    let mut kafka = Kafka::new(run, RESPONSE_TIME_MAX);
+    for partition in [1, 2] {
+        for offset in [5, -1] {
+            commit_in(&mut kafka, partition, offset).await;
+            let topic = OffsetFetchRequestTopic::default()
+                .with_name(text(TRIMMED))
+                .with_partition_indexes(vec![partition]);
+            let request = OffsetFetchRequest::default()
+                .with_group_id(text(TRIMMED))
+                .with_topics(Some(vec![topic]));
+            let response = kafka.ask((None, 5), &request, |it| it.error_code).await.unwrap();
+            assert_eq!(response.topics[0].partitions[0].committed_offset, offset, "{response:?}");
+        }
+    }
+}
+
 /// Commits an offset in partition 0. A Kafka client can commit an offset beyond the end.
 async fn commit(kafka: &mut Kafka<'_>, offset: u64) {
-    let offset =
-        OffsetCommitRequestPartition::default().with_committed_offset(offset.cast_signed());
+    commit_in(kafka, 0, offset.cast_signed()).await;
+}
+
+async fn commit_in(kafka: &mut Kafka<'_>, partition: i32, offset: i64) {
+    let offset = OffsetCommitRequestPartition::default()
+        .with_partition_index(partition)
+        .with_committed_offset(offset);
     let topic =
         OffsetCommitRequestTopic::default().with_name(text(TRIMMED)).with_partitions(vec![offset]);
     let request =
