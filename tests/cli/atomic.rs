@@ -130,6 +130,8 @@ fn limits_of_a_transaction_apply_to_the_dry_run_too() {
         assert_fails(&run(&large(9), "near"), 1, "one message");
         assert_fails(&run(&many(65_537), "near"), 1, "65536 keys");
     }
+    // Only the last value of a key is sent.
+    assert_eq!(atomic(&node, &large(1).repeat(9), "-c near --dry-run").code, 0);
     assert_eq!(node.done("scan -c near --count"), "0\n");
     let most = atomic(&node, &many(65_536), "-c near --if-absent --if-version other absent");
     assert_eq!(most.code, 0, "{}", most.stderr);

@@ -105,6 +105,10 @@ fn options_and_the_collection_are_checked_before_the_first_record() {
         assert_eq!(node.run(&format!("consume jobs --exit-at-end {option}")).code, 2, "{option}");
     }
     assert_eq!(take_seen(&node), "");
+    for (options, is_warned) in [("", true), ("--max-deliveries 2", false)] {
+        let ended = work(&node, &format!("--retry-delay 1s {options}"), "true");
+        assert_eq!((ended.code, ended.stderr.contains("--retry-delay")), (0, is_warned));
+    }
 }
 
 #[test]

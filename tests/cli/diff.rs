@@ -10,6 +10,7 @@ use prkdb_testkit::{Process, Rng, sweep};
 use serde_json::{Value, json};
 
 use crate::{
+    fake::Fake,
     serve::Node,
     support::{NOBODY, lines, said},
 };
@@ -273,4 +274,16 @@ fn target_is_another_collection_and_has_only_its_own_settings() {
 fn target_does_not_get_the_credentials_of_the_source() {
     let (open, secured) = (Node::start(), Node::secured());
     secured.must(&format!("diff default --target-server {}", open.address));
+}
+
+#[test]
+fn cause_of_a_timeout_of_the_target_is_not_requested_from_the_source() {
+    let calls = [tonic::Code::PermissionDenied, tonic::Code::DeadlineExceeded].map(|error| {
+        let (source, target) = (Fake::new(), Fake::new());
+        target.state().stream.offsets_error = Some(error);
+        let run = source.run(&format!("diff default --target-server {}", target.address));
+        assert!(run.stderr.contains(&target.address), "{}", run.stderr);
+        source.state().metadata_calls
+    });
+    assert_eq!(calls[0], calls[1]);
 }

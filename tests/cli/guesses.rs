@@ -3,7 +3,7 @@
 use crate::{
     exports::shell,
     serve::Node,
-    support::{Home, lines, said},
+    support::{Home, Said, lines, said},
 };
 
 /// Loads a file into a new collection. Returns the messages, and the stored keys and values.
@@ -25,6 +25,7 @@ fn load_warns_only_if_it_may_have_guessed_wrong() {
         ("a.csv", people, "--key-column 1 --header-row", "1=Ann;", "'city' is not stored"),
         ("a.csv", people, "--key-column 1 --header-row --value-column 2", "1=Ann;", ""),
         ("a.csv", people, "--key-column 1,3 --header-row", "1|Rome=Ann;", ""),
+        ("a.csv", "id,name,\n1,Ann,\n", "--key-column 1 --header-row", "1=Ann;", ""),
         ("a", "1|{\"a\":1,\"b\":2}\n", "", "1|{\"a\":1=\"b\":2};", "inside a JSON value"),
         ("a", "1|[1,2]\n", "--format delimited", "1|[1=2];", "--separator"),
         ("a", "1|[1,2]\n", "--separator ,", "1|[1=2];", ""),
@@ -137,6 +138,7 @@ fn csv_output_warns_of_formulas_or_escapes_them() {
     let headers = "consume c -n 1 -o csv --no-headers --columns headers";
     for (line, printed, warnings) in [
         (scan.to_owned(), "=1+1\n@x\n-5\n+1.5e3\n", 1),
+        (format!("{scan},key"), "=1+1,a\n@x,b\n-5,c\n+1.5e3,d\n", 1),
         (format!("{scan} --from c"), "-5\n+1.5e3\n", 0),
         (format!("{scan} --escape-formulas"), "'=1+1\n'@x\n-5\n+1.5e3\n", 0),
         (format!("{headers} --exec /bin/cat"), "@a=b\n", 1),
@@ -159,14 +161,16 @@ fn events_may_repeat_their_keys_and_diff_warns_if_it_ignores_some() {
             .run(&format!("produce {name} events.csv --create --key-column 1 --value-column 2 -q"));
         assert_eq!((loaded.code, loaded.stderr.as_str()), (0, ""));
     }
-    for (line, is_warned) in [("all last", true), ("all last --keys", false), ("all other", false)]
-    {
-        let compared = node.run(&format!("diff {line} -q"));
-        assert_eq!(
-            (compared.code, compared.stderr.contains("--records")),
-            (0, is_warned),
-            "{line}"
-        );
+    node.done("collection create new");
+    for (line, warning) in [
+        ("all last", "--records"),
+        ("all last --keys", ""),
+        ("all other", ""),
+        ("new default", "empty"),
+    ] {
+        let Said { code, stderr, .. } = node.run(&format!("diff {line} -q"));
+        assert!(code == 0 && stderr.contains(warning), "{line}: {stderr}");
+        assert_eq!(stderr.is_empty(), warning.is_empty(), "{line}: {stderr}");
     }
 }
 

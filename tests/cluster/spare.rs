@@ -146,6 +146,7 @@ fn status_reports_how_many_nodes_may_fail_and_which_are_safe_to_stop() {
     assert!(cluster.says(0, 7, "status --safe-to-stop 2,3").contains("needs nodes 2, 3"));
     assert!(cluster.says(0, 3, "status --safe-to-stop 9").contains("node 9"));
     cluster.says(0, 2, "status --safe-to-stop 2 --node 2");
+    cluster.says(0, 2, "status --safe-to-stop 2,3 -o prometheus");
 
     cluster.kill(&[2]);
     await_tolerance(&cluster, 0);

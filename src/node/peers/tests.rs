@@ -92,3 +92,14 @@ async fn a_report_wakes_the_tasks_only_if_it_has_news() {
     peers.set_down(2, true);
     assert!(is_woken().await);
 }
+
+#[test]
+fn replica_runs_only_if_a_node_that_is_up_reports_its_shard_and_its_id() {
+    let peers = Peers::default();
+    let replicas = vec![ReplicaReport { shard: 1, replica: 7, ..ReplicaReport::default() }];
+    peers.note_call(Introduction { replicas, ..said(2, &[]) });
+    let runs = |(node, shard, replica)| peers.runs(node, shard, replica);
+    assert_eq!([(2, 1, 7), (3, 1, 7), (2, 0, 7), (2, 1, 8)].map(runs), [true, false, false, false]);
+    peers.set_down(2, true);
+    assert!(!peers.runs(2, 1, 7));
+}
