@@ -367,6 +367,20 @@ fn an_entry_of_a_broken_chain_is_void_for_ever() {
 }
 
 #[test]
+fn readers_of_values_refuse_a_leaf_that_points_at_another_record() {
+    let mut engine = Engine::new();
+    engine.accept(&put(b"a", b"1", None, Condition::None));
+    engine.commit();
+    let snapshot = engine.shard.snapshot();
+    let mut leaf = engine.shard.leaf(COLLECTION, b"a").unwrap();
+    for is_intact in [true, false] {
+        assert_eq!(snapshot.values().read(leaf).is_ok(), is_intact);
+        assert_eq!(snapshot.values().with_value(leaf, |_, _| ()).is_ok(), is_intact);
+        leaf.version += 1;
+    }
+}
+
+#[test]
 fn a_dropped_partition_takes_no_write_even_before_the_drop_is_applied() {
     let mut engine = Engine::new();
     let partition = partition_of(b"a");

@@ -77,3 +77,10 @@ fn key_is_deleted_past_a_retention_only_if_an_unselected_record_precedes_the_sel
         assert_eq!(plan(16, steps), (false, vec![action], warned), "{steps:?}");
     }
 }
+
+#[test]
+fn hole_in_a_child_hides_only_the_earlier_values_of_its_own_keys() {
+    use Step::{Right, Split, Trim, Wrong};
+    let steps = [Right(0), Split, Right(4), Right(5), Wrong(0), Wrong(4), Trim(1, 2)];
+    assert_eq!(plan(0, &steps).1, [Action::Restore, Action::Unknown]);
+}
