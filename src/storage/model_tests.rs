@@ -381,6 +381,18 @@ fn readers_of_values_refuse_a_leaf_that_points_at_another_record() {
 }
 
 #[test]
+fn append_times_are_known_for_each_batch_since_the_start() {
+    let (mut engine, times) = (Engine::new(), [1000, 5000]);
+    for now_ms in times {
+        engine.now_ms = now_ms;
+        engine.accept(&put(b"a", b"1", None, Condition::None));
+        engine.commit();
+    }
+    let found = [0, 1].map(|offset| engine.shard.appended_ms(partition_of(b"a"), offset));
+    assert_eq!(found, times.map(Some));
+}
+
+#[test]
 fn a_dropped_partition_takes_no_write_even_before_the_drop_is_applied() {
     let mut engine = Engine::new();
     let partition = partition_of(b"a");

@@ -73,6 +73,7 @@ scenarios! {
     late_attempt_has_no_effect: 102, 3, retries::late_attempts;
     writes_see_the_keys_of_a_pending_shared_batch: 103, 1, retries::keys_of_shared_batches;
     reads_see_an_acknowledged_write_at_a_node_that_is_behind: 104, 3, reads::nodes_that_are_behind;
+    node_with_an_old_catalogue_does_not_report_a_new_partition_as_missing: 162, 3, reads::commit_with_an_old_catalogue;
     runs_that_arrive_together_share_one_confirmation: 131, 3, get_runs::shared_confirmation;
     runs_that_arrive_together_keep_their_own_results_and_limits: 132, 3, get_runs::mixed_requests;
     exchange_reads_only_a_limited_amount_ahead_of_its_client: 134, 1, get_runs::unread_responses;

@@ -80,6 +80,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn nodes_are_not_contacted_about_an_error_that_has_its_reason() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let options = ClientOptions::at(&listener.local_addr().unwrap().to_string()).unwrap();
+        for code in [ErrorCode::KeyNotFound, ErrorCode::Unauthenticated, ErrorCode::Unreachable] {
+            assert_eq!(explain(&options, Failure::of(code, "reason")).message(), "reason");
+            assert!(listener.accept().is_err(), "{code:?}");
+        }
+    }
+
+    #[test]
     fn the_hint_names_the_address_in_the_file_of_the_node() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let hint = |text: &str, options: &ClientOptions| {

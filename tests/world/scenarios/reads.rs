@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use prkdb_client::{
-    Client, ClientError, ClientOptions, Consistency, Get, MultiGet, Put, Scan, Transport,
+    Client, ClientError, ClientOptions, CollectionChanges, Consistency, Get, MultiGet, Put, Scan,
+    Transport, latest::wire,
 };
+use prkdb_proto::v1::{self, commit_events_request::Consumed, txn_client::TxnClient};
+use tokio::time::timeout;
 
 use super::{leader_of, reach, start_with_shards};
 use crate::{
@@ -130,4 +133,26 @@ pub(super) async fn nodes_that_are_behind(run: &Run) {
         })
         .await;
     }
+}
+
+/// A transaction commits an offset of a new partition, at a node whose catalogue does not have that partition yet.
+pub(super) async fn commit_with_an_old_catalogue(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
+    let key_index = wire::KeyIndex::Off.into();
+    let settings = wire::CollectionSettings { partitions: 1, key_index, ..Default::default() };
+    client.create_collection("input", settings).await.unwrap();
+    let host = leader_of(client, 0).await % 3 + 1;
+    // The follower applies the creation meanwhile.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    network::cut((1..=3).flat_map(|other| [(host, other), (other, host)]));
+    let changes = CollectionChanges { partitions: Some(2), ..CollectionChanges::default() };
+    client.alter_collection("input", changes).await.unwrap();
+    let consumed =
+        vec![Consumed { collection: "input".into(), partition: 1, ..Default::default() }];
+    let request = v1::CommitEventsRequest { group: "g".into(), consumed, ..Default::default() };
+    let mut stale = TxnClient::connect(format!("http://{}", hosts::address(host))).await.unwrap();
+    if let Ok(reply) = timeout(Duration::from_secs(10), stale.commit_events(request)).await {
+        assert_ne!(reply.unwrap_err().code(), tonic::Code::NotFound);
+    }
+    network::cut([]);
 }
