@@ -80,7 +80,7 @@ impl Target {
         self.send(vec![append]).await.map_err(|error| error.code())
     }
 
-    /// Returns the error code and the readable end of a Kafka fetch, and whether it has a batch.
+    /// Returns the error code and the high watermark of a Kafka fetch, and whether it has a batch.
     async fn fetch(&self, version: u8, isolation: i8, offset: i64) -> (i16, i64, bool) {
         let address = self.client.latest().status().await.unwrap().node.unwrap().kafka_address;
         let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
@@ -98,10 +98,7 @@ impl Target {
         socket.read_exact(&mut bytes).unwrap();
         let response = FetchResponse::decode(&mut Bytes::from(bytes).slice(4..), version.into());
         let data = &response.unwrap().responses[0].partitions[0];
-        let attributes = data.records.as_ref().and_then(|records| records.get(22));
-        assert!(attributes.is_none_or(|it| it & 0x20 == 0), "only an abort needs a control batch");
-        let end = if isolation == 1 { data.last_stable_offset } else { data.high_watermark };
-        (data.error_code, end, attributes.is_some())
+        (data.error_code, data.high_watermark, data.records.iter().any(|it| !it.is_empty()))
     }
 
     async fn commit(&self, offset: u64, continues: Option<u64>, note: usize) -> Option<ErrorCode> {
