@@ -327,6 +327,10 @@ struct Connection<'a> {
 }
 
 impl Connection<'_> {
+    async fn revert(&self, selection: &Selection, allowances: Allowances) -> Ending {
+        revert(self, self.writer, selection, allowances, &Written::default()).await
+    }
+
     async fn request(&self) -> Result {
         tokio::task::yield_now().await;
         let left = self.requests_left.get().checked_sub(1);
@@ -603,10 +607,7 @@ async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
             requests_left: left.into(),
         },
     );
-    let written: [Written; 4] = Default::default();
-    let run = |at: usize| {
-        revert(&connections[at], connections[at].writer, &selection, allowances, &written[at])
-    };
+    let run = |at: usize| connections[at].revert(&selection, allowances);
     let mut endings =
         Vec::from(<[Ending; 2]>::from(futures_util::future::join(run(0), run(1)).await));
     world.is_busy.set(false);
