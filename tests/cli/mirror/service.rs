@@ -60,7 +60,7 @@ fn code<T>(result: Result<T, ClientError>) -> Option<ErrorCode> {
     result.err().map(|error| error.code())
 }
 
-/// Returns the error code and the high watermark of a Kafka fetch, and whether it has a batch.
+/// Returns the error code and the readable end of a Kafka fetch, and whether it has a batch.
 async fn fetch(
     client: &Client,
     (name, number): (&'static str, i32),
@@ -85,7 +85,10 @@ async fn fetch(
     socket.read_exact(&mut bytes).unwrap();
     let response = FetchResponse::decode(&mut Bytes::from(bytes).slice(4..), version.into());
     let data = &response.unwrap().responses[0].partitions[0];
-    (data.error_code, data.high_watermark, data.records.iter().any(|it| !it.is_empty()))
+    let attributes = data.records.as_ref().and_then(|records| records.get(22));
+    assert!(attributes.is_none_or(|it| it & 0x20 == 0), "only an abort needs a control batch");
+    let end = if isolation == 1 { data.last_stable_offset } else { data.high_watermark };
+    (data.error_code, end, attributes.is_some())
 }
 
 impl Target {
