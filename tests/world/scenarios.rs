@@ -73,6 +73,7 @@ scenarios! {
     late_attempt_has_no_effect: 102, 3, retries::late_attempts;
     writes_see_the_keys_of_a_pending_shared_batch: 103, 1, retries::keys_of_shared_batches;
     reads_see_an_acknowledged_write_at_a_node_that_is_behind: 104, 3, reads::nodes_that_are_behind;
+    node_with_an_old_catalogue_does_not_report_a_new_partition_as_missing: 162, 3, reads::commit_with_an_old_catalogue;
     runs_that_arrive_together_share_one_confirmation: 131, 3, get_runs::shared_confirmation;
     runs_that_arrive_together_keep_their_own_results_and_limits: 132, 3, get_runs::mixed_requests;
     exchange_reads_only_a_limited_amount_ahead_of_its_client: 134, 1, get_runs::unread_responses;
@@ -101,6 +102,7 @@ scenarios! {
     all_disks_of_a_shard_are_replaced_in_turn: 33, 5, members::disks_in_turn;
     a_node_becomes_ready_beside_a_lost_shard_and_a_dead_node: 35, 5, members::restart_beside_a_lost_shard;
     a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
+    full_node_transfers_the_only_shard_that_it_leads: 161, 3, members::full_leader;
     a_deleted_replica_does_not_prevent_cleaning: 34, 3, members::small_disk_after_a_drop;
     full_followers_refuse_records_but_allow_reads_and_a_drop: 24, 3, members::full_quorum;
     a_full_follower_of_two_voters_allows_reads_and_a_drop: 25, 2, members::full_quorum;

@@ -327,13 +327,17 @@ struct Connection<'a> {
 }
 
 impl Connection<'_> {
+    async fn revert(&self, selection: &Selection, allowances: Allowances) -> Ending {
+        revert(self, self.writer, selection, allowances, &Written::default()).await
+    }
+
     async fn request(&self) -> Result {
         tokio::task::yield_now().await;
         let left = self.requests_left.get().checked_sub(1);
         self.requests_left.set(left.ok_or_else(|| Failure::of(ErrorCode::Unreachable, "killed"))?);
         let (log, rng) = (&mut *self.world.log.borrow_mut(), &mut *self.world.rng.borrow_mut());
         let key = draw_key(rng);
-        let put = Record { key: [key], value: Some([9]), ..Record::default() };
+        let put = put(key, 9);
         let delete = Record { value: None, ..put };
         match rng.below(150) {
             _ if !self.world.is_busy.get() => {}
@@ -477,6 +481,7 @@ async fn revert(
     writer: Writer,
     selection: &Selection,
     allowances: Allowances,
+    written: &Written,
 ) -> Ending {
     let run = async {
         let mut plan = Plan::make(store, selection.clone(), allowances).await?;
@@ -485,7 +490,6 @@ async fn revert(
             return Ok(Ending::Refused);
         }
         if plan.counts().writes() > 0 {
-            let written = &Written::default();
             Execution {
                 store,
                 plan: &mut plan,
@@ -546,6 +550,10 @@ fn draw_selection(log: &Log, rng: &mut Rng) -> Selection {
     }
 }
 
+fn put(key: u8, value: u8) -> Record {
+    Record { key: [key], value: Some([value]), ..Record::default() }
+}
+
 /// What has removed records from the log of a seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Holes {
@@ -599,7 +607,7 @@ async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
             requests_left: left.into(),
         },
     );
-    let run = |at: usize| revert(&connections[at], connections[at].writer, &selection, allowances);
+    let run = |at: usize| connections[at].revert(&selection, allowances);
     let mut endings =
         Vec::from(<[Ending; 2]>::from(futures_util::future::join(run(0), run(1)).await));
     world.is_busy.set(false);
