@@ -27,9 +27,12 @@ fn append(partition: u32, sizes: &[usize]) -> wire::MirrorAppend {
 
 #[tokio::test]
 async fn appends_fit_the_limit_of_the_node_and_each_partition_fails_alone() {
-    // Two such values fit into one request.
-    const LARGE: usize = 900_000;
-    let node = Node::start_with(Home::new(), &["--max-message", "2MiB", "--shards", "2"]);
+    // Two such values fit into one request, and the node refuses a request with six.
+    const LARGE: usize = 600_000;
+    let node = Node::start_with(
+        Home::new(),
+        &["--max-value", "640KiB", "--max-message", "1664KiB", "--shards", "2"],
+    );
     let client = Client::connect(client_options(&node)).await.unwrap();
     let (target, mut request) = (ClusterTarget::new(client), definition("m", "paris", "delete"));
     let Some(Original::Topic(topic)) = &mut request.original else { panic!("not a topic") };
@@ -45,13 +48,13 @@ async fn appends_fit_the_limit_of_the_node_and_each_partition_fails_alone() {
     let failed = |code: &str| Err(code.to_owned());
     assert_eq!(ends().await, [0; 4]);
 
-    let appends = vec![append(3, &[1, 1]), append(1, &[1, 3 << 20]), append(0, &[LARGE; 4])];
-    assert_eq!(send(&mirror, appends).await, [Ok(2), failed("message_too_large"), Ok(4)]);
+    let appends = vec![append(3, &[1, 1]), append(1, &[1, 3 << 20]), append(0, &[LARGE; 6])];
+    assert_eq!(send(&mirror, appends).await, [Ok(2), failed("message_too_large"), Ok(6)]);
     // The second request for partition 3 would continue at its end, after records that the process has not compared.
     let appends = vec![append(3, &[LARGE; 3]), append(2, &[LARGE])];
     assert_eq!(send(&mirror, appends).await, [failed("out_of_order"), Ok(1)]);
     let dropped = MirrorId { id: mirror.id + 1, ..mirror.clone() };
     let results = send(&dropped, vec![append(1, &[LARGE; 2]), append(2, &[LARGE])]).await;
     assert_eq!(results, [failed("collection_not_found"), failed("collection_not_found")]);
-    assert_eq!(ends().await, [4, 0, 1, 2]);
+    assert_eq!(ends().await, [6, 0, 1, 2]);
 }
