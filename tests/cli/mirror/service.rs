@@ -60,14 +60,14 @@ fn code<T>(result: Result<T, ClientError>) -> Option<ErrorCode> {
     result.err().map(|error| error.code())
 }
 
-/// Returns the error code and the readable end of a Kafka fetch, and whether it has a batch.
+/// Returns the error code and the readable end of a Kafka fetch, and whether its first batch is a control batch.
 async fn fetch(
     client: &Client,
     (name, number): (&'static str, i32),
     version: u8,
     isolation: i8,
     offset: i64,
-) -> (i16, i64, bool) {
+) -> (i16, i64, Option<bool>) {
     let address = client.latest().status().await.unwrap().node.unwrap().kafka_address;
     let partition =
         FetchPartition::default().with_partition(number).with_partition_max_bytes(1 << 20);
@@ -86,9 +86,8 @@ async fn fetch(
     let response = FetchResponse::decode(&mut Bytes::from(bytes).slice(4..), version.into());
     let data = &response.unwrap().responses[0].partitions[0];
     let attributes = data.records.as_ref().and_then(|records| records.get(22));
-    assert!(attributes.is_none_or(|it| it & 0x20 == 0), "only an abort needs a control batch");
     let end = if isolation == 1 { data.last_stable_offset } else { data.high_watermark };
-    (data.error_code, end, attributes.is_some())
+    (data.error_code, end, attributes.map(|it| it & 0x20 != 0))
 }
 
 impl Target {
@@ -112,7 +111,7 @@ impl Target {
         self.send(vec![append]).await.map_err(|error| error.code())
     }
 
-    async fn fetch(&self, version: u8, isolation: i8, offset: i64) -> (i16, i64, bool) {
+    async fn fetch(&self, version: u8, isolation: i8, offset: i64) -> (i16, i64, Option<bool>) {
         fetch(&self.client, ("m", 0), version, isolation, offset).await
     }
 
@@ -289,9 +288,12 @@ async fn old_kafka_client_waits_before_a_gap_at_the_end_of_an_ordinary_collectio
     let node = Node::start_with(with_gap().0.killed(), &["--kafka", "127.0.0.1:0"]);
     node.done("consume t --partition 1 --exit-at-end");
     let client = Client::connect(client_options(&node)).await.unwrap();
-    let (error, end, has_batch) = fetch(&client, ("t", 1), 11, 0, 0).await;
-    assert!(error == 0 && end > 1 << 40 && has_batch, "{error} {end} {has_batch}");
-    assert_eq!(fetch(&client, ("t", 1), 10, 0, 0).await, (0, 0, false));
+    let (error, end, is_control) = fetch(&client, ("t", 1), 11, 0, 0).await;
+    assert!(
+        error == 0 && end > 1 << 40 && is_control == Some(false),
+        "{error} {end} {is_control:?}"
+    );
+    assert_eq!(fetch(&client, ("t", 1), 10, 0, 0).await, (0, 0, None));
 }
 
 // kafka-go repeated its partition without end after an empty batch.
@@ -304,9 +306,9 @@ async fn old_kafka_client_waits_before_a_hole_at_the_end_and_an_early_one_keeps_
     target.append(append(2, &[], 6, 0)).await.unwrap();
     for beyond_end in [NOT_LEADER_OR_FOLLOWER, OFFSET_OUT_OF_RANGE] {
         for isolation in [0, 1] {
-            assert_eq!(target.fetch(10, isolation, 0).await, (0, 2, true));
-            assert_eq!(target.fetch(10, isolation, 2).await, (0, 2, false));
-            assert_eq!(target.fetch(11, isolation, 2).await, (0, 6, true));
+            assert_eq!(target.fetch(10, isolation, 0).await, (0, 2, Some(false)));
+            assert_eq!(target.fetch(10, isolation, 2).await, (0, 2, None));
+            assert_eq!(target.fetch(11, isolation, 2).await, (0, 6, Some(true)));
         }
         assert_eq!(target.fetch(11, 0, 7).await.0, beyond_end);
         assert_eq!(target.promote(vec![6]).await, None);
