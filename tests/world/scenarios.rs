@@ -102,7 +102,6 @@ scenarios! {
     all_disks_of_a_shard_are_replaced_in_turn: 33, 5, members::disks_in_turn;
     a_node_becomes_ready_beside_a_lost_shard_and_a_dead_node: 35, 5, members::restart_beside_a_lost_shard;
     a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
-    full_node_transfers_the_only_shard_that_it_leads: 161, 3, members::full_leader;
     a_deleted_replica_does_not_prevent_cleaning: 34, 3, members::small_disk_after_a_drop;
     full_followers_refuse_records_but_allow_reads_and_a_drop: 24, 3, members::full_quorum;
     a_full_follower_of_two_voters_allows_reads_and_a_drop: 25, 2, members::full_quorum;

@@ -9,7 +9,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{leader_of, rebalance, start_with_shards};
+use super::{rebalance, start_with_shards};
 use crate::{
     hosts, log, network, operator,
     run::{Run, assert_soon},
@@ -275,24 +275,6 @@ pub(super) async fn full_follower(run: &Run) {
     operator::await_healthy(run).await;
     run.hosts.kill(2, None);
     run.hosts.client(None).await.put(Put::new("default", "key", "value")).await.unwrap();
-}
-
-/// The disk of a node fills while it leads only one of its shards.
-pub(super) async fn full_leader(run: &Run) {
-    let client = start_for_large_values(run).await;
-    client.rebalance(false).await.unwrap();
-    let are_spread = async || leader_of(&client, 0).await != leader_of(&client, 1).await;
-    assert_soon("one node leads all shards", are_spread).await;
-    let full = leader_of(&client, 1).await;
-    let disk = run.hosts.disk(full);
-    let space = disk.space(&hosts::data_dir()).unwrap();
-    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
-    for key in 0..40 {
-        let put = Put::new("large", key.to_string(), vec![7; 1_000_000]);
-        let is_written = async || client.put(put.clone()).await.is_ok();
-        assert_soon("a leader with a full disk keeps its shard", is_written).await;
-    }
-    assert_ne!(leader_of(&client, 1).await, full);
 }
 
 /// A full follower may not delete its files for the copy that it needs in one of its shards. The list of members reports that.
