@@ -308,7 +308,8 @@ async fn old_kafka_client_waits_before_a_hole_at_the_end_and_an_early_one_keeps_
         for isolation in [0, 1] {
             assert_eq!(target.fetch(10, isolation, 0).await, (0, 2, Some(false)));
             assert_eq!(target.fetch(10, isolation, 2).await, (0, 2, None));
-            assert_eq!(target.fetch(11, isolation, 2).await, (0, 6, Some(true)));
+            // Only a reader of committed records passes the hole as aborted offsets.
+            assert_eq!(target.fetch(11, isolation, 2).await, (0, 6, Some(isolation == 1)));
         }
         assert_eq!(target.fetch(11, 0, 7).await.0, beyond_end);
         assert_eq!(target.promote(vec![6]).await, None);
