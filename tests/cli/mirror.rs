@@ -145,6 +145,9 @@ fn mirror_refuses_changes_until_it_is_promoted_without_its_source() {
     assert!(target.done("mirror promote prices --source-lost --dry-run").contains("promote"));
     assert_eq!(sites.listed("state"), "running\nrunning\n");
     target.done("mirror promote prices --source-lost --yes");
+    // Without the source, the command must not claim that the source is unchanged.
+    let again = target.run("mirror promote prices --source-lost --yes");
+    assert!(again.code == 0 && !again.stderr.contains("grown"), "{}", again.stderr);
     assert!(!target.done("collection describe prices -o json").contains("mirror"));
     let written: Value =
         serde_json::from_str(&target.done("put -c prices tea 3 --if-version 1 -o json")).unwrap();

@@ -305,6 +305,45 @@ fn error_stops_only_its_collection_and_a_service_retries_it() {
 }
 
 #[test]
+fn conflict_that_does_not_end_is_reported_as_an_error() {
+    paused(async {
+        let sites = Sites::new();
+        sites.fail("append orders", Failure::of(ErrorCode::OutOfOrder, "it has another end"));
+        sites.serve(sleep(seconds(30))).await;
+        assert_eq!(sites.listed("orders").error, "it has another end");
+        assert_eq!(sites.listed("prices").error, "");
+    });
+}
+
+#[test]
+fn end_of_the_errors_is_announced_only_when_every_collection_copies() {
+    paused(async {
+        let sites = Sites::new();
+        sites.fail("append orders", denied());
+        sites
+            .serve(async {
+                sleep(seconds(22)).await;
+                sites.assert_said(&["failed: orders"]);
+                // Between two retries, so that the second error begins before the first one ends, but has no warning yet.
+                let appends = sites.calls("append");
+                while sites.calls("append") == appends {
+                    sleep(Duration::from_millis(10)).await;
+                }
+                sleep(seconds(2)).await;
+                sites.target.failing.take();
+                sites.broker.create("late", Kind::default(), 1);
+                sites.fail("define late", down());
+                sleep(seconds(30)).await;
+                sites.assert_said(&["warning: late"]);
+                sites.target.failing.take();
+                sleep(seconds(20)).await;
+                sites.assert_said(&["copying again"]);
+            })
+            .await;
+    });
+}
+
+#[test]
 fn service_waits_for_a_cluster_and_a_copy_that_ends_gives_up_after_the_timeout() {
     for call in
         ["catalog", "settings", "bounds", "fetch", "groups", "offsets", "list", "ends", "append"]
@@ -592,6 +631,24 @@ fn group_that_cannot_be_copied_causes_one_warning_and_blocks_the_promotion() {
             sites.assert_refused(part).await;
         });
     }
+}
+
+#[test]
+fn group_causes_a_new_warning_each_time_it_gets_members_at_the_target() {
+    paused(async {
+        let sites = Sites::new();
+        sites.broker.commit("billing", ("orders", 0), 6);
+        sites.copy().await.unwrap();
+        sites
+            .serve(async {
+                for is_active in [true, false, true] {
+                    sites.target.groups.borrow_mut().get_mut("billing").unwrap().1 = is_active;
+                    sleep(seconds(20)).await;
+                    assert_eq!(sites.said().len(), usize::from(is_active));
+                }
+            })
+            .await;
+    });
 }
 
 #[test]

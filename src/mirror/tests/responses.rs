@@ -282,6 +282,18 @@ fn each_partition_has_its_own_bounds_whose_end_is_the_highest_offset() {
     });
 }
 
+// A broker does not read from a throttled connection, so an earlier request could time out.
+#[test]
+fn next_request_waits_for_the_throttle_time() {
+    with_broker(async |source, script| {
+        script.borrow_mut().metadata.throttle_time_ms = 200;
+        let began = tokio::time::Instant::now();
+        let places = places(source).await;
+        source.bounds(&places).await.remove(0).unwrap();
+        assert!(began.elapsed() >= Duration::from_millis(200));
+    });
+}
+
 #[test]
 fn topic_with_an_error_or_a_missing_partition_has_no_leaders() {
     with_broker(async |source, script| {

@@ -249,7 +249,7 @@ impl ShardTarget {
         self.engine.borrow_mut().write(request, self.now_ms())
     }
 
-    fn host(&self, entry: &CollectionEntry) {
+    pub(crate) fn host(&self, entry: &CollectionEntry) {
         let records = entry.partitions.iter().map(|place| entry.partition_record(place)).collect();
         self.write(&WriteRequest::Reshape(Arc::new(Reshape::Host { records, first_offset: 0 })))
             .unwrap();

@@ -209,6 +209,22 @@ async fn commit_replaces_only_the_mirrored_offset_that_the_caller_has_read() {
 }
 
 #[tokio::test]
+async fn mirrored_group_needs_a_valid_name() {
+    let target = Target::new("delete").await;
+    let invalid = Some(ErrorCode::InvalidArgument);
+    for (group, expected) in [("g", None), ("", invalid), ("two\nlines", invalid)] {
+        let offsets = vec![wire::MirrorOffset {
+            collection: "m".to_owned(),
+            collection_id: target.id,
+            ..Default::default()
+        }];
+        let request = wire::CommitMirrorGroupRequest { group: group.to_owned(), offsets };
+        let committed = target.client.latest().commit_mirror_group(request).await;
+        assert_eq!(code(committed), expected, "{group:?}");
+    }
+}
+
+#[tokio::test]
 async fn definition_cannot_take_over_another_collection() {
     let target = Target::new("delete").await;
     for (name, cluster_id, expected) in [
@@ -255,7 +271,7 @@ async fn status_and_metrics_show_a_report_until_the_promotion() {
 }
 
 #[tokio::test]
-async fn status_lists_the_first_stalled_mirrors_and_each_mirror_keeps_its_own_report() {
+async fn problems_list_the_first_stalled_mirrors_and_each_mirror_keeps_its_own_report() {
     let target = Target::new("delete").await;
     assert_eq!(target.promote(vec![0]).await, None);
     let latest = target.client.latest();

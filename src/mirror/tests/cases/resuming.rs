@@ -1,13 +1,21 @@
 //! What a process must check again, and what it must remember, after one side has changed.
 
+use std::sync::Arc;
+
+use prkdb_storage::{
+    TrimPoint,
+    kv::layout::Move,
+    sequencer::{MirrorStep, WriteRequest},
+};
 use prkdb_testkit::Rng;
+use prkdb_types::ErrorCode;
 use tokio::time::sleep;
 
 use super::{Sites, TABLE, assert_fails, seconds};
 use crate::{
     broker::{Kind, down},
     paused,
-    shard::AFTER_GAP,
+    shard::{AFTER_GAP, ShardTarget},
 };
 
 #[test]
@@ -94,6 +102,51 @@ fn settings_are_copied_again_if_a_recovery_of_the_target_has_lost_them() {
                 assert_eq!(cleanup(), changed);
             })
             .await;
+    });
+}
+
+#[test]
+fn copy_ends_with_the_offsets_of_its_groups_if_the_target_loses_records_during_an_outage() {
+    paused(async {
+        let sites = Sites::new();
+        sites.broker.commit("billing", ("orders", 0), 7);
+        let mut copier = sites.copier(true);
+        Box::pin(copier.run()).await.unwrap();
+        // The process has reached its ends, so the outage meets its last round.
+        sites.broker.failing.borrow_mut().insert("catalog", down());
+        let story = async {
+            sleep(seconds(2)).await;
+            sites.target.rewind(ShardTarget::new(1).image());
+            sites.broker.failing.take();
+        };
+        tokio::join!(Box::pin(copier.run()), story).0.unwrap();
+        assert_eq!((sites.end("orders"), sites.offset("billing")), (10, Some(7)));
+    });
+}
+
+#[test]
+fn refused_change_of_the_log_start_leaves_the_partition_unchanged() {
+    paused(async {
+        let sites = Sites::copied().await;
+        let mut entry = sites.target.row("orders").unwrap().entry;
+        let (partition, collection) = (entry.partitions[0].partition, entry.id);
+        let refusal = |request: WriteRequest| sites.target.write(&request).unwrap_err().code;
+        let point = TrimPoint { log_start: 4, bytes: u64::MAX };
+        let truncation = WriteRequest::trim(partition, point, sites.target.now_ms());
+        assert_eq!(refusal(truncation), ErrorCode::ReadOnly);
+
+        // While a move copies the partition, the mirror's own steps must wait too.
+        entry.layout.moves.insert(0, Move { partition: 99, shard: 2, ..Move::default() });
+        entry.version += 1;
+        sites.target.host(&entry);
+        for step in [MirrorStep::Trim(point), MirrorStep::Restart { from: 10, log_start: 13 }] {
+            let request = WriteRequest::Mirror { partition, collection, step: Arc::new(step) };
+            assert_eq!(refusal(request), ErrorCode::NoLeader);
+        }
+        entry.layout.moves.clear();
+        entry.version += 1;
+        sites.target.host(&entry);
+        assert_eq!(sites.target.read("orders")[0].1, 0..10);
     });
 }
 
