@@ -6,6 +6,7 @@ use std::{
     process::Stdio,
 };
 
+use prkdb_proto::v1;
 use prkdb_testkit::{Process, Rng, sweep};
 use serde_json::{Value, json};
 
@@ -278,12 +279,16 @@ fn target_does_not_get_the_credentials_of_the_source() {
 
 #[test]
 fn cause_of_a_timeout_of_the_target_is_not_requested_from_the_source() {
-    let calls = [tonic::Code::PermissionDenied, tonic::Code::DeadlineExceeded].map(|error| {
-        let (source, target) = (Fake::new(), Fake::new());
-        target.state().stream.offsets_error = Some(error);
-        let run = source.run(&format!("diff default --target-server {}", target.address));
-        assert!(run.stderr.contains(&target.address), "{}", run.stderr);
-        source.state().metadata_calls
-    });
-    assert_eq!(calls[0], calls[1]);
+    let (source, target) = (Fake::new(), Fake::new());
+    let mut reason = v1::Reason {
+        code: "disk_full".to_owned(),
+        message: "a problem of the source".to_owned(),
+        ..v1::Reason::default()
+    };
+    reason.set_severity(v1::Severity::Critical);
+    source.state().reasons.push(reason);
+    target.state().stream.offsets_error = Some(tonic::Code::DeadlineExceeded);
+    let run = source.run(&format!("diff default --target-server {}", target.address));
+    assert!(run.stderr.contains(&target.address), "{}", run.stderr);
+    assert!(!run.stderr.contains("a problem of the source"), "{}", run.stderr);
 }

@@ -344,7 +344,9 @@ fn undo_command_is_offered_only_for_puts_whose_earlier_values_are_kept() {
     node.write("pairs", "a,1\n");
     node.done("collection create compacted --cleanup compact");
     node.done("collection create lagging --cleanup compact --compaction-lag 1d");
+    node.done("collection create limited --retention 1GiB");
     for (line, is_offered) in [
+        ("batch-put -c limited pairs", false),
         ("produce c pairs --format delimited", false),
         ("batch-put -c compacted pairs", false),
         ("batch-put -c lagging pairs", true),

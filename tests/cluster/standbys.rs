@@ -87,6 +87,21 @@ fn a_replaced_standby_stays_a_standby_if_it_returns_with_join() {
 }
 
 #[test]
+fn switch_warns_of_each_limit_that_differs_on_the_new_voter() {
+    let mut cluster = Cluster::new(2);
+    cluster.start_alone(0, &[]);
+    cluster.start_alone(1, &["--standby", "--max-key", "2KiB"]);
+    done(&cluster, 0, &format!("replication add {} --wait", cluster.addresses[1]));
+    let mut said = String::new();
+    wait_until("the switch is possible, with a warning", || {
+        let (code, printed) = run(&cluster, 0, "member promote 2 --demote 1 --dry-run");
+        said = printed;
+        code == 0 && said.contains("--max-key")
+    });
+    assert!(!said.contains("--max-value"), "{said}");
+}
+
+#[test]
 fn a_switch_is_checked_first_survives_a_restart_and_can_be_repeated() {
     let mut cluster = node_with_standby();
     let roles = |cluster: &Cluster| done(cluster, 0, "member list --no-headers --columns role");

@@ -75,3 +75,30 @@ fn is_in_foreground() -> bool {
     own_group()
         .is_some_and(|group| File::open("/dev/tty").is_ok_and(|it| tcgetpgrp(it) == Ok(group)))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{env, process::Command};
+
+    use super::*;
+
+    const IS_CHILD: &str = "PRKDB_TEST_RAISES_SIGINT";
+
+    #[test]
+    fn interrupt_is_recorded_before_a_runtime_delivers_it() {
+        // The signal must not reach the other tests, so a second process raises it.
+        if env::var_os(IS_CHILD).is_some() {
+            listen().unwrap();
+            assert_eq!(unless_received(exit::OK), exit::OK);
+            signal_hook::low_level::raise(SIGINT).unwrap();
+            assert_eq!(unless_received(exit::OK), exit::INTERRUPTED);
+            assert_eq!(unless_received(exit::TERMINATED), exit::TERMINATED);
+            return;
+        }
+        let mut child = Command::new(env::current_exe().unwrap());
+        child.arg("interrupt_is_recorded_before_a_runtime_delivers_it").env(IS_CHILD, "1");
+        let ended = child.output().unwrap();
+        let printed = String::from_utf8_lossy(&ended.stdout);
+        assert!(ended.status.success() && printed.contains(" 1 passed"), "{ended:?}");
+    }
+}

@@ -23,7 +23,11 @@ enum Step {
 
 /// Returns whether selected records may be missing, the action for each key, and the number of deletions with a warning.
 fn plan(retention_ms: u64, steps: &[Step]) -> (bool, Vec<Action>, u64) {
-    let writer = Writer::of(1);
+    plan_for(Writer::of(1), retention_ms, steps)
+}
+
+/// As [`plan`], with another selected writer.
+fn plan_for(writer: Writer, retention_ms: u64, steps: &[Step]) -> (bool, Vec<Action>, u64) {
     let settings = Settings { retention_ms, ..Settings::default() };
     let mut log = Log { bounds: vec![Bounds::default()], settings, ..Log::default() };
     let mut selection = Selection { writers: [writer].into(), ..Selection::default() };
@@ -61,6 +65,22 @@ fn plan_is_incomplete_if_a_partition_has_lost_all_its_records() {
     use Step::{Right, Split, Trim, Wrong, WrongDelete};
     let steps = [Wrong(0), Split, Right(4), WrongDelete(4), Trim(1, 3)];
     assert_eq!(plan(0, &steps), (true, vec![Action::Delete], 0));
+}
+
+#[test]
+fn plan_is_incomplete_unless_the_writer_has_begun_after_the_last_trimmed_tombstone() {
+    use Step::{Right, Trim, Wrong};
+    let (load, revert) = (Writer::of(1), Writer::of_revert(2 << 8));
+    let cases: [(Writer, &[Step], bool); 4] = [
+        (load, &[Right(1), Trim(0, 1), Wrong(0)], false),
+        (load, &[Right(1), Wrong(0), Trim(0, 1)], true),
+        (revert, &[Right(1), Right(1), Trim(0, 1), Wrong(1)], false),
+        // The trim removes the first record of a running revert, whose next record replaces a tombstone of that trim.
+        (revert, &[Right(0), Right(1), Wrong(0), Trim(0, 3), Wrong(1)], true),
+    ];
+    for (writer, steps, is_incomplete) in cases {
+        assert_eq!(plan_for(writer, 0, steps).0, is_incomplete, "{steps:?}");
+    }
 }
 
 #[test]
