@@ -18,6 +18,10 @@ use kafka_protocol::{
     },
     protocol::{Decodable as _, Encodable, StrBytes},
 };
+use prkdb_client::{
+    Client, Producer, ProducerOptions, Record,
+    wire::{TruncateCollectionRequest, truncate_collection_request::Before},
+};
 use tokio::time::sleep;
 
 use crate::{
@@ -157,6 +161,33 @@ impl Member<'_> {
             .with_member_id(self.id.clone())
             .with_generation_id(self.generation);
         self.kafka.ask((None, 2), &request, |it| it.error_code).await.map(drop)
+    }
+}
+
+/// A single node must count each commit of a member that replaces an offset below the log start, and no other commit.
+pub(crate) async fn check_skips(run: &Run, client: &Client) {
+    let options = ProducerOptions::default();
+    let producer = Producer::open(client, streams::COLLECTION, options).await.unwrap();
+    for _ in 0..10 {
+        producer.send(Record::new(b"record").partition(0)).await.unwrap();
+    }
+    producer.close().await.unwrap();
+    let kafka = Kafka::new(run, ANSWER_TIME_MAX);
+    let mut member = Member { kafka, id: StrBytes::default(), generation: 0 };
+    member.join().await.unwrap();
+    member.commit(&[(0, 1)]).await.unwrap();
+    for (log_start, next, skips) in [(1, 2, "0"), (5, 5, "1"), (5, 6, "1")] {
+        let request = TruncateCollectionRequest {
+            name: streams::COLLECTION.to_owned(),
+            partition: Some(0),
+            before: Some(Before::Offset(log_start)),
+        };
+        client.truncate_collection(request).await.unwrap();
+        member.commit(&[(0, next)]).await.unwrap();
+        let metrics = client.metrics().await.unwrap();
+        let sample = metrics.lines().find(|it| it.starts_with("prkdb_group_skips"));
+        let count = sample.and_then(|it| it.rsplit(' ').next()).unwrap_or("0");
+        assert_eq!(count, skips, "after the commit of offset {next}");
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
     backups::Backups,
     faults, groups,
     hosts::{self, Hosts},
-    log, network, operator,
+    kafka_groups, log, network, operator,
     run::Run,
     second_failure,
     seeds::simulate_named,
@@ -132,6 +132,16 @@ scenarios! {
     bad_link_that_a_survey_finds_in_an_idle_cluster_is_reported: 146, 3, half_reports::idle_link;
     status_suggests_a_drain_for_a_leader_that_only_clients_cannot_reach: 147, 3, half_reports::leader_without_clients;
     rebalance_does_not_let_a_drained_node_lead: 148, 3, half_reports::rebalance_beside_a_drained_node;
+    rebalance_does_not_let_a_node_lead_that_has_stepped_aside: 171, 3, half_reports::rebalance_after_a_stall;
+    leader_with_one_bad_link_stays_while_a_standby_is_down: 172, 3, half::bad_link_beside_a_dead_standby;
+    leader_whose_large_packets_are_lost_is_replaced_with_many_shards: 173, 3, half::large_introductions;
+    follower_behind_a_slow_link_can_become_the_leader: 174, 3, half::transfer_over_a_slow_link;
+    drained_node_is_not_elected_while_another_node_can_lead: 175, 3, members::election_beside_a_drained_node;
+    full_node_transfers_its_shard_although_it_follows_in_another: 176, 3, members::full_leader_of_one_shard;
+    switch_demotes_no_node_if_a_remaining_voter_fails_after_the_first_check: 177, 3, members::failure_during_a_switch;
+    running_copy_of_a_member_cannot_be_added: 178, 3, members::addition_of_a_running_copy;
+    commit_of_a_kafka_member_past_removed_records_is_counted: 179, 1, commit_past_removed_records;
+    listed_offset_never_has_the_age_of_another_offset: 180, 1, ages_of_two_offsets;
     a_replaced_first_node_does_not_bootstrap_a_second_cluster: 32, 3, members::replaced_first_node;
     the_id_of_a_removed_node_is_not_assigned_to_another_address: 28, 3, members::former_ids;
     a_promoted_standby_keeps_its_copy_while_a_voter_is_down: 29, 3, members::promotion_beside_a_dead_voter;
@@ -271,6 +281,30 @@ async fn time_to_live_in_an_idle_shard(run: &Run) {
     assert_eq!(value.expires.unwrap().remaining.as_secs(), 54);
     let row = client.scan(Scan::new("default")).await.unwrap().next_row().await.unwrap().unwrap();
     assert_eq!(row.ttl_ms.unwrap() / 1000, 54);
+}
+
+async fn commit_past_removed_records(run: &Run) {
+    kafka_groups::check_skips(run, &half::start(run).await).await;
+}
+
+/// One request lists two offsets of a partition, whose records were appended a minute apart.
+async fn ages_of_two_offsets(run: &Run) {
+    let client = &start(run).await;
+    client.ensure_collection("name", 1).await.unwrap();
+    client.put(Put::new("name", "old", "1")).await.unwrap();
+    sleep(Duration::from_mins(1)).await;
+    client.put(Put::new("name", "new", "1")).await.unwrap();
+    for offsets in [[0, 1], [1, 0]] {
+        let items = offsets.map(|offset| wire::list_offsets_request::Item {
+            partition: 0,
+            position: Some(wire::Position { place: Some(wire::position::Place::Offset(offset)) }),
+        });
+        let listed = client.latest().list_offsets("name", items.into()).await.unwrap();
+        assert!(listed[1].age_ms.is_some(), "{listed:?}");
+        for item in listed {
+            assert!(item.age_ms.is_none_or(|ms| (ms > 30_000) == (item.offset == 0)), "{item:?}");
+        }
+    }
 }
 
 /// Rebalances the cluster, and returns its shards afterwards. With 0 replicas, every node keeps every shard.

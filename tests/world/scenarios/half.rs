@@ -298,3 +298,37 @@ pub(super) async fn old_copy_of_a_standby(run: &Run) {
     tail.next(&["a replica needs a repair"]).await;
     operator::await_healthy(run).await;
 }
+
+/// The leader and one follower are a quorum. A standby that is down must not count against them.
+pub(super) async fn bad_link_beside_a_dead_standby(run: &Run) {
+    let client = start(run).await;
+    let standby = add_standby(run, &client).await;
+    run.hosts.kill(standby, None);
+    sleep(Duration::from_secs(5)).await;
+    let (first_line, mut tail) = (log::len(), log::Tail::new());
+    network::impair_pair(1, 2);
+    // This tests the links without an entry, which the follower would then be missing.
+    client.latest().list_voters().await.unwrap();
+    tail.next(&["does not receive large messages"]).await;
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(log::lines(first_line).iter().find(|it| it.contains("steps aside")), None);
+}
+
+/// With many shards, an introduction is larger than a packet, so only heartbeats show that the followers run.
+pub(super) async fn large_introductions(run: &Run) {
+    let client = start_with_shards(run, 48).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    during(run, (1, Fault::Link(Partial::LargePackets)), async {
+        let writer = run.hosts.client(Some(Duration::from_secs(30))).await;
+        writer.put(Put::new("default", "key", LARGE)).await.unwrap();
+    })
+    .await;
+}
+
+/// The follower's responses are always old, but it is not down.
+pub(super) async fn transfer_over_a_slow_link(run: &Run) {
+    let client = start(run).await;
+    network::slow_down([((3, 1), Duration::from_millis(550))]);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(client.transfer_leader(Some(3)).await.unwrap(), 3);
+}

@@ -173,3 +173,20 @@ pub(super) async fn rebalance_beside_a_drained_node(run: &Run) {
     let targets = targets().await;
     assert!(targets.contains(&2) && !targets.contains(&3), "{targets:?}");
 }
+
+/// A node stays aside for some time after its disk has recovered, and must not become a preferred leader meanwhile.
+pub(super) async fn rebalance_after_a_stall(run: &Run) {
+    let client = start_with_shards(run, 3).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    let stalled = client_of(3).await;
+    let is_aside = async || stalled.latest().is_catching_up().await.unwrap();
+    during(run, (3, Fault::HangingSyncs), async {
+        assert_soon("a hanging disk is not reported", async || has_reason(3, "disk_stalled").await)
+            .await;
+        assert_soon("a stalled node is ready", is_aside).await;
+    })
+    .await;
+    sleep(Duration::from_secs(3)).await;
+    let targets: Vec<u64> = client.rebalance(true).await.unwrap().iter().map(|it| it.to).collect();
+    assert!(targets.contains(&2) && !targets.contains(&3), "{targets:?}");
+}

@@ -9,9 +9,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{rebalance, start_with_shards};
+use super::{Spread, leader_of, rebalance, shard_of, start_with_shards};
 use crate::{
-    hosts, log, network, operator,
+    faults, hosts, log, network, operator,
     run::{Run, assert_soon},
     scheduler, second_failure,
 };
@@ -638,4 +638,79 @@ pub(super) async fn new_addresses(run: &Run) {
     }
     operator::await_healthy(run).await;
     second_failure::check(run).await;
+}
+
+/// A drained node that won an election would have to transfer the shard, which interrupts its clients again.
+pub(super) async fn election_beside_a_drained_node(run: &Run) {
+    start_with_shards(run, 8).await.transfer_leader(Some(1)).await.unwrap();
+    client_without_retries(3).await.drain(false).await.unwrap();
+    let (successor, first_line) = (client_without_retries(2).await, log::len());
+    run.hosts.kill(1, Some(faults::draw_loss()));
+    assert_soon("the remaining node does not lead every shard", async || {
+        let status = successor.latest().status().await;
+        status.is_ok_and(|it| it.view.unwrap().led_shards.len() == 9)
+    })
+    .await;
+    assert_eq!(log::lines(first_line).iter().find(|it| it.contains("handed over")), None);
+}
+
+/// The node follows in another shard, because the leaders are spread.
+pub(super) async fn full_leader_of_one_shard(run: &Run) {
+    run.hosts.configure(|_, config| {
+        (config.catch_up_bytes, config.segment_bytes) = (None, 1 << 20);
+        config.checkpoint_bytes = 8 << 20;
+    });
+    let client = start_with_shards(run, 2).await;
+    Spread::find(run, &client).await;
+    client.ensure_collection("large", 1).await.unwrap();
+    let shard = shard_of(&client, "large", 0).await;
+    let full = leader_of(&client, shard).await;
+    let disk = run.hosts.disk(full);
+    let space = disk.space(&hosts::data_dir()).unwrap();
+    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
+    let (writer, value) = (run.hosts.client(Some(Duration::from_secs(5))).await, vec![7; 1_000_000]);
+    for key in 0..100 {
+        if writer.put(Put::new("large", key.to_string(), value.clone())).await.is_err() {
+            break;
+        }
+    }
+    assert_soon("a full node keeps leading", async || leader_of(&client, shard).await != full).await;
+}
+
+/// A voter that is to remain fails after the first check of a switch. The demotion would leave no quorum.
+pub(super) async fn failure_during_a_switch(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    let standby = run.hosts.add_standby();
+    sleep(Duration::from_secs(1)).await;
+    client.start_replication(&hosts::address(standby), false).await.unwrap();
+    operator::await_healthy(run).await;
+
+    let (client, mut tail) = (client_without_retries(1).await, log::Tail::new());
+    let request =
+        wire::SwitchRolesRequest { node: standby.into(), demoted: vec![1, 2], dry_run: false };
+    let failure = async {
+        tail.next(&["a node is promoted"]).await;
+        run.hosts.kill(3, None);
+    };
+    let (switched, ()) = tokio::join!(client.latest().switch_roles(request), failure);
+    assert_eq!(switched.unwrap_err().code(), ErrorCode::MemberRefused);
+    let members = client.latest().list_members().await.unwrap().members;
+    assert!(members.iter().all(|it| it.is_voter && !it.is_standby), "{members:?}");
+}
+
+/// The copy of a member's directory starts while it cannot reach the cluster, so it does not notice its original.
+pub(super) async fn addition_of_a_running_copy(run: &Run) {
+    start_with_shards(run, 1).await.transfer_leader(Some(1)).await.unwrap();
+    let (client, copy) = (client_without_retries(1).await, run.hosts.next_number());
+    network::cut((1..=3).flat_map(|host| [(host, copy), (copy, host)]));
+    run.hosts.add_copy(3, run.hosts.synced(3));
+    sleep(Duration::from_secs(20)).await;
+    network::cut((2..=3).flat_map(|host| [(host, copy), (copy, host)]));
+    let request = wire::AddMemberRequest {
+        address: hosts::address(copy),
+        dry_run: true,
+        ..Default::default()
+    };
+    client.latest().add_member(request).await.unwrap_err();
 }

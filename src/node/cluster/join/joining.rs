@@ -376,3 +376,21 @@ fn found(
         .filter(|_| is_member)
         .map(|cluster_id| (cluster_id, data_shards_everywhere(from))))
 }
+
+#[cfg(test)]
+mod tests {
+    use prkdb_proto::v1::{Fence, fence::Survivor};
+
+    use crate::{Config, core::Phase, testing::without_shards};
+
+    #[tokio::test]
+    async fn node_without_a_log_knows_the_other_survivors_from_its_fence() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = without_shards(Config::new(dir.path().to_owned(), 1 << 30), Phase::Replaying);
+        let survivors = [(node.node_id(), "earlier:9090"), (7, "survivor:9090")]
+            .map(|(node, address)| Survivor { node, address: address.to_owned(), incarnation: 1 });
+        let fence = Fence { number: 1, survivors: survivors.into(), ..Fence::default() };
+        node.set_fence(fence).await.unwrap();
+        assert_eq!(node.cluster().others(), ["survivor:9090"]);
+    }
+}
