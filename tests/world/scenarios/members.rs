@@ -668,13 +668,15 @@ pub(super) async fn full_leader_of_one_shard(run: &Run) {
     let disk = run.hosts.disk(full);
     let space = disk.space(&hosts::data_dir()).unwrap();
     disk.set_capacity(Some(space.total - space.free + (24 << 20)));
-    let (writer, value) = (run.hosts.client(Some(Duration::from_secs(5))).await, vec![7; 1_000_000]);
+    let (writer, value) =
+        (run.hosts.client(Some(Duration::from_secs(5))).await, vec![7; 1_000_000]);
     for key in 0..100 {
         if writer.put(Put::new("large", key.to_string(), value.clone())).await.is_err() {
             break;
         }
     }
-    assert_soon("a full node keeps leading", async || leader_of(&client, shard).await != full).await;
+    assert_soon("a full node keeps leading", async || leader_of(&client, shard).await != full)
+        .await;
 }
 
 /// A voter that is to remain fails after the first check of a switch. The demotion would leave no quorum.
