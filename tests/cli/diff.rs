@@ -6,10 +6,12 @@ use std::{
     process::Stdio,
 };
 
+use prkdb_proto::v1;
 use prkdb_testkit::{Process, Rng, sweep};
 use serde_json::{Value, json};
 
 use crate::{
+    fake::Fake,
     serve::Node,
     support::{NOBODY, lines, said},
 };
@@ -273,4 +275,20 @@ fn target_is_another_collection_and_has_only_its_own_settings() {
 fn target_does_not_get_the_credentials_of_the_source() {
     let (open, secured) = (Node::start(), Node::secured());
     secured.must(&format!("diff default --target-server {}", open.address));
+}
+
+#[test]
+fn cause_of_a_timeout_of_the_target_is_not_requested_from_the_source() {
+    let (source, target) = (Fake::new(), Fake::new());
+    let mut reason = v1::Reason {
+        code: "disk_full".to_owned(),
+        message: "a problem of the source".to_owned(),
+        ..v1::Reason::default()
+    };
+    reason.set_severity(v1::Severity::Critical);
+    source.state().reasons.push(reason);
+    target.state().stream.offsets_error = Some(tonic::Code::DeadlineExceeded);
+    let run = source.run(&format!("diff default --target-server {}", target.address));
+    assert!(run.stderr.contains(&target.address), "{}", run.stderr);
+    assert!(!run.stderr.contains("a problem of the source"), "{}", run.stderr);
 }

@@ -21,19 +21,23 @@ use crate::{
 const LARGE: &[u8] = &[b'x'; 3000];
 
 /// Starts nodes with Kafka listeners, and makes node 1 lead.
-async fn start(run: &Run) -> Client {
+pub(super) async fn start(run: &Run) -> Client {
     run.hosts.configure(|host, config| config.kafka.listen = vec![hosts::kafka_address(host)]);
     let client = start_with_shards(run, 1).await;
     client.transfer_leader(Some(1)).await.unwrap();
     client
 }
 
-async fn client_of(host: u8) -> Client {
+pub(super) async fn client_of(host: u8) -> Client {
     Hosts::hasty_client_of(host, Duration::from_secs(10)).await.unwrap()
 }
 
 /// Runs checks while one host has a fault.
-async fn during(run: &Run, (host, fault): (u8, Fault), checks: impl Future<Output = ()>) {
+pub(super) async fn during(
+    run: &Run,
+    (host, fault): (u8, Fault),
+    checks: impl Future<Output = ()>,
+) {
     let hosts = [host];
     tokio::select! {
         biased;
@@ -41,6 +45,11 @@ async fn during(run: &Run, (host, fault): (u8, Fault), checks: impl Future<Outpu
         () = checks => {}
     }
     fault.last(run, &hosts, Duration::ZERO).await;
+}
+
+/// Returns whether a node responds to `status` with a problem of this code.
+pub(super) async fn has_reason(host: u8, code: &str) -> bool {
+    operator::reasons_of(host).await.is_some_and(|all| all.iter().any(|it| it.code == code))
 }
 
 /// Returns whether a node reports that it is not ready, and refuses Kafka clients.
@@ -61,6 +70,9 @@ pub(super) async fn slow_followers(run: &Run) {
             .await
             .unwrap_err();
         assert!(!is_aside(1).await);
+        let reasons = operator::reasons_of(1).await.unwrap();
+        let stall = reasons.iter().find(|it| it.code == "disk_stalled").unwrap();
+        assert_eq!(stall.severity(), wire::Severity::Critical, "writes wait for this leader");
     })
     .await;
     client.put(Put::new("default", "key", "second")).await.unwrap();
@@ -125,6 +137,8 @@ pub(super) async fn follower_without_entries(run: &Run) {
     let client = start(run).await;
     during(run, (3, Fault::Link(Partial::Port)), async {
         assert_soon("a follower without entries is ready", async || is_aside(3).await).await;
+        assert_soon("a blocked port is not reported", async || has_reason(3, "link_down").await)
+            .await;
     })
     .await;
     assert_soon("a follower stays aside", async || !is_aside(3).await).await;
@@ -283,4 +297,38 @@ pub(super) async fn old_copy_of_a_standby(run: &Run) {
     run.hosts.change_address(standby);
     tail.next(&["a replica needs a repair"]).await;
     operator::await_healthy(run).await;
+}
+
+/// The leader and one follower are a quorum. A standby that is down must not count against them.
+pub(super) async fn bad_link_beside_a_dead_standby(run: &Run) {
+    let client = start(run).await;
+    let standby = add_standby(run, &client).await;
+    run.hosts.kill(standby, None);
+    sleep(Duration::from_secs(5)).await;
+    let (first_line, mut tail) = (log::len(), log::Tail::new());
+    network::impair_pair(1, 2);
+    // This tests the links without an entry, which the follower would then be missing.
+    client.latest().list_voters().await.unwrap();
+    tail.next(&["does not receive large messages"]).await;
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(log::lines(first_line).iter().find(|it| it.contains("steps aside")), None);
+}
+
+/// With many shards, an introduction is larger than a packet, so only heartbeats show that the followers run.
+pub(super) async fn large_introductions(run: &Run) {
+    let client = start_with_shards(run, 48).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    during(run, (1, Fault::Link(Partial::LargePackets)), async {
+        let writer = run.hosts.client(Some(Duration::from_secs(30))).await;
+        writer.put(Put::new("default", "key", LARGE)).await.unwrap();
+    })
+    .await;
+}
+
+/// The follower's responses are always old, but it is not down.
+pub(super) async fn transfer_over_a_slow_link(run: &Run) {
+    let client = start(run).await;
+    network::slow_down([((3, 1), Duration::from_millis(550))]);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(client.transfer_leader(Some(3)).await.unwrap(), 3);
 }
