@@ -227,6 +227,11 @@ fn former_leader_names_its_successor_while_its_vote_is_being_synced() {
 }
 
 #[test]
+fn leader_that_has_finished_the_move_of_its_own_vote_transfers_its_shard() {
+    simulate(FAULTS, 810_090, None).unwrap();
+}
+
+#[test]
 fn switch_succeeds_right_after_a_restart_of_the_standby() {
     simulate(SWITCHES, 2_686_008_639, None).unwrap();
 }

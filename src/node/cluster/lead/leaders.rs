@@ -105,7 +105,7 @@ pub(crate) fn keep_leaderships(tasks: &mut Tasks) {
 
 /// Transfers shards that this node leads to their intended leaders: the preferred leader, or else the node that leads the
 /// metadata shard. A node whose disk is full leads no shard if others can, and neither does one with a broken
-/// link, or with a replica under repair.
+/// link, with a replica under repair, or without a vote.
 async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     ask_peers_for_time(node).await;
     let cannot_write = node.shards().local().any(|handle| handle.shard.disk_is_full());
@@ -133,8 +133,10 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {
         let cluster = node.cluster();
         let own = cluster.fitness(node.node_id(), handle.number);
+        let has_lost_vote = has_lost_vote(&handle);
+        let successor = has_lost_vote.then(|| next_leader(node, &handle)).flatten();
         let options = Options {
-            fitter: cluster.fitter_voter(&handle).map(|it| it.member.node_id),
+            fitter: successor.or_else(|| Some(cluster.fitter_voter(&handle)?.member.node_id)),
             better_connected: better.as_ref().map(|(node, _)| *node),
             preferred: catalog.leaders.get(&handle.number).copied(),
             of_metadata: leader
@@ -146,7 +148,8 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
             eligibility::check_last_report(node, other, handle.number).is_ok()
                 && cluster.fitness(other, handle.number) >= own
         });
-        has_work |= wanted.is_some_and(|wanted| wanted != Wanted::Preferred(node.node_id()));
+        has_work |= has_lost_vote
+            || wanted.is_some_and(|wanted| wanted != Wanted::Preferred(node.node_id()));
         match wanted {
             None => {}
             Some(Wanted::AtOnce(next) | Wanted::OfMetadata(next)) => {
@@ -156,6 +159,12 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
         }
     }
     Ok(Next::pause_if(has_work))
+}
+
+/// Returns whether a leader's own replica is no longer a voter. A replica that is elected while its vote is being moved
+/// finishes that change, and Raft lets it keep leading.
+fn has_lost_vote(handle: &ShardHandle) -> bool {
+    handle.replicas().iter().any(|it| it.id == handle.group.replica() && !it.is_voter)
 }
 
 impl Returns {
