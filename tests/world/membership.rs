@@ -165,8 +165,11 @@ pub(crate) async fn write_beside_slow_learner(run: &Run) {
     let client = run.hosts.client(None).await;
     for key in 0..10 {
         let put = client.put(Put::new("default", key.to_string(), "1"));
-        let written = timeout(Duration::from_secs(15), put).await;
-        written.expect("a slow learner blocks writes").unwrap();
+        let Ok(written) = timeout(Duration::from_secs(15), put).await else {
+            let shards = client.latest().list_shards().await;
+            panic!("a slow learner blocks writes: {:?}, {shards:?}", operator::problems(run).await);
+        };
+        written.unwrap();
         sleep(Duration::from_millis(300)).await;
     }
     HANGS.store(false, Ordering::Relaxed);
