@@ -9,7 +9,7 @@ use std::{
 use openraft::{errors::RPCError, raft::StreamAppendResult};
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 use tonic::Streaming;
 
 use super::{
@@ -74,6 +74,8 @@ pub(super) struct Answers {
     pub(super) address: String,
     pub(super) replica: u64,
     pub(super) full_followers: Arc<FullFollowers>,
+    /// The stream of requests ends when this is dropped.
+    pub(super) _keep_sending: oneshot::Sender<()>,
 }
 
 impl Answers {
