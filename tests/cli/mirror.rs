@@ -215,6 +215,20 @@ fn keys_expire_with_their_originals_and_ranges_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn key_expires_in_an_idle_mirror_without_the_tombstone_of_its_source() {
+    let sites = Sites::new();
+    sites.source.done("put -c prices session open --ttl 5s");
+    sites.mirror("run prices --exit-at-end", 0);
+    let records = sites.target.done("consume prices --exit-at-end");
+    wait_until("the key has expired", || sites.target.run("get -c prices session").code == 3);
+    assert_eq!(sites.target.done("consume prices --exit-at-end"), records);
+    sites.source.done("put -c prices session renewed");
+    sites.mirror("run prices --exit-at-end", 0);
+    sites.assert_equal("scan -c prices --columns key,value,version");
+}
+
+#[test]
 fn restored_collection_of_a_mirror_is_an_ordinary_one() {
     let sites = Sites::new();
     sites.mirror("run prices --exit-at-end", 0);

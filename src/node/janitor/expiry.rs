@@ -2,7 +2,8 @@
 //!
 //! Readers stop seeing a key as soon as the log's time passes its expiry; the tombstone frees its
 //! memory in the index. On an idle log the first tombstone also advances the log's time, so a key
-//! expires at most about a second late.
+//! expires at most about a second late. A mirror gets no tombstones, so an empty append advances
+//! the time for its keys.
 
 use std::{sync::Arc, time::Duration};
 
@@ -59,11 +60,18 @@ async fn sweep(node: &Node, handle: &ShardHandle) -> bool {
     if handle.shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
         return false;
     }
-    stream::iter(handle.shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX))
+    let has_more = stream::iter(handle.shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX))
         .map(|expired| append(node, handle, expired))
         .buffer_unordered(PARTITIONS_AT_ONCE)
         .fold(false, |any, is_appended| std::future::ready(any || is_appended))
-        .await
+        .await;
+    if let Some(request) = handle.shard.append_for_mirror_expiry(now_ms) {
+        let deadline = Some(Instant::now() + WRITE_LIMIT);
+        if let Err(failure) = node.write(handle.number, request, deadline).await {
+            debug!(shard = handle.number, %failure, "cannot expire the keys of a mirror; will retry");
+        }
+    }
+    has_more
 }
 
 /// Appends the tombstones of one partition. Returns whether there were any.

@@ -120,6 +120,11 @@ impl MirrorAppend {
         Ok(append)
     }
 
+    /// Returns an append without offsets, to a partition that ends at `end`.
+    pub(crate) fn empty(end: u64) -> Self {
+        Self { offsets: end..end, batches: Vec::new(), keys: Vec::new() }
+    }
+
     fn list_keys(&mut self, expiries: Option<&BTreeMap<u64, Ttl>>) -> Result<(), Refusal> {
         for batch in &self.batches {
             let unreadable = |error| in_batch(batch.base_offset(), error);

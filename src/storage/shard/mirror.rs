@@ -1,9 +1,14 @@
-//! Finds where a mirror's partition ends, and which of its records may follow the source's log start.
+//! Finds where a mirror's partition ends, which of its records may follow the source's log start, and when its keys expire.
+
+use std::sync::Arc;
 
 use prkdb_types::batch::{Batches, mirrored};
 
 use super::{Shard, TrimPoint, reshape::unreadable};
-use crate::StorageError;
+use crate::{
+    StorageError,
+    sequencer::{MirrorAppend, MirrorStep, WriteRequest},
+};
 
 impl Shard {
     /// Returns the offset and the [digest](mirrored::digest) of a partition's last record before `end`, which must be the
@@ -26,6 +31,15 @@ impl Shard {
         let last = records.iter().last().transpose().map_err(unreadable)?;
         let last = last.filter(|record| (fetched.bounds.log_start..end).contains(&record.offset));
         Ok(last.map(|record| (record.offset, mirrored::digest(&record))))
+    }
+
+    /// Returns an empty append that advances the log's time, if that would make a key of a mirror expire.
+    pub fn append_for_mirror_expiry(&self, time_ms: i64) -> Option<WriteRequest> {
+        let state = self.state();
+        let partition = state.expiring_mirror(time_ms)?;
+        let stats = state.partition(partition)?;
+        let step = Arc::new(MirrorStep::Append(MirrorAppend::empty(stats.next_offset)));
+        Some(WriteRequest::Mirror { partition, collection: stats.collection, step })
     }
 
     /// Searches for a key whose current value is before a trim point. Each step is short, and returns whether it has found one.

@@ -133,6 +133,14 @@ impl State {
         index.into_iter().flat_map(move |index| index.due.between(after_ms, to_ms))
     }
 
+    /// Returns a partition of a mirror with a key that expires after the log's time and up to `time_ms`.
+    pub(crate) fn expiring_mirror(&self, time_ms: i64) -> Option<u32> {
+        self.indexes.values().find_map(|index| {
+            let key = index.due.between(self.log_time_ms, time_ms).next()?;
+            Some(index.tree.get(key)?.partition).filter(|it| self.catalog.is_mirror(*it))
+        })
+    }
+
     /// Returns whether a collection has an expired key without a tombstone.
     pub fn has_expired(&self, collection: u32) -> bool {
         let index = self.indexes.get(&collection);
