@@ -229,6 +229,31 @@ fn key_expires_in_an_idle_mirror_without_the_tombstone_of_its_source() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn mirror_stops_at_a_full_space_quota_until_that_is_raised() {
+    let (source, target) = (Node::start(), Node::secured());
+    source.write("lines", lines(2000, |it| format!("order-{it:030}")));
+    source.done("collection create orders --partitions 1 --no-index");
+    let copy = || {
+        source.done("produce orders lines --compression none");
+        let from = &source.address;
+        target.admin(&format!("mirror run orders --source-server {from} --exit-at-end"))
+    };
+    assert_eq!(copy().code, 0);
+    target.must("collection create orders.own");
+    target.must("quota set --collections orders* --space 20KiB");
+    wait_until("the space is full", || target.admin("put -c orders.own k v").code != 0);
+    let copied = target.must(RECORDS);
+    let refused = copy();
+    assert!(refused.code == 1 && refused.stderr.contains("space quota"), "{}", refused.stderr);
+    assert_eq!(target.must(RECORDS), copied);
+    target.must("quota set --collections orders* --space 20MiB");
+    wait_until("the space has room", || target.admin("put -c orders.own k v").code == 0);
+    assert_eq!(copy().code, 0);
+    assert_eq!(target.must(RECORDS), source.done(RECORDS));
+}
+
+#[test]
 fn restored_collection_of_a_mirror_is_an_ordinary_one() {
     let sites = Sites::new();
     sites.mirror("run prices --exit-at-end", 0);

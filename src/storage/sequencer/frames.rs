@@ -105,6 +105,7 @@ impl Sequencer {
 
     pub(super) fn check_step_room(&self, bytes: u64) -> Result<(), Verdict> {
         match self.check_room(bytes, "a copied batch") {
+            Err(refusal) if self.append_refusal.is_some() => Err(refusal),
             Err(_) if !self.frames.is_empty() => Err(Verdict::Full),
             Err(too_large) if bytes > STEP_BYTES_MAX => Err(too_large),
             _ => Ok(()),
