@@ -6,6 +6,7 @@
 
 mod comparison;
 pub(crate) mod discovery;
+mod fetch_sizes;
 mod lanes;
 pub(crate) mod state;
 
@@ -74,6 +75,7 @@ pub struct Copier<'a> {
     announced: BTreeSet<String>,
     has_warned_of_reports: bool,
     progress: lanes::Progress,
+    sizes: fetch_sizes::FetchSizes,
 }
 
 impl std::fmt::Debug for Copier<'_> {
@@ -104,6 +106,7 @@ impl<'a> Copier<'a> {
             announced: BTreeSet::new(),
             has_warned_of_reports: false,
             progress: lanes::Progress::default(),
+            sizes: fetch_sizes::FetchSizes::default(),
         }
     }
 
@@ -191,6 +194,7 @@ impl<'a> Copier<'a> {
             observer: self.observer,
             clock: self.clock,
             progress: &self.progress,
+            sizes: &self.sizes,
             ends_at: Cell::new(self.next_round()),
             is_extended: Cell::new(is_due),
             stops_at_goals: self.options.exits_at_end,

@@ -19,7 +19,7 @@ use crate::{
 
 /// The most collections that are compared at once.
 pub(super) const COLLECTIONS_AT_ONCE: usize = 8;
-const LIMITS: FetchLimits = FetchLimits { bytes: 2 << 20, wait: Duration::ZERO };
+const LIMITS: FetchLimits = FetchLimits { bytes: 1 << 20, wait: Duration::ZERO };
 
 /// The comparison of one partition.
 #[derive(Debug)]

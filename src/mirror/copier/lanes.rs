@@ -21,7 +21,10 @@ use prkdb_storage::TOMBSTONE_GRACE_MS;
 use prkdb_types::batch::mirrored;
 use tokio::time::{Instant, sleep_until};
 
-use super::state::{Clock, Copy, Partition, Trouble};
+use super::{
+    fetch_sizes::FetchSizes,
+    state::{Clock, Copy, Partition, Trouble},
+};
 use crate::{
     Observer, REQUESTS_AT_ONCE, Result, Source, Target,
     errors::{Severity, broken, invalid_response, outdated, severity},
@@ -29,10 +32,6 @@ use crate::{
     target::MirrorId,
 };
 
-/// The bytes of the fetches of all lanes together.
-const FETCH_BYTES: usize = 16 << 20;
-/// The bytes of one lane's fetch, however many lanes there are.
-const LANE_BYTES_MIN: usize = 1 << 20;
 /// The longest wait of a fetch for new records.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
@@ -71,6 +70,7 @@ pub(super) struct Round<'a> {
     pub(super) observer: &'a dyn Observer,
     pub(super) clock: Clock,
     pub(super) progress: &'a Progress,
+    pub(super) sizes: &'a FetchSizes,
     /// An error brings it forward.
     pub(super) ends_at: Cell<Instant>,
     /// The lanes continue after `ends_at` while the groups are being copied.
@@ -147,8 +147,9 @@ impl Round<'_> {
                 .first_copy
                 .set(Some((0, lanes.values().flatten().map(missing).fold(0, u64::saturating_add))));
         }
-        let bytes = (FETCH_BYTES / lanes.len().max(1)).max(LANE_BYTES_MIN);
-        join_all(lanes.into_values().map(|cursors| self.run_lane(cursors, bytes))).await;
+        let count = lanes.len();
+        join_all(lanes.into_iter().map(|(broker, cursors)| self.run_lane(broker, cursors, count)))
+            .await;
         for (shared, copy) in ready {
             let failure = shared.failure.take();
             if failure.is_none() || shared.has_advanced.get() {
@@ -186,7 +187,7 @@ impl Round<'_> {
         Cursor { place, shared: Rc::clone(shared), partition, next: end, fetched }
     }
 
-    async fn run_lane(&self, mut cursors: VecDeque<Cursor<'_>>, bytes: usize) {
+    async fn run_lane(&self, broker: i32, mut cursors: VecDeque<Cursor<'_>>, lanes: usize) {
         // Every round fetches at least once, even if its start was slow.
         let mut is_over = false;
         loop {
@@ -206,14 +207,16 @@ impl Round<'_> {
             let is_asked: Vec<bool> = cursors.iter().map(is_read).collect();
             let left = self.ends_at.get().saturating_duration_since(Instant::now());
             let limits = FetchLimits {
-                bytes,
+                bytes: self.sizes.next(broker, lanes),
                 wait: if self.is_extended.get() { WAIT_MAX } else { left.min(WAIT_MAX) },
             };
-            let asked_ms = self.clock.now_ms();
+            let (began, asked_ms) = (Instant::now(), self.clock.now_ms());
             let fetching = async {
                 if read.is_empty() { Vec::new() } else { self.source.fetch(&read, limits).await }
             };
             let (fetched, ()) = join(fetching, self.append(&mut cursors)).await;
+            let received = fetched.iter().flatten().map(Fetched::bytes).sum();
+            self.sizes.note(broker, limits.bytes, received, began.elapsed());
             let asked = cursors
                 .iter_mut()
                 .zip(is_asked)
