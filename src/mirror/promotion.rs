@@ -3,13 +3,20 @@
 //! With the source, a promotion copies the rest, and checks that nobody still uses the source. Without it, the offsets
 //! continue after a gap.
 
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+mod writes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use prkdb_client::latest::wire;
 use prkdb_documents::failure::Failure;
 use prkdb_types::shell;
 use tokio::time::{Instant, sleep_until};
 
+use self::writes::has_writes;
 use crate::{
     Copier, Observer, Options, Patterns, Result, Source, Target,
     copier::{
@@ -26,7 +33,7 @@ use crate::{
 /// The source must be unchanged for this long.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 
-/// What must not change during [`QUIET_TIME`].
+/// What no client may change during [`QUIET_TIME`].
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Snapshot {
     /// The source's ends, by topic.
@@ -121,8 +128,8 @@ impl<'a> Promotion<'a> {
             if let Some(refusal) = plan(copier, &groups).await?.refusals.into_iter().next() {
                 return Err(refusal);
             }
-            check_unchanged(&before, &snapshot(copier, &groups))?;
-            check_complete(copier, &groups)?;
+            check_unchanged(copier, &before, &snapshot(copier, &groups)).await?;
+            check_complete(copier, &before, &groups)?;
         }
         let selected = selected(copier).map(|mirror| match copier.copies.get(&mirror.collection) {
             Some(copy) => (true, request(mirror, copy.ends().collect(), false)),
@@ -159,8 +166,25 @@ fn snapshot(copier: &Copier<'_>, groups: &[GroupState]) -> Snapshot {
     }
 }
 
-fn check_unchanged(before: &Snapshot, after: &Snapshot) -> Result<()> {
-    if let Some(name) = first_change(&before.ends, &after.ends) {
+/// Returns whether the source has only appended its own records to a topic, which had these ends.
+async fn is_quiet(source: &dyn Source, copy: &Copy, ends: &[u64]) -> Result<bool> {
+    let places = copy.topic.iter().flat_map(Topic::places);
+    for ((place, partition), &before) in places.zip(&copy.partitions).zip(ends) {
+        let end = partition.source.end;
+        if end < before || has_writes(source, &place, before..end).await.map_err(final_failure)? {
+            return Ok(false);
+        }
+    }
+    Ok(ends.len() == copy.partitions.len())
+}
+
+async fn check_unchanged(copier: &Copier<'_>, before: &Snapshot, after: &Snapshot) -> Result<()> {
+    for name in before.ends.keys().chain(after.ends.keys()).collect::<BTreeSet<_>>() {
+        if let Some((copy, ends)) = copier.copies.get(name).zip(before.ends.get(name))
+            && is_quiet(copier.source, copy, ends).await?
+        {
+            continue;
+        }
         return Err(refused(format!(
             "{name}: the topic has changed at the source during the promotion; nothing was promoted"
         ))
@@ -176,11 +200,12 @@ fn check_unchanged(before: &Snapshot, after: &Snapshot) -> Result<()> {
 }
 
 /// Refuses if the target has lost something since the last copy.
-fn check_complete(copier: &Copier<'_>, groups: &[GroupState]) -> Result<()> {
-    let behind = copier
-        .copies
-        .values()
-        .find(|copy| copy.partitions.iter().any(|it| it.end != it.source.end));
+fn check_complete(copier: &Copier<'_>, before: &Snapshot, groups: &[GroupState]) -> Result<()> {
+    let behind = copier.copies.values().find(|copy| {
+        let mut needed =
+            copy.partitions.iter().zip(before.ends.get(&copy.name).into_iter().flatten());
+        needed.any(|(it, end)| !(*end..=it.source.end).contains(&it.end))
+    });
     let group =
         groups.iter().find(|state| !state.commits.is_empty()).map(|state| &state.group.name);
     match behind.map(|copy| &copy.name).or(group) {
@@ -264,7 +289,7 @@ fn refusal_of_group(state: &GroupState, unmirrored: &[&str]) -> Option<Failure> 
     }
 }
 
-/// Adds a promoted collection, and refuses if its topic has records beyond its final ends.
+/// Adds a promoted collection, and refuses if a client has written to its topic beyond its final ends.
 async fn add_promoted(
     plan: &mut Plan,
     source: &dyn Source,
@@ -297,10 +322,11 @@ async fn add_promoted(
         .filter(|_| original.is_some())
         .chain(std::iter::repeat(0));
     let (mut ranges, mut lag) = (Vec::new(), 0_u64);
-    let all_bounds = source.bounds(&topic.places().collect::<Vec<_>>()).await;
-    for (number, (bounds, final_end)) in all_bounds.into_iter().zip(final_ends).enumerate() {
-        let end = bounds.map_err(final_failure)?.end;
-        if end > final_end {
+    let places: Vec<_> = topic.places().collect();
+    let all_bounds = source.bounds(&places).await;
+    for ((place, bounds), final_end) in places.iter().zip(all_bounds).zip(final_ends) {
+        let (number, end) = (place.number, bounds.map_err(final_failure)?.end);
+        if has_writes(source, place, final_end..end).await.map_err(final_failure)? {
             let more = if end - final_end > 1 { format!(" to {}", end - 1) } else { String::new() };
             ranges.push(format!("{final_end}{more} in partition {number}"));
             lag = lag.saturating_add(end - final_end);

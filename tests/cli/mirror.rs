@@ -254,6 +254,23 @@ fn mirror_stops_at_a_full_space_quota_until_that_is_raised() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn keys_that_expire_at_the_source_prevent_neither_a_promotion_nor_its_check() {
+    let sites = Sites::new();
+    let session = |it| format!(r#"{{"key":"s{it}","value":"v","ttl_ms":{}}}"#, 1000 * (it + 1));
+    sites.source.write("sessions", lines(600, session));
+    sites.source.done("batch-put -c prices sessions --format jsonl");
+    sites.mirror("run prices --exit-at-end", 0);
+    sites.mirror("promote prices --yes", 0);
+    let records = || sites.source.done("consume prices --exit-at-end -f x");
+    let at_promotion = records();
+    wait_until("another key has expired", || records() != at_promotion);
+    sites.mirror("promote prices", 0);
+    sites.source.done("delete -c prices tea");
+    assert!(sites.mirror("promote prices", 7).stderr.contains("has grown"));
+}
+
+#[test]
 fn restored_collection_of_a_mirror_is_an_ordinary_one() {
     let sites = Sites::new();
     sites.mirror("run prices --exit-at-end", 0);
