@@ -66,12 +66,15 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
 /// Returns what to do about a node that only other nodes reach.
 fn remedy_for_clients(node: &Asked) -> String {
     let remedy = format!(
-        "make {} reachable for clients: check firewalls and serve --advertise",
+        "make {} reachable for clients: check firewalls, the MTU and serve --advertise",
         node.address
     );
     match node.reached {
         Some(reached) if reached.leads => {
-            format!("{remedy}. Until then, run: prkdb drain {}", node.id)
+            format!(
+                "{remedy}. Until then, drain the node, or stop it if that fails: prkdb drain {}",
+                node.id
+            )
         }
         _ => remedy,
     }
@@ -82,7 +85,7 @@ fn node_down(node: &Asked, failure: &crate::failure::Failure, asked: &[Asked]) -
     let (state, hint) = if node.is_starting() {
         ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
     } else if node.is_working() {
-        ("responds to other nodes, but not to this client", remedy_for_clients(node))
+        ("is running, but does not respond to this client", remedy_for_clients(node))
     } else {
         (
             "does not respond",

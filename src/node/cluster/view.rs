@@ -17,9 +17,16 @@ impl Cluster<'_> {
     pub async fn view(self, probed: &[u64]) -> v1::NodeView {
         let members = self.node.other_replicas().into_iter().map(|replica| replica.member);
         let probes = members.filter(|it| probed.contains(&it.node_id)).map(|member| async move {
-            let report = self.ask_member(&member).await.filter(has_data)?;
+            let node = member.node_id;
+            let Some(report) = self.ask_member(&member).await else {
+                // Behind a firewall, a member still contacts this node.
+                return self
+                    .losing_large()
+                    .contains(&node)
+                    .then_some(Reached { node, leads: false });
+            };
             let leads = report.replicas.iter().any(|it| it.led_term > 0 || it.log_bytes > 0);
-            Some(Reached { node: member.node_id, leads })
+            has_data(&report).then_some(Reached { node, leads })
         });
         let reached = join_all(probes).await.into_iter().flatten().collect();
         let (led, fence) =

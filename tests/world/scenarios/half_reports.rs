@@ -146,17 +146,36 @@ pub(super) async fn idle_link(run: &Run) {
     .await;
 }
 
+/// Returns the problems that `prkdb status` reports if it begins at this node.
+async fn status_from(host: u8) -> Vec<wire::Reason> {
+    let client = client_of(host).await;
+    let options = ClientOptions::at(&client.server()).unwrap();
+    let options = ClientOptions { timeout: Some(Duration::from_secs(3)), ..options };
+    let first = client.latest().status().await.unwrap();
+    status::reasons(&status::ask_others(&options, &client, first).await)
+}
+
 /// The other nodes reach the leader, so it is not lost.
 pub(super) async fn leader_without_clients(run: &Run) {
     start(run).await;
     during(run, (1, Fault::Clients), async {
-        let client = client_of(2).await;
-        let options = ClientOptions::at(&client.server()).unwrap();
-        let options = ClientOptions { timeout: Some(Duration::from_secs(3)), ..options };
-        let first = client.latest().status().await.unwrap();
-        let reasons = status::reasons(&status::ask_others(&options, &client, first).await);
-        let suggests = |command| reasons.iter().any(|it: &wire::Reason| it.hint.contains(command));
+        let reasons = status_from(2).await;
+        let suggests = |command| reasons.iter().any(|it| it.hint.contains(command));
         assert!(suggests("prkdb drain 1") && !suggests("member replace"), "{reasons:?}");
+    })
+    .await;
+}
+
+/// Neither nodes nor clients reach the follower's port, but it contacts the leader, so it is not lost.
+pub(super) async fn follower_behind_a_firewall(run: &Run) {
+    start(run).await;
+    during(run, (3, Fault::Link(Partial::Port)), async {
+        network::cut([(3, 0), (0, 3)]);
+        client_of(1).await.put(Put::new("default", "key", "value")).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+        let reasons = status_from(1).await;
+        assert!(reasons.iter().any(|it| it.code == "link_down"), "{reasons:?}");
+        assert!(reasons.iter().all(|it| !it.hint.contains("member replace")), "{reasons:?}");
     })
     .await;
 }
