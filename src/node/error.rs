@@ -186,7 +186,7 @@ impl NodeError {
                 "its parent directory is missing: create that first"
             }
             Self::Directory(DirError::OtherNode { .. }) => {
-                "specify the data directory of this node, or omit --node-id, which is stored in the directory"
+                "specify the data directory of this node, or omit --node-id, which is stored in the directory; if you have just restored it, remove it and restore again with --node-id"
             }
             Self::FewFiles { .. } => "raise it: ulimit -n 65536, or LimitNOFILE= of the service",
             _ if is_read_only(self) => {

@@ -37,7 +37,7 @@ pub(crate) fn check_cluster(mirror: &wire::Mirror, catalog: &Catalog) -> Result<
         catalog.cluster_id
     );
     Err(refused(message)
-        .hint("check the address of the source, or select only the topics of this source"))
+        .hint("check the address of the source, or select only the topics of this source; a restored source has a new ID, so drop the mirror and copy again, or promote it with --source-lost"))
 }
 
 pub(crate) fn topic_id(mirror: &wire::Mirror) -> &str {

@@ -235,7 +235,7 @@ pub(crate) fn stalled(node: &Node, may_see: MaySee<'_>) -> Option<v1::Reason> {
     let hint = if stalled.iter().all(|it| it.error.is_empty()) {
         "check that the service with `prkdb mirror run` is running, and that it reaches this cluster"
     } else {
-        "fix the error that this command shows: prkdb mirror list"
+        "check that `prkdb mirror run` is running, and fix the error that this command shows: prkdb mirror list"
     };
     Some(node.reason(v1::Severity::Degraded, "mirror_stalled", None, message, hint))
 }
