@@ -131,7 +131,7 @@ scenarios! {
     follower_that_catches_up_in_time_counts_for_a_stop: 145, 3, half_reports::briefly_lagging_follower;
     bad_link_that_a_survey_finds_in_an_idle_cluster_is_reported: 146, 3, half_reports::idle_link;
     status_suggests_a_drain_for_a_leader_that_only_clients_cannot_reach: 147, 3, half_reports::leader_without_clients;
-    status_does_not_suggest_replacing_a_follower_behind_a_firewall: 178, 3, half_reports::follower_behind_a_firewall;
+    status_does_not_suggest_replacing_a_follower_behind_a_firewall: 149, 3, half_reports::follower_behind_a_firewall;
     rebalance_does_not_let_a_drained_node_lead: 148, 3, half_reports::rebalance_beside_a_drained_node;
     rebalance_does_not_let_a_node_lead_that_has_stepped_aside: 171, 3, half_reports::rebalance_after_a_stall;
     leader_with_one_bad_link_stays_while_a_standby_is_down: 172, 3, half::bad_link_beside_a_dead_standby;
