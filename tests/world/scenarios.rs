@@ -1,6 +1,7 @@
 //! Scenarios: fixed sequences of faults and commands. They need no luck, so they outlast changes of the code.
 
 mod backlog;
+mod forwarding;
 mod get_runs;
 mod half;
 mod half_reports;
@@ -132,6 +133,7 @@ scenarios! {
     bad_link_that_a_survey_finds_in_an_idle_cluster_is_reported: 146, 3, half_reports::idle_link;
     status_suggests_a_drain_for_a_leader_that_only_clients_cannot_reach: 147, 3, half_reports::leader_without_clients;
     status_does_not_suggest_replacing_a_follower_behind_a_firewall: 149, 3, half_reports::follower_behind_a_firewall;
+    forwarded_batch_does_not_wait_for_a_replaced_leader: 150, 3, forwarding::unreachable_leader;
     rebalance_does_not_let_a_drained_node_lead: 148, 3, half_reports::rebalance_beside_a_drained_node;
     rebalance_does_not_let_a_node_lead_that_has_stepped_aside: 171, 3, half_reports::rebalance_after_a_stall;
     leader_with_one_bad_link_stays_while_a_standby_is_down: 172, 3, half::bad_link_beside_a_dead_standby;

@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use prkdb_driver::signal::lock;
@@ -27,6 +28,9 @@ use crate::{
 };
 
 const CLOSED: &str = "the connection was lost";
+const REPLACED: &str = "another node has become the leader";
+/// The interval of checks whether a batch waits for a former leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The routes of one client's batches.
 pub(crate) struct Forwarder {
@@ -57,11 +61,11 @@ impl Forwarder {
         (leader.clone(), Arc::clone(in_flight))
     }
 
-    /// Sends a batch to another node, which answers it.
+    /// Sends a batch to the leader of its shard, which answers it.
     pub(crate) fn send(
         &mut self,
-        node: &Node,
-        leader: &Leader,
+        node: &Arc<Node>,
+        (shard, leader): (u32, &Leader),
         batch: produce_request::Batch,
         responder: Responder,
         held: HeldBytes,
@@ -73,13 +77,20 @@ impl Forwarder {
             };
         }
         if let Some(stream) = self.streams.get_mut(&leader.address) {
-            stream.send(batch, responder, held);
+            stream.send(batch, Forwarded { shard, responder, _held: held });
         }
     }
 }
 
-/// Batches that another node has and has not answered; `None` once its stream has ended.
-type Waiting = Mutex<Option<BTreeMap<u64, (Responder, HeldBytes)>>>;
+/// A batch that another node has and has not answered.
+struct Forwarded {
+    shard: u32,
+    responder: Responder,
+    _held: HeldBytes,
+}
+
+/// The unanswered batches of a stream; `None` once it has ended.
+type Waiting = Mutex<Option<BTreeMap<u64, Forwarded>>>;
 
 /// A stream to another node.
 struct Stream {
@@ -92,7 +103,7 @@ struct Stream {
 
 impl Stream {
     fn open(
-        node: &Node,
+        node: &Arc<Node>,
         leader: &Leader,
         call: BatchCall,
         open: produce_request::Open,
@@ -105,20 +116,26 @@ impl Stream {
         let waiting = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let answered = Arc::clone(&waiting);
         let queue = in_cluster(node.cluster_id(), tonic::Request::new(ReceiverStream::new(queue)));
+        let node = Arc::clone(node);
         let replies = AbortOnDropHandle::new(tokio::spawn(async move {
-            let opened = match call {
-                BatchCall::BatchPut => client.batch_put(queue).await,
-                BatchCall::Produce => client.produce(queue).await,
-            };
-            if let Ok(opened) = opened {
-                let mut replies = opened.into_inner();
+            let receiving = async {
+                let opened = match call {
+                    BatchCall::BatchPut => client.batch_put(queue).await,
+                    BatchCall::Produce => client.produce(queue).await,
+                };
+                let Ok(mut replies) = opened.map(tonic::Response::into_inner) else { return };
                 while let Ok(Some(reply)) = replies.message().await {
                     answer(&answered, reply);
                 }
-            }
+            };
+            let reason = tokio::select! {
+                biased;
+                () = receiving => CLOSED,
+                () = await_replacement(&node, leader_id, &answered) => REPLACED,
+            };
             let unanswered = lock(&answered).take().unwrap_or_default();
-            for (responder, _held) in unanswered.into_values() {
-                responder.send(Err(lost(leader_id, CLOSED)));
+            for batch in unanswered.into_values() {
+                batch.responder.send(Err(lost(leader_id, reason)));
             }
         }));
         Ok(Self { leader_id, requests, waiting, next_id: 0, _replies: replies })
@@ -128,17 +145,34 @@ impl Stream {
         lock(&self.waiting).is_none()
     }
 
-    fn send(&mut self, batch: produce_request::Batch, responder: Responder, held: HeldBytes) {
+    fn send(&mut self, batch: produce_request::Batch, forwarded: Forwarded) {
         let id = self.next_id;
         self.next_id += 1;
         match lock(&self.waiting).as_mut() {
-            Some(waiting) => waiting.insert(id, (responder, held)),
-            None => return responder.send(Err(lost(self.leader_id, CLOSED))),
+            Some(waiting) => waiting.insert(id, forwarded),
+            None => return forwarded.responder.send(Err(lost(self.leader_id, CLOSED))),
         };
         let batch = produce_request::Batch { id, ..batch };
         let message = Some(produce_request::Message::Batch(batch));
         // The channel has a slot for each pending batch. If it is closed, the stream ends and answers its waiters.
         let _queued = self.requests.try_send(v1::ProduceRequest { message });
+    }
+}
+
+/// Waits until two checks find the same batch unanswered, although another node leads its shard. A former leader that works
+/// answers in between. Behind a broken link, the batch would wait until the pings of the connection time out.
+async fn await_replacement(node: &Node, leader_id: u64, waiting: &Waiting) {
+    let is_replaced = |shard| node.leader_of_shard(shard).is_some_and(|id| id != leader_id);
+    let mut stranded = None;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let batches: Vec<_> =
+            lock(waiting).iter().flatten().map(|(id, it)| (*id, it.shard)).collect();
+        let before = stranded;
+        stranded = batches.into_iter().find(|(_, shard)| is_replaced(*shard));
+        if stranded.is_some() && stranded == before {
+            return;
+        }
     }
 }
 
@@ -149,7 +183,7 @@ fn answer(waiting: &Waiting, reply: v1::ProduceReply) {
         _ => return,
     };
     let answered = lock(waiting).as_mut().and_then(|waiting| waiting.remove(&id));
-    if let (Some((responder, _held)), Some(message)) = (answered, reply.message) {
-        responder.pass_on(message);
+    if let (Some(batch), Some(message)) = (answered, reply.message) {
+        batch.responder.pass_on(message);
     }
 }

@@ -214,7 +214,7 @@ impl Reader {
                 *kept = Some(in_flight);
             }
             if let Some(leader) = elsewhere {
-                return forwarder.send(&context.node, &leader, batch, responder, held);
+                return forwarder.send(&context.node, (shard, &leader), batch, responder, held);
             }
         }
         match self.check(&route, batch) {
