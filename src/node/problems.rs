@@ -332,7 +332,7 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
                 let hint = if !row.nodes.iter().all(is_member) {
                     "start the node that was replaced; if it does not return, run: prkdb rebalance"
                 } else if up < row.nodes.len() {
-                    "start the nodes that are down, or wait until their replicas have been rebuilt on other nodes"
+                    "start the nodes that are down, check the links of those that run, or wait until their replicas have been rebuilt on other nodes"
                 } else {
                     "add nodes, or keep fewer replicas: prkdb rebalance --replicas N"
                 };

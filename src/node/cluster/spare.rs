@@ -133,7 +133,7 @@ impl Votes {
                     "finish the maintenance of node {drained} first: prkdb drain {drained} --undo"
                 )
             }
-            _ => "start the nodes that are down, and wait for repairs: prkdb status".to_owned(),
+            _ => "start the nodes that are down, check the links of those that run, and wait for repairs: prkdb status".to_owned(),
         }
     }
 
