@@ -271,6 +271,24 @@ fn keys_that_expire_at_the_source_prevent_neither_a_promotion_nor_its_check() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn truncation_of_the_source_frees_the_full_space_quota_of_a_mirror_with_keys() {
+    let (source, target) = (Node::start(), Node::secured());
+    source.write("pairs", lines(30, |it| format!("key{it},{it:09000}")));
+    source.done("collection create prices --partitions 1");
+    source.done("batch-put -c prices pairs --compression none");
+    let copy = format!("mirror run prices --source-server {} --exit-at-end", source.address);
+    target.must(&copy);
+    target.must("collection create prices.own");
+    target.must("quota set --collections prices* --space 100KiB");
+    wait_until("the space is full", || target.admin("put -c prices.own k v").code != 0);
+    source.done("collection truncate prices --before latest --yes");
+    target.must(&copy);
+    assert_eq!(target.admin("get -c prices key7").code, 3);
+    wait_until("the space has room", || target.admin("put -c prices.own k v").code == 0);
+}
+
+#[test]
 fn restored_collection_of_a_mirror_is_an_ordinary_one() {
     let sites = Sites::new();
     sites.mirror("run prices --exit-at-end", 0);

@@ -10,7 +10,9 @@ use prkdb_storage::{
     sequencer::{Refusal, WriteRequest},
 };
 use prkdb_types::{
-    CollectionName, DecompressLimit, ErrorCode, batch::CheckedBatch, headers::OPERATION,
+    Batch, CollectionName, DecompressLimit, ErrorCode,
+    batch::{CheckedBatch, RecordView, mirrored},
+    headers::OPERATION,
     quota::is_in_space,
 };
 use tokio::time::Instant;
@@ -123,13 +125,16 @@ pub(crate) fn refuse_if_full(node: &Node, write: &mut Submission) {
     });
     let Some(refusal) = refused else { return };
     write.refusal = Some(Box::new(refusal));
+    let hint = if matches!(write.request, WriteRequest::Mirror { .. }) {
+        "ask an admin for more space, before the source removes the records that are not copied; prkdb quota list shows the usage"
+    } else {
+        "set a retention, drop or truncate a collection, or ask an admin for more space; expired and deleted values \
+         count until their records are removed; prkdb quota list shows the usage"
+    };
     let reply = std::mem::replace(&mut write.reply, Box::new(|_| {}));
     write.reply = Box::new(move |written| {
         reply(written.map_err(|failure| match failure.code {
-            ErrorCode::QuotaExceeded => failure.with_hint(
-                "set a retention, drop or truncate a collection, or ask an admin for more space; expired and deleted values \
-                 count until their records are removed; prkdb quota list shows the usage",
-            ),
+            ErrorCode::QuotaExceeded => failure.with_hint(hint),
             _ => failure,
         }));
     });
@@ -152,7 +157,9 @@ fn adds_records(node: &Node, request: &WriteRequest, route: &Route) -> bool {
             pending.collection == id
                 && !only_deletes(node, &pending.batch, route, pending.partition)
         }
-        WriteRequest::Mirror { step, .. } => step.adds_records(),
+        WriteRequest::Mirror { step, .. } => {
+            !step.batches().iter().all(|it| copies_deletions(it, route))
+        }
         WriteRequest::Transaction(transaction) => {
             let mut events = transaction.attached.iter().flat_map(|attached| &attached.events);
             transaction.changes.iter().any(|it| it.collection == id && it.value.is_some())
@@ -160,6 +167,20 @@ fn adds_records(node: &Node, request: &WriteRequest, route: &Route) -> bool {
         }
         _ => false,
     }
+}
+
+fn is_small_tombstone(record: &RecordView<'_>) -> bool {
+    // An empty header still has its two lengths.
+    let sizes = record.headers().map(|(name, value)| 2 + name.len() + value.map_or(0, <[u8]>::len));
+    record.value.is_none() && sizes.sum::<usize>() <= TOMBSTONE_HEADER_BYTES_MAX
+}
+
+/// Returns whether a mirror's batch has only small tombstones. Their keys may have expired, and a trim must wait for them.
+fn copies_deletions(batch: &Batch, route: &Route) -> bool {
+    (route.is_keyed() || route.is_compacted())
+        && batch.records(mirrored::LIMIT).is_ok_and(|records| {
+            records.iter().all(|record| record.is_ok_and(|record| is_small_tombstone(&record)))
+        })
 }
 
 /// Returns whether a batch has only small tombstones, and deletes existing keys. Without a key index or compaction, a record
@@ -170,13 +191,7 @@ fn only_deletes(node: &Node, batch: &CheckedBatch, route: &Route, partition: u32
     let mut keys = BTreeSet::new();
     for record in &records {
         let Ok(record) = record else { return false };
-        // An empty header still has its two lengths.
-        let sizes =
-            record.headers().map(|(name, value)| 2 + name.len() + value.map_or(0, <[u8]>::len));
-        let is_small = sizes.sum::<usize>() <= TOMBSTONE_HEADER_BYTES_MAX;
-        let Some(key) = record.key.filter(|_| is_small && record.value.is_none()) else {
-            return false;
-        };
+        let Some(key) = record.key.filter(|_| is_small_tombstone(&record)) else { return false };
         keys.insert(key);
     }
     if !route.is_keyed() {

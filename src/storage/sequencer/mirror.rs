@@ -57,7 +57,15 @@ pub enum MirrorStep {
 impl MirrorStep {
     /// Returns whether the step needs space for records. The others may free space.
     pub fn adds_records(&self) -> bool {
-        matches!(self, Self::Append(append) if !append.batches.is_empty())
+        !self.batches().is_empty()
+    }
+
+    /// Returns the batches that it appends.
+    pub fn batches(&self) -> &[Batch] {
+        match self {
+            Self::Append(append) => &append.batches,
+            Self::Trim(_) | Self::Restart { .. } => &[],
+        }
     }
 }
 
