@@ -362,8 +362,10 @@ impl Source for NativeSource {
                         .map_err(|failure| failure.clone())?
                         .remove(&place.number)
                         .unwrap_or(Ok(Fetched::Unread))?;
-                    received.set(received.get() + fetched.bytes());
                     if let Fetched::Piece(piece) = &fetched {
+                        received.set(
+                            received.get() + piece.batches.iter().map(Bytes::len).sum::<usize>(),
+                        );
                         is_idle.set(is_idle.get() && piece.end == *from);
                     }
                     Ok(fetched)

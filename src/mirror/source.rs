@@ -90,16 +90,6 @@ pub enum Fetched {
     Unread,
 }
 
-impl Fetched {
-    /// Returns the size of its batches.
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Piece(piece) => piece.batches.iter().map(Bytes::len).sum(),
-            Self::OutOfRange | Self::Unread => 0,
-        }
-    }
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     pub name: String,

@@ -7,7 +7,7 @@ mod target;
 use std::fs;
 
 use prkdb_client::ClientOptions;
-use prkdb_testkit::{TIME_LIMIT, free_addresses, wait_until};
+use prkdb_testkit::{Process, TIME_LIMIT, free_addresses, wait_until};
 use serde_json::Value;
 
 use crate::{
@@ -286,6 +286,22 @@ fn truncation_of_the_source_frees_the_full_space_quota_of_a_mirror_with_keys() {
     target.must(&copy);
     assert_eq!(target.admin("get -c prices key7").code, 3);
     wait_until("the space has room", || target.admin("put -c prices.own k v").code == 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn backlog_is_copied_although_a_read_quota_lets_the_largest_fetch_time_out() {
+    let (source, target) = (Node::secured(), Node::start());
+    source.write("lines", lines(800, |it| format!("{it:010000}")));
+    source.must("collection create orders --partitions 1 --no-index");
+    source.must("produce orders lines --compression none");
+    target.write("token", source.must("user create ann --role reader:*"));
+    source.must("quota set --user ann --read-rate 1MiB");
+    let from = format!("--source-server {} --source-token-file token", source.address);
+    let mut service = target.prepare(&format!("mirror run orders {from} --timeout 4s"));
+    let _service = Process::spawn(&mut service);
+    let count = || target.run("consume orders --exit-at-end -f x").text().len();
+    wait_until("the mirror has all records", || count() == 800);
 }
 
 #[test]

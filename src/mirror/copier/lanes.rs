@@ -90,6 +90,8 @@ struct Shared {
     pause: Duration,
     failure: Cell<Option<Failure>>,
     is_stopped: Cell<bool>,
+    /// A cluster has not served one of its requests.
+    is_unavailable: Cell<bool>,
     has_advanced: Cell<bool>,
 }
 
@@ -119,6 +121,7 @@ impl Shared {
             pause: Trouble::next_pause(copy.trouble.as_ref()),
             failure: Cell::new(None),
             is_stopped: Cell::new(false),
+            is_unavailable: Cell::new(false),
             has_advanced: Cell::new(false),
         })
     }
@@ -210,13 +213,11 @@ impl Round<'_> {
                 bytes: self.sizes.next(broker, lanes),
                 wait: if self.is_extended.get() { WAIT_MAX } else { left.min(WAIT_MAX) },
             };
-            let (began, asked_ms) = (Instant::now(), self.clock.now_ms());
+            let asked_ms = self.clock.now_ms();
             let fetching = async {
                 if read.is_empty() { Vec::new() } else { self.source.fetch(&read, limits).await }
             };
             let (fetched, ()) = join(fetching, self.append(&mut cursors)).await;
-            let received = fetched.iter().flatten().map(Fetched::bytes).sum();
-            self.sizes.note(broker, limits.bytes, received, began.elapsed());
             let asked = cursors
                 .iter_mut()
                 .zip(is_asked)
@@ -228,6 +229,9 @@ impl Round<'_> {
                     self.stop(&cursor.shared, failure);
                 }
             }
+            if cursors.iter().any(|cursor| cursor.shared.is_unavailable.get()) {
+                self.sizes.note_timeout(broker);
+            }
             // The source serves the first partitions first, so those that have got records go last.
             cursors.make_contiguous().sort_by_key(|cursor| cursor.fetched.is_some());
             is_over = Instant::now() >= self.ends_at.get() && !self.is_extended.get();
@@ -236,6 +240,7 @@ impl Round<'_> {
 
     /// Stops a collection for the rest of the round. A permanent error takes precedence over the first one.
     fn stop(&self, shared: &Shared, failure: Failure) {
+        shared.is_unavailable.update(|was| was || severity(&failure) == Severity::Transient);
         let first = shared.failure.take().filter(|_| severity(&failure) != Severity::Permanent);
         shared.failure.set(first.or(Some(failure)));
         shared.is_stopped.set(true);
