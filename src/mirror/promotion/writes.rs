@@ -37,13 +37,15 @@ pub(super) async fn has_writes(
 fn has_write(piece: &Piece, mut next: u64) -> Result<bool> {
     let is_hole = |offsets: Range<u64>| !offsets.is_empty() && !is_jump(offsets);
     for bytes in &piece.batches {
+        // A client that relays another collection copies its tombstones with their headers.
+        let is_of_client = mirrored::peek(bytes).map_err(invalid_response)?.0.has_producer();
         let records = mirrored::readable(bytes).and_then(|batch| batch.records(mirrored::LIMIT));
         for record in &records.map_err(invalid_response)? {
             let record = record.map_err(invalid_response)?;
             if record.offset < next {
                 continue;
             }
-            if is_hole(next..record.offset) || Operation::of(&record).is_none() {
+            if is_hole(next..record.offset) || is_of_client || Operation::of(&record).is_none() {
                 return Ok(true);
             }
             next = record.offset.saturating_add(1);
@@ -85,5 +87,10 @@ mod tests {
             let piece = Piece { batches, end, ..Piece::default() };
             assert_eq!(has_write(&piece, 5).unwrap(), wanted, "{records:?} to {end}");
         }
+        let stamp = ProducerStamp { id: 7, epoch: 0, base_sequence: 0 };
+        let relayed =
+            Batch::single(stamp, 0, Some(b"k"), None, &[(OPERATION, b"expired")]).unwrap();
+        let piece = Piece { batches: vec![relayed.to_bytes()], end: 1, ..Piece::default() };
+        assert!(has_write(&piece, 0).unwrap());
     }
 }
