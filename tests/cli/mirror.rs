@@ -276,7 +276,7 @@ fn truncation_of_the_source_frees_the_full_space_quota_of_a_mirror_with_keys() {
     let (source, target) = (Node::start(), Node::secured());
     source.write("pairs", lines(30, |it| format!("key{it},{it:09000}")));
     source.done("collection create prices --partitions 1");
-    source.done("batch-put -c prices pairs --compression none");
+    source.done("batch-put -c prices pairs");
     let copy = format!("mirror run prices --source-server {} --exit-at-end", source.address);
     target.must(&copy);
     target.must("collection create prices.own");
@@ -298,8 +298,9 @@ fn backlog_is_copied_although_a_read_quota_lets_the_largest_fetch_time_out() {
     target.write("token", source.must("user create ann --role reader:*"));
     source.must("quota set --user ann --read-rate 1MiB");
     let from = format!("--source-server {} --source-token-file token", source.address);
-    let mut service = target.prepare(&format!("mirror run orders {from} --timeout 4s"));
-    let _service = Process::spawn(&mut service);
+    let line = format!("mirror run orders {from} --timeout 4s --server {}", target.address);
+    let mut service = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), target.home.dir.path());
+    let _service = Process::spawn(service.args(line.split(' ')));
     let count = || target.run("consume orders --exit-at-end -f x").text().len();
     wait_until("the mirror has all records", || count() == 800);
 }
