@@ -8,7 +8,8 @@ worker copies them in transactions, and two gRPC clients increment a counter in 
 libraries.
 
 Before the last node is upgraded, the check kills a leader that has the new binary. It also rolls that node back to the old
-binary, makes it the leader, and upgrades it again. Every client must make progress after each step.
+binary, makes it the leader, and upgrades it again. Every client must make progress after each step. A mirror must be
+refused until the cluster has the feature level for it.
 
 It fails if a read differs from what was acknowledged, anything is lost or repeated, a node or a client exits, a shard has
 other replicas than were asked for, or the cluster does not end healthy at the level of the new binary.
@@ -39,6 +40,8 @@ PARTITIONS = 8
 BETWEEN_SECONDS = 3
 NOT_FOUND = 3
 REFUSED = 7
+UNSUPPORTED = 14
+MIRROR_LEVEL = 10
 
 
 class Writer(Client):
@@ -286,6 +289,21 @@ def check_standby(cluster: Cluster) -> None:
         expect(roles.get(101) == "learner", f"shard {shard['shard']} has the roles {roles}")
 
 
+def check_mirror(cluster: Cluster, new: str) -> None:
+    """Checks that the cluster accepts a mirror if it has the level for one, and that it otherwise refuses it."""
+    name = f"mirrored-{len(rows(cluster, 'collection list'))}"
+    with Cluster(new) as source:
+        source.run(f"collection create {name}")
+        source.run(f"put -c {name} key value")
+        nodes = f"--server {cluster.env['PRKDB_SERVER']} --source-server {source.addresses[0]}"
+        done = source.attempt(f"mirror run {name} --exit-at-end {nodes}")
+    expected = 0 if level(cluster) >= MIRROR_LEVEL else UNSUPPORTED
+    expect(done.returncode == expected, f"mirror run: exit code {done.returncode} instead of {expected}\n{done.stderr}")
+    found = cluster.attempt(f"get -c {name} key").returncode
+    expect(found == (NOT_FOUND if expected else 0), f"get from the mirror {name}: exit code {found}")
+    print(f"mirror run exits with code {expected} at feature level {level(cluster)}")
+
+
 def judge(cluster: Cluster, load: Load) -> list[str]:
     """Compares everything that is stored with what was acknowledged."""
     writers = load.writers
@@ -404,6 +422,7 @@ def main() -> None:
             if node is cluster.nodes[-1]:
                 roll_back(cluster, load, args.old, args.new)
             expect(level(cluster) == old_level, "the level rose while a node had the old binary")
+            check_mirror(cluster, args.new)
             if args.lose_node and number == 3:
                 lose(cluster, node, number)
                 load.continue_after(f"the removal of {node.dir.name}")
@@ -412,6 +431,7 @@ def main() -> None:
                 load.continue_after(f"the upgrade of {node.dir.name}")
         wait_until(f"the cluster has level {new_level}", lambda: level(cluster) == new_level)
         load.continue_after(f"the rise to feature level {new_level}")
+        check_mirror(cluster, args.new)
         load.finish()
         report(load, judge(cluster, load))
         wait_until_healthy(cluster)
