@@ -331,6 +331,8 @@ pub(in crate::cluster) async fn find_cluster(
                     match node.cluster().ask_for_admission(vec![address.to_owned()], request).await
                     {
                         Answer::Member(node_id) => {
+                            // The admission may have waited for a recovery, and only an introduction has its fence.
+                            let _introduced = node.cluster().introduce(address).await;
                             return Ok(Role::Join {
                                 cluster_id,
                                 data_shards,
