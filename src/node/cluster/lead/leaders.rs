@@ -59,7 +59,10 @@ struct Returns {
     known: Option<Arc<Catalog>>,
     /// Shards that an operator gave to another node since: they move at once.
     ordered: BTreeSet<u32>,
+    /// When a preferred leader was last asked to lead a shard, or was seen to get it back from any node.
     asked: BTreeMap<u32, Instant>,
+    /// The shards whose preferred leader has led them since it was chosen, and whether it has lost them since.
+    is_lost: BTreeMap<u32, bool>,
     /// When this node last gave its leaderships up because of its disk.
     left_at: Option<Instant>,
 }
@@ -120,6 +123,13 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     returns.note_changes(node.catalog());
     returns.ordered.retain(|shard| node.shard(*shard).is_ok_and(|handle| handle.leads_group()));
     let catalog = node.catalog();
+    for handle in node.shards().local() {
+        if let Some(preferred) = catalog.leaders.get(&handle.number)
+            && let Some((_, leader)) = handle.group.leader()
+        {
+            returns.note_leader(handle.number, leader.node_id == *preferred);
+        }
+    }
     let better = node.cluster().better_connected();
     let leader = node
         .leader_elsewhere(0)
@@ -178,8 +188,20 @@ impl Returns {
             return;
         }
         let is_other = |(shard, node): &(&u32, &u64)| known.leaders.get(shard) != Some(node);
-        self.ordered.extend(catalog.leaders.iter().filter(is_other).map(|(shard, _)| *shard));
+        for (shard, _) in catalog.leaders.iter().filter(is_other) {
+            self.ordered.insert(*shard);
+            self.is_lost.remove(shard);
+        }
         self.known = Some(catalog);
+    }
+
+    /// Records who leads a shard. Followers note returns too, or each of them would repeat one after it is elected.
+    fn note_leader(&mut self, shard: u32, is_preferred: bool) {
+        if !is_preferred {
+            self.is_lost.entry(shard).and_modify(|is_lost| *is_lost = true);
+        } else if self.is_lost.insert(shard, false) == Some(true) {
+            self.asked.insert(shard, Instant::now());
+        }
     }
 
     /// Transfers a shard to its preferred leader, if it has been ready for a while.
@@ -440,6 +462,26 @@ impl Cluster<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_preferred_leader_that_has_lost_its_shard_counts_as_returned() {
+        let mut returns = Returns::default();
+        let prefer = |returns: &mut Returns, node| {
+            let mut catalog = Catalog::default();
+            catalog.leaders.insert(1, node);
+            returns.note_changes(Arc::new(catalog));
+        };
+        let see = |returns: &mut Returns, leaders: &[bool]| {
+            leaders.iter().for_each(|is_preferred| returns.note_leader(1, *is_preferred));
+            returns.asked.remove(&1).is_some()
+        };
+        prefer(&mut returns, 2);
+        assert!(!see(&mut returns, &[false, true, true, false]), "it leads for the first time");
+        assert!(see(&mut returns, &[true]));
+        assert!(!see(&mut returns, &[true, false]));
+        prefer(&mut returns, 3);
+        assert!(!see(&mut returns, &[true]), "an operator has chosen another node");
+    }
 
     #[test]
     fn damage_and_links_count_before_the_preferred_leader_and_that_of_shard_0() {
