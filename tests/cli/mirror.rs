@@ -306,6 +306,29 @@ fn backlog_is_copied_although_a_read_quota_lets_the_largest_fetch_time_out() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn many_mirrors_with_backlogs_are_compared_within_a_read_quota() {
+    let (source, target) = (Node::secured(), Node::start());
+    source.write("first", "first\n");
+    source.write("lines", lines(120, |it| format!("{it:010000}")));
+    target.write("token", source.must("user create ann --role reader:*"));
+    let from = format!("--source-server {} --source-token-file token", source.address);
+    let copy = format!("mirror run orders* {from} --exit-at-end");
+    for number in 0..8 {
+        source.must(&format!("collection create orders{number} --partitions 1 --no-index"));
+        source.must(&format!("produce orders{number} first"));
+    }
+    target.done(&copy);
+    for number in 0..8 {
+        source
+            .must(&format!("produce orders{number} lines --compression none --batch-bytes 50KiB"));
+    }
+    source.must("quota set --user ann --read-rate 500KiB");
+    target.done(&format!("{copy} --timeout 10s"));
+    assert_eq!(target.run("consume orders7 --exit-at-end -f x").text().len(), 121);
+}
+
+#[test]
 fn restored_collection_of_a_mirror_is_an_ordinary_one() {
     let sites = Sites::new();
     sites.mirror("run prices --exit-at-end", 0);

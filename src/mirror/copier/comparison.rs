@@ -10,7 +10,10 @@ use prkdb_documents::failure::Failure;
 use prkdb_storage::{bug::bug, sequencer::is_jump};
 use prkdb_types::batch::mirrored;
 
-use super::state::{Copy, Synced};
+use super::{
+    fetch_sizes::BYTES_MIN,
+    state::{Copy, Synced},
+};
 use crate::{
     Result, Source, Target,
     errors::{broken, invalid_response, unavailable},
@@ -18,8 +21,10 @@ use crate::{
 };
 
 /// The most collections that are compared at once.
-pub(super) const COLLECTIONS_AT_ONCE: usize = 8;
-const LIMITS: FetchLimits = FetchLimits { bytes: 1 << 20, wait: Duration::ZERO };
+pub(super) const COLLECTIONS_AT_ONCE: usize = 4;
+/// All comparisons together read no more than the smallest fetch, because they follow every timeout.
+const LIMITS: FetchLimits =
+    FetchLimits { bytes: BYTES_MIN / COLLECTIONS_AT_ONCE, wait: Duration::ZERO };
 
 /// The comparison of one partition.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::{cell::RefCell, collections::BTreeMap};
 /// The bytes of the fetches of all lanes together.
 const ALL_BYTES_MAX: usize = 16 << 20;
 /// The bytes of a lane's smallest fetch.
-const BYTES_MIN: usize = 1 << 20;
+pub(super) const BYTES_MIN: usize = 1 << 20;
 /// The size grows by this much with each fetch, so that timeouts are rare on a link that stays slow.
 const GROWTH_BYTES: usize = 256 << 10;
 
