@@ -339,7 +339,7 @@ async fn add_promoted(
     };
     if !ranges.is_empty() {
         plan.refusals.push(refused(format!("{name}: the source has grown since the promotion; {detail}"))
-            .hint("stop the producer that still writes to the source, and send these records to this cluster again, except tombstones with the header prkdb.op; offsets that the source has removed may have had only such tombstones"));
+            .hint("stop the producer that still writes to the source, and send these records to this cluster again, except the tombstones of keys that the source itself has expired or trimmed; offsets that the source has removed may have had only such tombstones"));
     }
     plan.steps.push(Step { lag: Some(lag), ..step }.with_detail(detail));
     Ok(())
