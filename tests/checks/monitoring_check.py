@@ -64,6 +64,12 @@ class Rig(Cluster):
         self.start(self.binary, f"produce events events.log --rate {RECORDS_PER_SECOND} --batch-size 50 --timeout 10m -q")
         self.start(self.binary, "consume events --group billing -q")
 
+    def create_mirror(self) -> None:
+        """Copies a collection of another cluster, so that the metrics of mirrors have a series."""
+        with Cluster(self.binary) as source:
+            source.run("collection create prices")
+            self.run(f"mirror run prices --source-server {source.addresses[0]} --exit-at-end")
+
     def start_prometheus(self) -> None:
         """Starts Prometheus with the project's configuration, its lines for users enabled and a shorter interval."""
         configuration = (PROJECT / "docker/prometheus.yml").read_text().replace("interval: 5s", "interval: 2s")
@@ -139,6 +145,7 @@ def main() -> None:
     """Runs the checks."""
     with Rig(sys.argv[1]) as rig:
         rig.start_load()
+        rig.create_mirror()
         rig.run("backup create first.backup")
         rig.start_prometheus()
         check_expressions(rig)
