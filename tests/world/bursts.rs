@@ -20,7 +20,6 @@ use crate::{
     deadlines::bounded,
     keys, network,
     run::{Run, refuse_internal},
-    streams,
 };
 
 /// The timestamp of a record is this plus the number of its call, so that a tombstone can be traced to its call too.
@@ -217,7 +216,9 @@ impl Bursts {
     }
 
     async fn find_records(&self, run: &Run, client: &Client, calls: &mut [Call]) {
-        let until = (0..).zip(streams::ends(client, &self.collection).await).collect();
+        // A description of the collection has older ends while a shard has no leader.
+        let ends = client.list_offsets(&self.collection, Vec::new()).await.unwrap();
+        let until = ends.iter().map(|it| (it.partition, it.log_end)).collect();
         let options = ConsumerOptions { start: StartAt::Earliest, until, ..Default::default() };
         let mut reader = Consumer::open(client, &self.collection, options).await.unwrap();
         while let Some(batch) = reader.next_batch().await.unwrap() {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use kafka_protocol::messages::MetadataRequest;
-use prkdb_client::{Client, Producer, ProducerOptions, Put, Record, wire};
+use prkdb_client::{Client, ErrorCode, Producer, ProducerOptions, Put, Record, wire};
 use prkdb_types::CollectionChanges;
 
 use crate::{
@@ -73,9 +73,18 @@ impl<'a> Clients<'a> {
     }
 
     async fn append(&mut self, client: &Client, name: &str) {
-        let producer = Producer::open(client, name, ProducerOptions::default()).await.unwrap();
+        let open = async || Producer::open(client, name, ProducerOptions::default()).await.unwrap();
+        let mut producer = open().await;
         for (partition, _) in (0..).zip(streams::ends(client, name).await) {
-            let delivery = producer.send(Record::new(b"1").partition(partition)).await.unwrap();
+            let delivery = loop {
+                match producer.send(Record::new(b"1").partition(partition)).await {
+                    // The node that misses the last writes answers with the metadata that it has.
+                    Err(error) if error.code() == ErrorCode::PartitionNotFound => {
+                        producer = open().await
+                    }
+                    sent => break sent.unwrap(),
+                }
+            };
             self.note(&format!("{name}:{partition}"), delivery.await.unwrap().offset);
         }
     }
