@@ -22,7 +22,7 @@ use crate::{
 
 /// The most collections that are compared at once.
 pub(super) const COLLECTIONS_AT_ONCE: usize = 4;
-/// All comparisons together read no more than the smallest fetch, because they follow every timeout.
+/// The comparisons share the size of the smallest fetch, because they follow every timeout. Each gets at least one batch.
 const LIMITS: FetchLimits =
     FetchLimits { bytes: BYTES_MIN / COLLECTIONS_AT_ONCE, wait: Duration::ZERO };
 
