@@ -403,7 +403,7 @@ class Operator:
                 reason["node"] == self.victim or f"node {self.victim}" in str(reason["message"])
             ):
                 self.named_at = self.named_at or time.monotonic()
-            if f"run: prkdb drain {self.victim}" in hint and not self.drained_at and self.site.fault == "clients":
+            if f"prkdb drain {self.victim}" in hint and not self.drained_at and self.site.fault == "clients":
                 is_drained = self.site.attempt("drain", str(self.victim), timeout=100).returncode == 0
                 self.drained_at = time.monotonic() if is_drained else None
         time.sleep(2)
