@@ -80,7 +80,7 @@ impl<'a> Clients<'a> {
                 match producer.send(Record::new(b"1").partition(partition)).await {
                     // The node that misses the last writes answers with the metadata that it has.
                     Err(error) if error.code() == ErrorCode::PartitionNotFound => {
-                        producer = open().await
+                        producer = open().await;
                     }
                     sent => break sent.unwrap(),
                 }
