@@ -39,6 +39,7 @@ VALUE = "x" * 3000
 SHORT = [
     "hanging_syncs@leader",
     "large_packets@leader",
+    "interface@leader",
     "port@follower",
     "one_way@follower",
     "clients@leader",
@@ -231,6 +232,8 @@ def cause(site: Site) -> None:
             drop(own, [CLIENTS])
         case "large_packets":
             drop(own, others, "meta length gt 1400")
+        case "interface":
+            drop(own, [*others, CLIENTS], "meta length gt 1400")
         case "loss_10" | "loss_30":
             drop(own, others, f"numgen random mod 100 < {site.fault[-2:]}")
         case "stopped":
@@ -285,6 +288,7 @@ FAULTS = {
     "new_connections": Fault(),
     "clients": Fault(("node_down",)),
     "large_packets": Fault(("link_down",)),
+    "interface": Fault(("link_down",)),
     "loss_10": Fault(is_stated_limit=True),
     "loss_30": Fault(is_stated_limit=True),
     "stopped": Fault(),

@@ -128,7 +128,11 @@ impl Draw {
             fault if fault.stalls_disk() => &["disk_stalled"],
             _ if !self.is_constant => &[],
             Fault::Clients => &["node_down"],
-            Fault::Link(Partial::LargePackets) if self.is_idle => &[],
+            Fault::Link(Partial::LargePackets)
+                if self.is_idle && self.victim == Victim::Standby =>
+            {
+                &[]
+            }
             Fault::OneWay { .. }
             | Fault::Pair(_)
             | Fault::Link(Partial::Port | Partial::LargePackets) => &["link_down"],

@@ -69,6 +69,8 @@ pub(crate) enum Partial {
     NewConnections,
     /// A connection stalls at its first piece that is larger than a packet.
     LargePackets,
+    /// As `LargePackets`, but also on the connections of clients.
+    Interface,
     /// Each connection carries only [`SLOW_BYTES_PER_MS`].
     Bandwidth,
 }
@@ -121,7 +123,11 @@ impl Faults {
     /// Returns whether some bytes arrive on a connection that was opened to `callee`.
     fn delivers(&self, link: (u8, u8), callee: u8, bytes: usize) -> bool {
         let is_blocked = self.has(Partial::Port, link) && self.partial.unzip().0 == Some(callee);
-        let is_too_large = self.has(Partial::LargePackets, link) && bytes > PACKET_BYTES;
+        let has_bad_interface = |host| self.partial == Some((host, Partial::Interface));
+        let is_too_large = bytes > PACKET_BYTES
+            && (self.has(Partial::LargePackets, link)
+                || has_bad_interface(link.0)
+                || has_bad_interface(link.1));
         self.passes(link.0, link.1) && !is_blocked && !is_too_large
     }
 

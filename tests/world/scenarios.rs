@@ -138,6 +138,8 @@ scenarios! {
     rebalance_does_not_let_a_node_lead_that_has_stepped_aside: 171, 3, half_reports::rebalance_after_a_stall;
     leader_with_one_bad_link_stays_while_a_standby_is_down: 172, 3, half::bad_link_beside_a_dead_standby;
     leader_whose_large_packets_are_lost_is_replaced_with_many_shards: 173, 3, half::large_introductions;
+    leader_is_replaced_if_it_also_loses_the_large_packets_of_clients: 181, 3, half::bad_interface;
+    idle_leader_stays_if_only_its_new_connections_fail: 182, 3, half::idle_leader_without_new_connections;
     follower_behind_a_slow_link_can_become_the_leader: 174, 3, half::transfer_over_a_slow_link;
     drained_node_is_not_elected_while_another_node_can_lead: 175, 3, members::election_beside_a_drained_node;
     full_node_transfers_its_shard_although_it_follows_in_another: 176, 3, members::full_leader_of_one_shard;

@@ -4,7 +4,8 @@
 //! of the shards that the other leads, and so cannot serve reads. A third node that reaches both takes the leaderships.
 //!
 //! A link can also half work: it drops large packets, or only one end can open connections. Heartbeats and probes are small, so a
-//! leader tests the link with a large message when a follower makes no progress.
+//! leader tests its links with a large message. It cannot wait until a follower lags, because the same fault can keep the clients'
+//! writes from arriving.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +27,7 @@ use crate::{
     Node,
     core::Phase,
     health::STALL_LIMIT,
-    raft::Member,
+    raft::{Member, Purpose},
     tasks::{Next, Task, Tasks},
     timeouts::PeerTimeout,
 };
@@ -44,8 +45,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const LAGGING_CHECKS: u32 = 4;
 /// The pause after a test that has succeeded, and after one that has failed.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(500));
+/// The interval of the tests of a voter's link while nothing suggests a fault.
+const ROUTINE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Tests the links to followers that make no progress, and keeps testing a bad link until it works again.
+/// The connection that carries a test message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Connection {
+    /// That of the routine tests. It saves their handshakes, and keeps working when only new connections fail.
+    Kept,
+    /// A new one, because a lost packet blocks all later ones.
+    New,
+}
+
+/// Tests the links to voters and to followers that make no progress, and keeps testing a bad link until it works again.
 pub(crate) fn probe_links(tasks: &mut Tasks) {
     tasks.repeat(Task::new("test the links", CHECK_INTERVAL), Tests::default(), |node, tests| {
         Box::pin(ready(Ok(tests.step(node))))
@@ -63,24 +75,35 @@ struct Tests {
 
 #[derive(Debug, Default)]
 struct TestedLink {
-    is_running: bool,
+    running: Option<Connection>,
+    /// The end of the pause before a test on a new connection.
     not_before: Option<Instant>,
+    next_routine: Option<Instant>,
     failing_since: Option<Instant>,
     loses_large: bool,
 }
 
 impl TestedLink {
     fn note_result(&mut self, began: Instant, has_succeeded: bool, failing_time: Duration) {
-        self.is_running = false;
-        self.not_before = Some(Instant::now() + if has_succeeded { PAUSES.0 } else { PAUSES.1 });
+        let now = Instant::now();
+        if self.running.take() == Some(Connection::New) {
+            self.not_before = Some(now + if has_succeeded { PAUSES.0 } else { PAUSES.1 });
+        }
+        self.next_routine = Some(now + ROUTINE_INTERVAL);
         self.failing_since = (!has_succeeded).then(|| self.failing_since.unwrap_or(began));
         self.loses_large = self.failing_since.is_some_and(|since| since.elapsed() >= failing_time);
     }
 
-    fn is_due(&self, is_suspected: bool) -> bool {
-        !self.is_running
-            && (is_suspected || self.failing_since.is_some())
-            && self.not_before.is_none_or(|at| at <= Instant::now())
+    /// Returns the connection of the test that is due, if one is.
+    fn due_test(&self, is_suspected: bool, is_voter: bool) -> Option<Connection> {
+        let has_passed = |time: Option<Instant>| time.is_none_or(|at| at <= Instant::now());
+        if self.running.is_some() {
+            None
+        } else if is_suspected || self.failing_since.is_some() {
+            has_passed(self.not_before).then_some(Connection::New)
+        } else {
+            (is_voter && has_passed(self.next_routine)).then_some(Connection::Kept)
+        }
     }
 }
 
@@ -98,17 +121,19 @@ impl Tests {
             let link = self.links.entry(id).or_default();
             let is_lagging =
                 |(key, lag): (&(u32, u64), &(_, u32))| key.1 == id && lag.1 >= LAGGING_CHECKS;
-            let is_suspected =
-                peers.replace_suspicion(id, false) || self.lags.iter().any(is_lagging);
-            if !responding.contains(&id)
+            let is_suspected = (link.running.is_none() && peers.replace_suspicion(id, false))
+                || self.lags.iter().any(is_lagging);
+            let is_voter = responding.get(&id) == Some(&true);
+            if !responding.contains_key(&id)
                 && !peers.is_heard_within(id, node.timeouts().of(SILENCE_MAX))
             {
                 (link.failing_since, link.loses_large) = (None, false);
-            } else if link.is_due(is_suspected) {
-                link.is_running = true;
+            } else if let Some(connection) = link.due_test(is_suspected, is_voter) {
+                link.running = Some(connection);
                 let (node, began) = (Arc::clone(node), Instant::now());
-                self.running
-                    .spawn(async move { (id, began, node.cluster().send_large(&member).await) });
+                self.running.spawn(async move {
+                    (id, began, node.cluster().send_large(&member, connection).await)
+                });
             }
             if link.loses_large != known.contains(&id) {
                 peers.set_loses_large(id, link.loses_large);
@@ -128,14 +153,17 @@ impl Tests {
         Next::pause_if(has_peers)
     }
 
-    /// Records the progress of the followers of this node's shards. Returns the nodes that respond to heartbeats.
-    fn check_followers(&mut self, node: &Node) -> BTreeSet<u64> {
-        let (before, mut responding) = (std::mem::take(&mut self.lags), BTreeSet::new());
+    /// Records the progress of the followers of this node's shards. Returns the nodes that respond to heartbeats, and whether
+    /// each of them votes in one of these shards.
+    fn check_followers(&mut self, node: &Node) -> BTreeMap<u64, bool> {
+        let (before, mut responding) = (std::mem::take(&mut self.lags), BTreeMap::new());
         for handle in node.shards().local().filter(|handle| handle.leads_group()) {
             let last = handle.group.last_index();
             for replica in handle.replicas().iter().filter(|it| node.is_other(&it.member)) {
                 let key = (handle.number, replica.member.node_id);
-                responding.extend(has_responded(node, replica).then_some(key.1));
+                if has_responded(node, replica) {
+                    *responding.entry(key.1).or_default() |= replica.is_voter;
+                }
                 if replica.matched < Some(last) {
                     let same = before.get(&key).filter(|(matched, _)| *matched == replica.matched);
                     let checks = same.map_or(1, |(_, checks)| checks.saturating_add(1));
@@ -154,10 +182,15 @@ impl Cluster<'_> {
         members.filter(|id| self.node.peers().is_down(*id)).collect()
     }
 
-    /// Returns whether a large message reaches a member. It uses a new connection, because a lost packet blocks all later ones.
-    pub(super) async fn send_large(self, member: &Member) -> bool {
+    /// Returns whether a large message reaches a member.
+    pub(super) async fn send_large(self, member: &Member, connection: Connection) -> bool {
         let connections = self.node.connections();
-        let Ok(mut peer) = connections.apart(&connections.address(member)) else { return false };
+        let address = connections.address(member);
+        let peer = match connection {
+            Connection::Kept => connections.at(&address, Purpose::LinkTests),
+            Connection::New => connections.apart(&address),
+        };
+        let Ok(mut peer) = peer else { return false };
         let request =
             v1::IntroduceRequest { padding: Bytes::from_static(&PADDING), ..Default::default() };
         let sent = timeout(self.node.timeouts().of(TEST_TIME_MAX), peer.introduce(request)).await;
@@ -232,19 +265,40 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn link_loses_large_messages_only_after_repeated_failures_and_until_one_success() {
         let (mut link, second) = (TestedLink::default(), Duration::from_secs(1));
-        assert!(link.is_due(true) && !link.is_due(false));
+        let is_due = |link: &TestedLink, is_suspected| link.due_test(is_suspected, false).is_some();
+        assert!(is_due(&link, true) && !is_due(&link, false));
         for (has_succeeded, loses_large) in
             [(false, false), (false, true), (true, false), (false, false)]
         {
             let began = Instant::now();
-            link.is_running = true;
-            assert!(!link.is_due(true));
+            link.running = Some(Connection::New);
+            assert!(!is_due(&link, true));
             advance(2 * second).await;
             link.note_result(began, has_succeeded, 4 * second);
             assert_eq!(link.loses_large, loses_large);
-            assert!(!link.is_due(true));
+            assert!(!is_due(&link, true));
             advance(second).await;
-            assert_eq!(link.is_due(false), !has_succeeded);
+            assert_eq!(is_due(&link, false), !has_succeeded);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn voter_is_tested_regularly_on_one_connection_and_after_a_failure_on_new_ones() {
+        let mut link = TestedLink::default();
+        for has_succeeded in [true, false] {
+            assert_eq!(link.due_test(false, false), None);
+            link.running = link.due_test(false, true);
+            assert_eq!(link.running, Some(Connection::Kept));
+            assert_eq!(link.due_test(true, true), None);
+            link.note_result(Instant::now(), has_succeeded, Duration::from_secs(4));
+            assert_eq!(
+                link.due_test(true, true),
+                Some(Connection::New),
+                "a suspicion does not wait"
+            );
+            assert_eq!(link.due_test(false, true), (!has_succeeded).then_some(Connection::New));
+            assert!(!link.loses_large);
+            advance(ROUTINE_INTERVAL).await;
         }
     }
 }

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use prkdb_proto::v1::{self, peer_client::PeerClient};
 use tokio::time::{Instant, sleep};
 
-use super::Cluster;
+use super::{Cluster, links::Connection};
 use crate::{
     Leader, catalog::levels::LEVEL_OF_LOG_ENDS, forward::replica_address, outcome::Failure,
     timeouts::PeerTimeout,
@@ -78,12 +78,12 @@ pub(super) fn has_log(node: &v1::Introduction, replica: &v1::ReplicaReport) -> b
 }
 
 impl Survey<'_> {
-    /// Also sends a large message to each responding member, because no entry tests the links of an idle cluster.
+    /// Also sends a large message to each responding member, because the routine tests notice a bad link only after seconds.
     pub(super) async fn with_links(mut self) -> Self {
         let cluster = self.cluster;
         let members = cluster.node.other_replicas().into_iter().map(|replica| replica.member);
         let tests = members.filter(|it| self.of(it.node_id).is_some()).map(|member| async move {
-            (!cluster.send_large(&member).await).then_some(member.node_id)
+            (!cluster.send_large(&member, Connection::New).await).then_some(member.node_id)
         });
         self.losing_large = join_all(tests).await.into_iter().flatten().collect();
         for node in &self.losing_large {

@@ -46,6 +46,8 @@ pub(crate) enum Purpose {
     Control,
     /// Confirmations of a leader's term. The threads that serve the reads also serve this connection.
     Reads,
+    /// Large messages that test the link. If one is lost, it must not block other messages.
+    LinkTests,
     /// Snapshots.
     Snapshot,
     /// Forwarded requests of clients; one of [`REQUEST_CONNECTIONS`].

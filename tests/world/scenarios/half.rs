@@ -307,8 +307,6 @@ pub(super) async fn bad_link_beside_a_dead_standby(run: &Run) {
     sleep(Duration::from_secs(5)).await;
     let (first_line, mut tail) = (log::len(), log::Tail::new());
     network::impair_pair(1, 2);
-    // This tests the links without an entry, which the follower would then be missing.
-    client.latest().list_voters().await.unwrap();
     tail.next(&["does not receive large messages"]).await;
     sleep(Duration::from_secs(10)).await;
     assert_eq!(log::lines(first_line).iter().find(|it| it.contains("steps aside")), None);
@@ -323,6 +321,28 @@ pub(super) async fn large_introductions(run: &Run) {
         writer.put(Put::new("default", "key", LARGE)).await.unwrap();
     })
     .await;
+}
+
+/// No large write reaches the leader, so no follower lags.
+pub(super) async fn bad_interface(run: &Run) {
+    start(run).await;
+    let writer = Hosts::hasty_client_of(2, Duration::from_secs(3)).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    during(run, (1, Fault::Link(Partial::Interface)), async {
+        let written =
+            async { while writer.put(Put::new("default", "key", LARGE)).await.is_err() {} };
+        timeout(Duration::from_secs(16), written).await.expect("another node becomes the leader");
+    })
+    .await;
+}
+
+/// The existing connections work, so the leader has no reason to step aside.
+pub(super) async fn idle_leader_without_new_connections(run: &Run) {
+    start(run).await;
+    sleep(Duration::from_secs(5)).await;
+    let first_line = log::len();
+    during(run, (1, Fault::Link(Partial::NewConnections)), sleep(Duration::from_secs(30))).await;
+    assert_eq!(log::lines(first_line).iter().find(|it| it.contains("steps aside")), None);
 }
 
 /// The follower's responses are always old, but it is not down.

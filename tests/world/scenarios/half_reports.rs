@@ -135,15 +135,19 @@ pub(super) async fn briefly_lagging_follower(run: &Run) {
     tokio::join!(write, check);
 }
 
-/// No entry tests the links of an idle cluster. Once a check has found a bad link, `status` must explain the refusal.
+/// Once a check has found a bad link, `status` must explain the refusal. The routine tests do not open new connections.
 pub(super) async fn idle_link(run: &Run) {
     let client = start(run).await;
     sleep(Duration::from_secs(3)).await;
-    during(run, (3, Fault::Link(Partial::LargePackets)), async {
-        assert_eq!(unavailable_voters(&client).await, [3]);
-        assert_soon("a bad link is not reported", async || has_reason(1, "link_down").await).await;
-    })
-    .await;
+    let is_reported = async || has_reason(1, "link_down").await;
+    for fault in [Partial::NewConnections, Partial::LargePackets] {
+        during(run, (3, Fault::Link(fault)), async {
+            assert_eq!(unavailable_voters(&client).await, [3]);
+            assert_soon("a bad link is not reported", is_reported).await;
+        })
+        .await;
+        assert_soon("a repaired link is still reported", async || !is_reported().await).await;
+    }
 }
 
 /// Returns the problems that `prkdb status` reports if it begins at this node.
