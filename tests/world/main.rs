@@ -178,32 +178,32 @@ fn all_kinds_of_clients_get_through_an_outage() {
 
 #[test]
 fn all_shards_agree_on_the_roles_after_interrupted_member_commands() {
-    assert_seeds_pass(MEMBERS, 6).assert_counted(&roles::SITUATIONS);
+    assert_seeds_pass(MEMBERS, 6).assert_counted(MEMBERS, &roles::SITUATIONS);
 }
 
 #[test]
 fn resets_hold_among_running_readers() {
-    assert_seeds_pass(RESETS, 10).assert_counted(&resets::SITUATIONS);
+    assert_seeds_pass(RESETS, 10).assert_counted(RESETS, &resets::SITUATIONS);
 }
 
 #[test]
 fn offsets_keep_their_meaning_across_rewinds() {
-    assert_seeds_pass(REWINDS, 8).assert_counted(&rewinds::SITUATIONS);
+    assert_seeds_pass(REWINDS, 8).assert_counted(REWINDS, &rewinds::SITUATIONS);
 }
 
 #[test]
 fn mirrors_keep_the_offsets_of_their_source() {
-    assert_seeds_pass(MIRRORS, 8).assert_counted(&mirrors::SITUATIONS);
+    assert_seeds_pass(MIRRORS, 8).assert_counted(MIRRORS, &mirrors::SITUATIONS);
 }
 
 #[test]
 fn one_cluster_acknowledges_writes_while_emptied_copied_and_full_nodes_are_replaced() {
-    assert_seeds_pass(RUNBOOKS, 4).assert_counted(&runbooks::SITUATIONS);
+    assert_seeds_pass(RUNBOOKS, 4).assert_counted(RUNBOOKS, &runbooks::SITUATIONS);
 }
 
 #[test]
 fn interrupted_switches_to_a_standby_lose_nothing_and_can_be_finished() {
-    assert_seeds_pass(SWITCHES, 4).assert_counted(&roles::switches::SITUATIONS);
+    assert_seeds_pass(SWITCHES, 4).assert_counted(SWITCHES, &roles::switches::SITUATIONS);
 }
 
 #[test]

@@ -128,14 +128,22 @@ impl Totals {
         assert!(failed.is_empty(), "seeds have failed: {failed:?}");
     }
 
-    /// Fails unless the seeds together have reached each of some situations.
-    pub(crate) fn assert_counted(&self, situations: &[&str]) {
-        let counts = self.counts.lock().unwrap();
-        let missed: Vec<_> = situations
-            .iter()
-            .filter(|it| counts.get(**it).is_none_or(|count| *count == 0))
-            .collect();
-        assert!(missed.is_empty(), "no seed has reached {missed:?}");
+    /// Runs the following seeds until all together have reached each of some situations, and fails if they do not. Any change
+    /// of the nodes' messages changes what a seed reaches.
+    pub(crate) fn assert_counted(&self, kind: &str, situations: &[&str]) {
+        const FURTHER_SEEDS_MAX: u64 = 32;
+        let count = |what: &str| self.counts.lock().unwrap().get(what).copied().unwrap_or(0);
+        let missed = || situations.iter().filter(|it| count(it) == 0).collect::<Vec<_>>();
+        if missed().is_empty() {
+            return;
+        }
+        let next = chosen(count("seeds")).end;
+        for_seeds(&(next..next + FURTHER_SEEDS_MAX), |seed| {
+            self.run(kind, seed);
+            !missed().is_empty()
+        });
+        self.assert_passed();
+        assert!(missed().is_empty(), "no seed has reached {:?}", missed());
     }
 
     /// Returns a step that no seed has reached.
