@@ -232,8 +232,8 @@ def cause(site: Site) -> None:
             drop(own, [CLIENTS])
         case "large_packets":
             drop(own, others, "meta length gt 1400")
-        case "interface":
-            drop(own, [*others, CLIENTS], "meta length gt 1400")
+        case "interface" | "inbound":
+            drop([*others, CLIENTS], own, "meta length gt 1400", is_mutual=site.fault == "interface")
         case "loss_10" | "loss_30":
             drop(own, others, f"numgen random mod 100 < {site.fault[-2:]}")
         case "stopped":
@@ -289,6 +289,7 @@ FAULTS = {
     "clients": Fault(("node_down",)),
     "large_packets": Fault(("link_down",)),
     "interface": Fault(("link_down",)),
+    "inbound": Fault(("link_down",)),
     "loss_10": Fault(is_stated_limit=True),
     "loss_30": Fault(is_stated_limit=True),
     "stopped": Fault(),

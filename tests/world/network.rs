@@ -71,6 +71,8 @@ pub(crate) enum Partial {
     LargePackets,
     /// As `LargePackets`, but also on the connections of clients.
     Interface,
+    /// As `Interface`, but only for what the host receives.
+    Inbound,
     /// Each connection carries only [`SLOW_BYTES_PER_MS`].
     Bandwidth,
 }
@@ -127,7 +129,8 @@ impl Faults {
         let is_too_large = bytes > PACKET_BYTES
             && (self.has(Partial::LargePackets, link)
                 || has_bad_interface(link.0)
-                || has_bad_interface(link.1));
+                || has_bad_interface(link.1)
+                || self.partial == Some((link.1, Partial::Inbound)));
         self.passes(link.0, link.1) && !is_blocked && !is_too_large
     }
 

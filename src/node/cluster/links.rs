@@ -3,9 +3,9 @@
 //! If only the link between two nodes is broken, each shard keeps its majority. But neither of the two gets the entries
 //! of the shards that the other leads, and so cannot serve reads. A third node that reaches both takes the leaderships.
 //!
-//! A link can also half work: it drops large packets, or only one end can open connections. Heartbeats and probes are small, so a
-//! leader tests its links with a large message. It cannot wait until a follower lags, because the same fault can keep the clients'
-//! writes from arriving.
+//! A link can also half work: it drops large packets, or only one end can open connections. Heartbeats and probes are small, so the
+//! voters test their links with a large message. They cannot wait until a follower lags, because the same fault can keep the
+//! clients' writes from reaching the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,7 +57,7 @@ pub(super) enum Connection {
     New,
 }
 
-/// Tests the links to voters and to followers that make no progress, and keeps testing a bad link until it works again.
+/// Tests the links to other voters and to followers that make no progress, and keeps testing a bad link until it works again.
 pub(crate) fn probe_links(tasks: &mut Tasks) {
     tasks.repeat(Task::new("test the links", CHECK_INTERVAL), Tests::default(), |node, tests| {
         Box::pin(ready(Ok(tests.step(node))))
@@ -115,7 +115,7 @@ impl Tests {
         }
         let (responding, peers) = (self.check_followers(node), node.peers());
         let (others, known) = (node.other_replicas(), peers.losing_large());
-        let has_peers = !others.is_empty();
+        let (has_peers, voters) = (!others.is_empty(), fellow_voters(node));
         for member in others.into_iter().map(|it| it.member) {
             let id = member.node_id;
             let link = self.links.entry(id).or_default();
@@ -123,12 +123,11 @@ impl Tests {
                 |(key, lag): (&(u32, u64), &(_, u32))| key.1 == id && lag.1 >= LAGGING_CHECKS;
             let is_suspected = (link.running.is_none() && peers.replace_suspicion(id, false))
                 || self.lags.iter().any(is_lagging);
-            let is_voter = responding.get(&id) == Some(&true);
-            if !responding.contains_key(&id)
+            if !responding.contains(&id)
                 && !peers.is_heard_within(id, node.timeouts().of(SILENCE_MAX))
             {
                 (link.failing_since, link.loses_large) = (None, false);
-            } else if let Some(connection) = link.due_test(is_suspected, is_voter) {
+            } else if let Some(connection) = link.due_test(is_suspected, voters.contains(&id)) {
                 link.running = Some(connection);
                 let (node, began) = (Arc::clone(node), Instant::now());
                 self.running.spawn(async move {
@@ -153,17 +152,14 @@ impl Tests {
         Next::pause_if(has_peers)
     }
 
-    /// Records the progress of the followers of this node's shards. Returns the nodes that respond to heartbeats, and whether
-    /// each of them votes in one of these shards.
-    fn check_followers(&mut self, node: &Node) -> BTreeMap<u64, bool> {
-        let (before, mut responding) = (std::mem::take(&mut self.lags), BTreeMap::new());
+    /// Records the progress of the followers of this node's shards. Returns the nodes that respond to heartbeats.
+    fn check_followers(&mut self, node: &Node) -> BTreeSet<u64> {
+        let (before, mut responding) = (std::mem::take(&mut self.lags), BTreeSet::new());
         for handle in node.shards().local().filter(|handle| handle.leads_group()) {
             let last = handle.group.last_index();
             for replica in handle.replicas().iter().filter(|it| node.is_other(&it.member)) {
                 let key = (handle.number, replica.member.node_id);
-                if has_responded(node, replica) {
-                    *responding.entry(key.1).or_default() |= replica.is_voter;
-                }
+                responding.extend(has_responded(node, replica).then_some(key.1));
                 if replica.matched < Some(last) {
                     let same = before.get(&key).filter(|(matched, _)| *matched == replica.matched);
                     let checks = same.map_or(1, |(_, checks)| checks.saturating_add(1));
@@ -173,6 +169,12 @@ impl Tests {
         }
         responding
     }
+}
+
+/// Returns the voters of the shards in which this node votes.
+fn fellow_voters(node: &Node) -> BTreeSet<u64> {
+    let shards = node.shards().local().map(|handle| node.voters_of_shard(handle.number));
+    shards.filter(|voters| voters.contains(&node.node_id())).flatten().collect()
 }
 
 impl Cluster<'_> {

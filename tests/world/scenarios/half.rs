@@ -325,10 +325,19 @@ pub(super) async fn large_introductions(run: &Run) {
 
 /// No large write reaches the leader, so no follower lags.
 pub(super) async fn bad_interface(run: &Run) {
+    expect_new_leader(run, Partial::Interface).await;
+}
+
+/// The leader's own large messages arrive, so only its followers can notice the fault.
+pub(super) async fn bad_inbound_link(run: &Run) {
+    expect_new_leader(run, Partial::Inbound).await;
+}
+
+async fn expect_new_leader(run: &Run, fault: Partial) {
     start(run).await;
     let writer = Hosts::hasty_client_of(2, Duration::from_secs(3)).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    during(run, (1, Fault::Link(Partial::Interface)), async {
+    during(run, (1, Fault::Link(fault)), async {
         let written =
             async { while writer.put(Put::new("default", "key", LARGE)).await.is_err() {} };
         timeout(Duration::from_secs(16), written).await.expect("another node becomes the leader");
