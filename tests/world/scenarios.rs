@@ -140,6 +140,7 @@ scenarios! {
     leader_whose_large_packets_are_lost_is_replaced_with_many_shards: 173, 3, half::large_introductions;
     leader_is_replaced_if_it_also_loses_the_large_packets_of_clients: 181, 3, half::bad_interface;
     leader_is_replaced_if_it_loses_only_the_large_packets_that_it_receives: 183, 3, half::bad_inbound_link;
+    new_leader_serves_although_it_cannot_open_connections: 184, 3, half::election_without_new_connections;
     idle_leader_stays_if_only_its_new_connections_fail: 182, 3, half::idle_leader_without_new_connections;
     follower_behind_a_slow_link_can_become_the_leader: 174, 3, half::transfer_over_a_slow_link;
     drained_node_is_not_elected_while_another_node_can_lead: 175, 3, members::election_beside_a_drained_node;

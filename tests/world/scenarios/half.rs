@@ -354,6 +354,23 @@ pub(super) async fn idle_leader_without_new_connections(run: &Run) {
     assert_eq!(log::lines(first_line).iter().find(|it| it.contains("steps aside")), None);
 }
 
+/// The follower has never led, so it has only the connections that it has opened in advance.
+pub(super) async fn election_without_new_connections(run: &Run) {
+    let client = start(run).await;
+    run.hosts.kill(2, None);
+    run.hosts.start(2, false);
+    operator::await_healthy(run).await;
+    sleep(Duration::from_secs(10)).await;
+    during(run, (2, Fault::Link(Partial::NewConnections)), async {
+        client.transfer_leader(Some(2)).await.unwrap();
+        let writer = client_of(2).await;
+        writer.put(Put::new("default", "key", "value")).await.unwrap();
+        assert!(writer.get(Get::new("default", "key")).await.unwrap().value.is_some());
+        assert_eq!(leader_of(&writer, 1).await, 2);
+    })
+    .await;
+}
+
 /// The follower's responses are always old, but it is not down.
 pub(super) async fn transfer_over_a_slow_link(run: &Run) {
     let client = start(run).await;
