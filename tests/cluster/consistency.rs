@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prkdb_client::{ClientConfig, PrkDbClient, Scan, Transport};
+use prkdb_testkit::wait_until_async;
 
 use crate::{
     calls::Calls,
@@ -52,6 +53,7 @@ async fn planted_reads_of_a_leader_that_was_replaced_are_caught() {
         let address = cluster.addresses.get(node).unwrap().to_string();
         PrkDbClient::with_config(vec![address], ClientConfig::default()).await.unwrap()
     };
+    // A client moves to another node if a write meets an election, so `at_old` only reads.
     let (at_old, elsewhere) = (client(old).await, client(others[0]).await);
     let history = History::default();
     let put = async |client: &PrkDbClient, value: u64| {
@@ -59,7 +61,11 @@ async fn planted_reads_of_a_leader_that_was_replaced_are_caught() {
         client.put("k", value.to_string()).await.unwrap();
         history.answered("k", begun, Did::Put(value));
     };
-    put(&at_old, 1).await;
+    put(&elsewhere, 1).await;
+    wait_until_async("the node has the first value", async || {
+        at_old.get_local("k").await.is_ok_and(|value| value.is_some())
+    })
+    .await;
     cluster.wires().cut(others.into_iter().flat_map(|other| [(old, other), (other, old)]));
     put(&elsewhere, 2).await;
     history.check().unwrap();
