@@ -6,7 +6,10 @@ use std::sync::{
     mpsc,
 };
 
-use prkdb::prelude::*;
+use prkdb::{
+    prelude::*,
+    typed::planted::{Defect, plant},
+};
 use prkdb_types::adapter::{
     AdapterError, AdapterInfo, Applied, BoxFuture, Commit, LogLimit, Revision, Snapshot,
     StorageAdapter, WriteBatch,
@@ -22,6 +25,7 @@ pub(crate) struct Gated {
     storage: MemoryStorage,
     is_open: watch::Sender<bool>,
     commits_left: AtomicUsize,
+    defect: Option<Defect>,
 }
 
 impl Default for Gated {
@@ -30,6 +34,7 @@ impl Default for Gated {
             storage: MemoryStorage::new(),
             is_open: watch::Sender::new(true),
             commits_left: usize::MAX.into(),
+            defect: None,
         }
     }
 }
@@ -44,6 +49,12 @@ impl Drop for ClosedGate<'_> {
 }
 
 impl Gated {
+    /// Plants a defect for each thread that reads this storage, because the store's own thread computes some of the writes.
+    /// The defect outlasts the storage, so the test's thread must hold its own guard.
+    pub(crate) fn with_defect(defect: Defect) -> Self {
+        Self { defect: Some(defect), ..Self::default() }
+    }
+
     pub(crate) fn fail_after(&self, commits: usize) {
         self.commits_left.store(commits, Relaxed);
     }
@@ -60,6 +71,7 @@ impl StorageAdapter for Gated {
     }
 
     fn snapshot(&self) -> Result<Box<dyn Snapshot>, AdapterError> {
+        std::mem::forget(self.defect.map(plant));
         self.storage.snapshot()
     }
 

@@ -125,7 +125,8 @@ async fn adapter_keeps_nested_and_flattened_fields_unless_a_defect_is_planted() 
     }
     let _planted = plant(Defect::NestedFieldsErased);
     for seed in 0..2 {
-        nested_history(Arc::<Gated>::default(), seed).await.unwrap_err();
+        let storage = Gated::with_defect(Defect::NestedFieldsErased);
+        nested_history(Arc::new(storage), seed).await.unwrap_err();
     }
 }
 
