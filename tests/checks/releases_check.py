@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Opens the data directory, the backup and the archive of released commits, and compares them with what each release read.
+"""Opens the data directory, the backup, the archive and a cluster of released commits, and compares them with what each release read.
 
 usage: releases_check.py PRKDB-BINARY
        releases_check.py RELEASED-BINARY --record COMMIT
@@ -8,6 +8,7 @@ The samples are in tests/golden/releases. Each new commit in the table of CHANGE
 """
 
 import argparse
+import contextlib
 import json
 import re
 import shlex
@@ -17,15 +18,17 @@ import sys
 import tarfile
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from lib.nodes import TIME_LIMIT_SECONDS, Node, free_addresses
+from lib.nodes import TIME_LIMIT_SECONDS, Node, expect, free_addresses, wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 SAMPLES = ROOT / "tests/golden/releases"
 SMALL = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB")
 ARCHIVE_FEATURE_LEVEL = 7
+MIRROR_FEATURE_LEVEL = 10
 # The cluster stores its URL, which must be absolute. This URL keeps the temporary directory out of the sample.
 ARCHIVE_URL = "file:///proc/self/cwd/archive"
 CODECS = ("none", "gzip", "lz4", "snappy", "zstd")
@@ -35,6 +38,13 @@ READS = (
     "scan -c users",
     *(rf"consume events --partition {number} --exit-at-end -f '%p %o %T %k %v\n'" for number in range(3)),
 )
+CLUSTER_READS = (
+    "member list --columns node --no-headers -o csv",
+    "replication list --columns id --no-headers -o csv",
+    "mirror list --columns collection,source --no-headers -o csv",
+    r"consume orders --partition 0 --exit-at-end -f '%o %T %k %v\n'",
+)
+STANDBY_READ = "scan -c users --consistency stale"
 GROUP_READ = r"consume bills --group billing --exit-at-end -f '%o\n'"
 
 
@@ -112,6 +122,7 @@ def record(binary: str, commit: str) -> None:
             write(node)
             answers = read_answers(node)
             has_archive = "--archive" in prkdb(node, "serve --help")
+            has_mirrors = "mirror" in prkdb(node, "help")
             prkdb(node, "backup create backup")
         # The reserve for a full disk is large, and has no content.
         (node.dir / "BALLAST").unlink(missing_ok=True)
@@ -119,6 +130,8 @@ def record(binary: str, commit: str) -> None:
         save_sample(commit, home, "answers.json", "backup", "data")
     if has_archive:
         record_archive(binary, commit)
+    if has_mirrors:
+        record_cluster(binary, commit)
 
 
 def record_archive(binary: str, commit: str) -> None:
@@ -145,6 +158,40 @@ def record_archive(binary: str, commit: str) -> None:
             copy_archive(node, "from-base")
         Path(home, "answers.json").write_text(json.dumps(answers, indent=1))
         save_sample(f"{commit}-archive", home, "answers.json", *answers)
+
+
+@contextlib.contextmanager
+def cluster(binary: str, home: str) -> Iterator[list[Node]]:
+    """Runs three voters and a standby at new addresses, and kills them at the end."""
+    addresses = free_addresses(4)
+    peers = ",".join(f"{number}={address}" for number, address in enumerate(addresses[:3], 1))
+    # A standby that has data finds its cluster at other addresses only with --join.
+    standby = ("--join", addresses[0]) if Path(home, "node4").exists() else ("--standby",)
+    with contextlib.ExitStack() as stack:
+        nodes = []
+        for number, address in enumerate(addresses, 1):
+            role = ("--peers", peers) if number <= 3 else standby
+            nodes.append(Node(binary, home, *SMALL, f"--node-id={number}", *role, name=f"node{number}", listen=address))
+            stack.callback(nodes[-1].start().kill)
+        yield [node.ready() for node in nodes]
+
+
+def record_cluster(binary: str, commit: str) -> None:
+    """Stores the directories of a killed cluster that has a standby, and a mirror of another node's collection."""
+    with tempfile.TemporaryDirectory() as home:
+        with cluster(binary, home) as nodes, Node(binary, home, name="source") as source:
+            prkdb(nodes[0], f"replication add {nodes[3].server} --wait")
+            write(nodes[0])
+            prkdb(source, "collection create orders --partitions 1")
+            prkdb(source, "batch-put -c orders --separator=,", "".join(f"order-{number},{number}\n" for number in range(20)))
+            prkdb(source, "delete -c orders order-7")
+            prkdb(nodes[0], f"mirror run orders --source-server {source.server} --exit-at-end")
+            answers = read_answers(nodes[0]) | {line: prkdb(nodes[0], line) for line in CLUSTER_READS}
+            prkdb(nodes[0], "replication wait")
+        for node in nodes:
+            (node.dir / "BALLAST").unlink(missing_ok=True)
+        Path(home, "answers.json").write_text(json.dumps(answers, indent=1))
+        save_sample(f"{commit}-cluster", home, "answers.json", *(node.dir.name for node in nodes))
 
 
 def compare(node: Node, answers: dict[str, str]) -> None:
@@ -193,6 +240,24 @@ def check_archive(binary: str, commit: str) -> None:
             print(f"{commit}: its archive '{name}' has all {lines} lines of {len(answers)} answers")
 
 
+def check_cluster(binary: str, commit: str) -> None:
+    """Starts the cluster of one release. Its standby must follow it, and its mirror must be writable after a promotion."""
+    with tempfile.TemporaryDirectory() as home:
+        extract_sample(f"{commit}-cluster", home)
+        answers = json.loads(Path(home, "answers.json").read_text())
+        with cluster(binary, home) as (first, _, _, standby):
+            for line, expected in answers.items():
+                found = prkdb(first, line)
+                expect(found == expected, f"{commit}: prkdb {line} prints\n{found[:2000]}\nand not\n{expected[:2000]}")
+            prkdb(first, "put -c users upgraded yes")
+            expected = prkdb(first, "scan -c users")
+            wait_until("the standby has all keys", lambda: prkdb(standby, STANDBY_READ) == expected)
+            prkdb(first, "mirror promote orders --source-lost --yes")
+            prkdb(first, "put -c orders order-20 20")
+    lines = sum(answer.count("\n") for answer in answers.values())
+    print(f"{commit}: its cluster has all {lines} lines of {len(answers)} answers")
+
+
 def main() -> None:
     """Records one release, or checks all."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -209,6 +274,8 @@ def main() -> None:
         check(args.binary, commit)
         if level != "none" and int(level) >= ARCHIVE_FEATURE_LEVEL:
             check_archive(args.binary, commit)
+        if level != "none" and int(level) >= MIRROR_FEATURE_LEVEL:
+            check_cluster(args.binary, commit)
 
 
 if __name__ == "__main__":
