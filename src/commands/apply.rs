@@ -170,10 +170,10 @@ async fn carry_out(session: &Session, client: &Client, steps: &[Step], retry_hin
         let client = client.with_deadline(session.deadline());
         let sent = async {
             match step.request.clone() {
-                Request::Define(request) => client.latest().define(*request).await.map(drop),
+                Request::Define(request) => client.define_collection(*request).await.map(drop),
                 Request::CreateUser(request) => client.create_user(request).await.map(drop),
                 Request::AlterUser(request) => client.alter_user(request).await.map(drop),
-                Request::SetQuota(request) => client.latest().set_quota(request).await.map(drop),
+                Request::SetQuota(request) => client.set_quota(request).await.map(drop),
             }
         };
         if let Err(error) = session.writing(sent).await {

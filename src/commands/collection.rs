@@ -10,7 +10,7 @@ pub(crate) use unread::reader_names;
 use std::ffi::OsString;
 
 use clap::ArgGroup;
-use prkdb_client::{Client, ClientError, CollectionChanges, Listing as Which, Ttl, latest::wire};
+use prkdb_client::{Client, ClientError, CollectionChanges, Listing as Which, Ttl, wire};
 use prkdb_documents::{
     collections::{
         self, COLUMNS_SHOWN, LISTING, PARTITIONS, RetentionArg, add_collection, name,
@@ -222,7 +222,7 @@ async fn list(session: &mut Session, args: &ListArgs) -> Result {
     session.output.begin(LISTING)?;
     let client = session.client().await?;
     let which = if args.internal { Which::All } else { Which::Named };
-    let mut states = client.latest().list_collections(which).await?;
+    let mut states = client.list_collections(which).await?;
     states.sort_by(|a, b| name(a).cmp(name(b)));
     let rows = states.iter().map(row).collect();
     session.output.list_first(LISTING, COLUMNS_SHOWN, rows, &session.stderr)
@@ -237,7 +237,7 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
     check_retention(&args.retention)?;
     let request = request(args)?;
     let client = session.client().await?;
-    let created = session.writing(client.latest().create(request)).await;
+    let created = session.writing(client.create_collection_with(request)).await;
     let (collection, is_changed) = match created {
         Ok(reply) => (reply.collection.unwrap_or_default(), reply.changed),
         Err(error) if args.if_not_exists && error.code() == ErrorCode::CollectionExists => {
@@ -277,7 +277,7 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
         }
     }
     // The change itself reports a collection that cannot be read.
-    let described = client.latest().describe_collection(&args.name).await.ok();
+    let described = client.describe_collection(&args.name).await.ok();
     let before = described.and_then(|state| state.collection).map(|it| Settings::of(&it));
     let is_shortened = before.as_ref().is_some_and(|it| shortens_retention(it, &changes));
     if is_shortened {
@@ -288,15 +288,20 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     }
     let client = client.with_deadline(session.deadline());
     let altered = if args.colocate {
-        session.writing(client.latest().colocate(&args.name)).await
+        session.writing(client.colocate(&args.name)).await
     } else if args.partitioner.is_some() {
-        session.writing(client.latest().use_client_partitioner(&args.name)).await
+        session.writing(client.use_client_partitioner(&args.name)).await
     } else if args.movable {
-        session.writing(client.latest().make_movable(&args.name)).await
+        session.writing(client.make_movable(&args.name)).await
     } else {
         let cleanup = args.cleanup.map_or(wire::Cleanup::Unspecified, Into::into);
         session
-            .writing(client.latest().alter(&args.name, changes, cleanup, args.compaction.given()))
+            .writing(client.alter_collection_with(
+                &args.name,
+                changes,
+                cleanup,
+                args.compaction.given(),
+            ))
             .await
     };
     let reply = altered?;
@@ -358,7 +363,7 @@ async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
     if let Some(warning) = warning {
         session.stderr.warning(&warning);
     }
-    let status = client.latest().status().await.ok().and_then(|status| status.node);
+    let status = client.status().await.ok().and_then(|status| status.node);
     if status.is_some_and(|node| !node.kafka_address.is_empty()) {
         session.stderr.notice(&format!("a Kafka producer that still writes to '{name}' creates a new topic of that name, unless the nodes have --kafka-auto-create off"));
     }
@@ -368,13 +373,13 @@ async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
 }
 
 async fn existing(client: &Client, name: &str) -> Result<wire::Collection> {
-    Ok(client.latest().describe_collection(name).await?.collection.unwrap_or_default())
+    Ok(client.describe_collection(name).await?.collection.unwrap_or_default())
 }
 
 async fn describe(session: &mut Session, args: &DescribeArgs) -> Result {
     session.output.begin(PARTITIONS)?;
     let client = session.client().await?;
-    let state = client.latest().describe_collection(&args.name).await?;
+    let state = client.describe_collection(&args.name).await?;
     let rows = partition_rows(&state);
     let document = collections::described(&state, session.output.options.time);
     match session.output.options.format {

@@ -6,7 +6,7 @@ mod nodes;
 use std::{path::PathBuf, time::Duration};
 
 use futures_util::future::join_all;
-use prkdb_client::{ErrorCode, latest::wire};
+use prkdb_client::{ErrorCode, wire};
 use prkdb_documents::{
     failure::{Failure, Result, Stop},
     values::{self, Parsed},
@@ -122,7 +122,7 @@ async fn set_level(session: &mut Session, args: &LevelArgs) -> Result {
     let setting = chosen.iter().map(async |node| {
         let level = if is_default { String::new() } else { args.level.clone() };
         let client = nodes.connect(node).await?;
-        let set = client.latest().set_log_level(wire::SetLogLevelRequest { level, duration_ms });
+        let set = client.set_log_level(wire::SetLogLevelRequest { level, duration_ms });
         set.await.map_err(|error| {
             if !is_too_old(&error) {
                 return session::failure(&error);

@@ -85,7 +85,7 @@ async fn place_replicas(addresses: &[SocketAddr]) -> Result {
     let servers = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let client = Client::connect(ClientOptions::at(&servers)?).await?;
     let asks = RebalanceRequest { dry_run: false, replicas: REPLICAS.into(), shards: 0 };
-    let plan = client.latest().rebalance(asks).await?;
+    let plan = client.rebalance_with(asks).await?;
     rebalance::await_plan(&client, &plan.moves, PLACING_TIME_MAX).await
 }
 

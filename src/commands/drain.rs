@@ -2,7 +2,7 @@
 
 use prkdb_client::{
     Client, ErrorCode,
-    latest::wire::{DrainRequest, Node, StatusRequest},
+    wire::{DrainRequest, Node, StatusRequest},
 };
 use prkdb_documents::{
     failure::{Failure, Result},
@@ -34,7 +34,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         session.confirmation.routine(&format!("drain node {node}"))?;
     }
     let client = session.client().await?;
-    let known = client.latest().status().await?.nodes;
+    let known = client.status().await?.nodes;
     let address = known.iter().find(|known| known.id == node).map(|known| known.address.clone());
     let address = address.ok_or_else(|| {
         let failure = Failure::of(
@@ -50,7 +50,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         }
         Err(failure) => forwarder(session, &known, node).await.ok_or(failure)?,
     };
-    let drained = receiver.latest().drain(DrainRequest { undo, node });
+    let drained = receiver.drain_with(DrainRequest { undo, node });
     session.writing(drained).await?;
     if !undo {
         warn_of_two_voters(session, &client, node).await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, wire};
 use prkdb_documents::failure::Result;
 use prkdb_types::{quota::EACH_USER, role::Role};
 use serde_json::Value;
@@ -62,7 +62,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         let entries = Settings::of(&collection).entries(args.defaults);
         collections.push((collection.name, entries));
     }
-    let quotas = client.latest().list_quotas(false).await?;
+    let quotas = client.list_quotas(false).await?;
     let users = users(session, &client, quotas.rates, args.defaults).await?;
     let parts = [("collections", collections), ("users", users)];
     let space = |it: wire::SpaceQuota| (it.collections, limit_text(Some(it.space_bytes)));

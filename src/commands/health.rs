@@ -128,7 +128,7 @@ async fn ask(
     if args.live {
         return Ok(Answer::Yes);
     }
-    match probe.latest().readiness().await? {
+    match probe.readiness().await? {
         Some(true) => return Ok(Answer::Yes),
         // A secured node would refuse the read, and write that to its audit log.
         Some(false) if matches!(session.settings.credentials.value, Source::None) => {
@@ -146,8 +146,8 @@ async fn ask(
         }
         Ok(Answer::Yes) => {
             // The read may have redirected `client` to another node.
-            let status = Client::connect(options.clone()).await?.latest().status().await?;
-            if probe.latest().is_catching_up().await? {
+            let status = Client::connect(options.clone()).await?.status().await?;
+            if probe.is_catching_up().await? {
                 let view = status.view.unwrap_or_default();
                 return Ok(Answer::No(why_not_caught_up(&view.aside_because)));
             }

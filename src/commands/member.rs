@@ -175,7 +175,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let client = session.client().await?;
             let voters = session.writing(client.promote_member(node, dry_run)).await?;
             if voters.before != voters.after
-                && client.latest().list_shards().await.is_ok_and(|list| list.replicas > 0)
+                && client.describe_shards().await.is_ok_and(|list| list.replicas > 0)
             {
                 session.stderr.warning(&format!("as a voter, node {node} keeps only the shards that are placed on it, and deletes each other copy once all voters of that shard respond; to place some there, run: prkdb rebalance"));
             }
@@ -221,7 +221,7 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
     let AddArgs { node: (node, address), wait, dry_run } = args;
     let client = session.client().await?;
     let asks = AddMemberRequest { address: address.clone(), node, is_standby: false, dry_run };
-    let added = session.writing(client.latest().add_member(asks)).await?;
+    let added = session.writing(client.add_member(asks)).await?;
     let node = added.node;
     let text = if added.is_kept {
         format!("node {node} ({address}) stays: its removal is cancelled")
@@ -249,7 +249,7 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
             .confirmation
             .destructive(&format!("permanently remove node {node} from the cluster"))?;
     }
-    let removed = session.writing(client.latest().remove_member(node, dry_run)).await?;
+    let removed = session.writing(client.remove_member_with(node, dry_run)).await?;
     removed.warnings.iter().for_each(|warning| session.stderr.warning(warning));
     if let Some(limit) = wait.filter(|_| !dry_run && removed.is_pending) {
         await_removal(&client, limit, &[node]).await?;
@@ -282,7 +282,7 @@ async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
             .confirmation
             .destructive(&format!("remove the replicas of node {node} and all their data"))?;
     }
-    let members = client.latest().list_members().await?;
+    let members = client.describe_members().await?;
     let next = match members.members.iter().find(|it| it.node == node && it.is_standby) {
         Some(standby) => format!("--standby, and run: prkdb replication add {}", standby.address),
         None => "--peers or --join".to_owned(),
@@ -322,7 +322,7 @@ async fn votes(client: &Client, node: u64) {
     loop {
         // The asked node may be stopping, or taking over the leadership: try again.
         let ListShardsReply { mut shards, replicas, .. } =
-            client.latest().list_shards().await.unwrap_or_default();
+            client.describe_shards().await.unwrap_or_default();
         let members = client.list_members().await.unwrap_or_default();
         let is_standby = members.iter().any(|member| member.node == node && member.is_standby);
         let has_no_vote = shards.first().is_some_and(|metadata| {
@@ -364,7 +364,7 @@ pub(super) fn lags(shards: Vec<ClusterShard>) -> BTreeMap<u64, Option<u64>> {
 async fn list(session: &mut Session) -> Result {
     session.output.begin(MEMBERS)?;
     let client = session.client().await?;
-    let members = client.latest().list_members().await?.members;
+    let members = client.list_members().await?;
     let lags = lags(client.list_shards().await?);
     let rows = members.into_iter().map(|member| {
         let role = match (member.is_leader, member.is_voter) {

@@ -118,7 +118,7 @@ async fn target(session: &Session, waits: bool) -> Result<ClusterTarget> {
             connected => break connected?,
         }
     };
-    Ok(ClusterTarget::new(client.latest().with_own_timeouts()))
+    Ok(ClusterTarget::new(client.with_own_timeouts()))
 }
 
 async fn copy(session: &Session, output: &mut Output, args: RunArgs) -> Result {

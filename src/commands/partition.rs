@@ -5,7 +5,7 @@ use std::{ffi::OsString, fmt, time::Duration};
 use clap::ArgGroup;
 use prkdb_client::{
     Client, ErrorCode, ErrorKind,
-    latest::wire::{PartitionActivity, PartitionState},
+    wire::{PartitionActivity, PartitionState},
 };
 use prkdb_documents::{
     failure::{Failure, Result},
@@ -182,7 +182,7 @@ async fn await_state(
     let began = Instant::now();
     loop {
         let client = client.with_deadline(session.deadline());
-        match client.latest().describe_collection(&partition.collection).await {
+        match client.describe_collection(&partition.collection).await {
             Ok(described) => {
                 if described
                     .partitions

@@ -79,7 +79,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let client = client.with_deadline(session.deadline());
     let asks =
         RebalanceRequest { dry_run, replicas: replicas.unwrap_or(0), shards: shards.unwrap_or(0) };
-    let plan = session.writing(client.latest().rebalance(asks)).await?;
+    let plan = session.writing(client.rebalance_with(asks)).await?;
     plan.warnings.iter().for_each(|warning| session.stderr.warning(warning));
     if let Some(limit) = wait {
         let limit = limit.unwrap_or(if plan.replicas == 0 { LEADERS_TIME } else { COPIES_TIME });

@@ -90,8 +90,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     session.confirmation.severe(&format!("recover cluster {id}"), &id, confirm.as_deref())?;
     (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id);
     let client = client.with_deadline(session.deadline());
-    let done =
-        session.writing(client.latest().recover(asks)).await.map_err(|error| unfinished(&error))?;
+    let done = session.writing(client.recover(asks)).await.map_err(|error| unfinished(&error))?;
     let unplanned = done.changes.iter().filter(|change| !plan.changes.contains(change));
     unplanned.for_each(|change| session.stderr.warning(change));
     session.stderr.notice(&format!("the cluster continues with {}", listed(&done.survivors)));
@@ -116,7 +115,7 @@ async fn warn_of_voting_standbys(session: &Session, client: &Client) {
 
 /// Returns the standbys that vote in a shard, because the recovery has chosen their logs.
 async fn voting_standbys(client: &Client) -> std::result::Result<Vec<u64>, ClientError> {
-    let members = client.latest().list_members().await?.members;
+    let members = client.list_members().await?;
     let shards = client.list_shards().await?;
     let replicas = || shards.iter().flat_map(|shard| &shard.replicas);
     let standbys = members.iter().filter(|it| it.is_standby).map(|it| it.node);
@@ -129,7 +128,7 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
     let ask = async |options: ClientOptions| {
         let client = Client::connect(options).await?.with_deadline(deadline);
         token_expiry::warn(session.stderr, &client);
-        let plan = client.latest().recover(asks.clone()).await?;
+        let plan = client.recover(asks.clone()).await?;
         Ok::<_, ClientError>((client, plan))
     };
     let mut asking: FuturesUnordered<_> =
@@ -157,7 +156,7 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
 /// Refuses the one version that recovers a shard without a gap in its offsets.
 async fn check_version(session: &Session, client: &Client) -> Result {
     // A node that has started without a quorum reports its version only in its diagnostics.
-    let diagnosed = client.latest().diagnose(DiagnoseRequest::default()).await.inspect_err(|error| {
+    let diagnosed = client.diagnose(DiagnoseRequest::default()).await.inspect_err(|error| {
         session.stderr.warning(&format!("cannot check that the nodes are newer than version 0.1.5, which reuses offsets: {error}"));
     });
     if !diagnosed.is_ok_and(|it| it.metrics.contains("\nprkdb_build_info{version=\"0.1.5\"")) {

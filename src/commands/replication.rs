@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, Endpoint, ErrorCode, latest::wire::ClusterMember};
+use prkdb_client::{Client, Endpoint, ErrorCode, wire::ClusterMember};
 use prkdb_documents::{
     failure::{Failure, Result, Stop},
     values,
@@ -250,7 +250,7 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
 
 /// Returns the standbys with their lag: the largest one over all shards.
 async fn standbys(client: &Client) -> Result<Vec<(ClusterMember, Option<u64>)>> {
-    let members = client.latest().list_members().await?.members;
+    let members = client.list_members().await?;
     let shards = client.list_shards().await?;
     let lags = lags(shards);
     let standbys = members.into_iter().filter(|member| member.is_standby);

@@ -124,7 +124,7 @@ async fn warn_of_collection(session: &Session, client: &Client, args: &Args, sca
         return;
     };
     // A request for that name alone would be recorded as a refusal if the user may not see the collection.
-    let Ok(all) = client.latest().list_collections(Listing::Named).await else { return };
+    let Ok(all) = client.list_collections(Listing::Named).await else { return };
     if all
         .iter()
         .filter_map(|it| it.collection.as_ref())

@@ -99,7 +99,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     };
     session.output.begin(listing)?;
     let client = session.client().await?;
-    let shards = client.latest().list_shards().await?.shards;
+    let shards = client.list_shards().await?;
     let rows = match described {
         None => shards.iter().map(shards::row).collect(),
         Some(number) => {
@@ -122,8 +122,7 @@ async fn move_replica(session: &mut Session, args: MoveArgs) -> Result {
     let MoveArgs { shard, from, to, wait } = args;
     session.confirmation.routine(&format!("move shard {shard} from node {from} to node {to}"))?;
     let client = session.client().await?;
-    let moved =
-        session.writing(client.latest().move_shard(MoveShardRequest { shard, from, to })).await;
+    let moved = session.writing(client.move_shard(MoveShardRequest { shard, from, to })).await;
     let is_changed = moved?;
     if let Some(limit) = wait {
         let missing = |list: &ListShardsReply| {
@@ -161,7 +160,7 @@ pub(crate) async fn await_shards(
         (client.with_deadline(None), "the shards could not be listed".to_owned());
     let waiting = async {
         loop {
-            match client.latest().list_shards().await.map(|list| missing(&list)) {
+            match client.describe_shards().await.map(|list| missing(&list)) {
                 Ok(None) => return Ok(()),
                 Ok(Some(what)) => last = what,
                 Err(error) if error.code().exit_code() == ErrorCode::NoLeader.exit_code() => {}

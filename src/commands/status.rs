@@ -1,6 +1,6 @@
 //! `prkdb status`: shows all nodes and the problems of the cluster.
 
-use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode, latest::wire};
+use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode, wire};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
@@ -76,10 +76,9 @@ async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
     nodes.sort_unstable();
     nodes.dedup();
     let client = session.client().await?;
-    let shards =
-        client.latest().list_voters().await.map_err(|it| session::failure_of_new_call(&it))?;
+    let shards = client.list_voters().await.map_err(|it| session::failure_of_new_call(&it))?;
     // The client now talks to the leader, which knows the current members.
-    let first = client.latest().status().await?;
+    let first = client.status().await?;
     let asked = ask_others(&session.options, &client, first).await;
     if let Some(node) = nodes.iter().find(|node| asked.iter().all(|it| it.id != **node)) {
         let message = format!("node {node} is not a member of the cluster");
@@ -95,7 +94,7 @@ async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
 async fn show(session: &mut Session, args: &Args) -> Result {
     session.output.begin(NODES)?;
     let client = session.client().await?;
-    let first = client.latest().status().await?;
+    let first = client.status().await?;
     let mut asked = ask_others(&session.options, &client, first).await;
     let mut reasons = reasons(&asked);
     let tolerance = failure_tolerance(&asked, &reasons);
@@ -127,7 +126,7 @@ pub(super) async fn examine(
     options: &ClientOptions,
 ) -> std::result::Result<(Vec<Asked>, Vec<wire::Reason>), ClientError> {
     let client = Client::connect(options.clone()).await?;
-    let first = client.latest().status().await?;
+    let first = client.status().await?;
     let asked = ask_others(options, &client, first).await;
     let reasons = reasons(&asked);
     Ok((asked, reasons))

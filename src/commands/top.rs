@@ -55,7 +55,7 @@ pub struct Args {
 /// 2 without a terminal, 4 if no node answers at the start.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     check(session, &args)?;
-    let first = session.client().await?.latest().status().await?;
+    let first = session.client().await?.status().await?;
     let poller = Poller::new(session.options.clone(), &first);
     let (refresh, (sender, mut updates)) = (Notify::new(), mpsc::channel(1));
     let mut polling = pin!(poller.run(args.interval, &refresh, sender));

@@ -68,7 +68,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         }
         Command::Release(ReleaseArgs { id }) => {
             let client = session.client().await?;
-            session.writing(client.latest().release_transactional_id(&id)).await?;
+            session.writing(client.release_transactional_id(&id)).await?;
             ("prkdb.transaction-release/1", "released the transactional id", id)
         }
     };
@@ -83,13 +83,13 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 async fn list(session: &mut Session) -> Result {
     session.output.begin(TRANSACTIONS)?;
     let client = session.client().await?;
-    let open = client.latest().list_transactions().await?;
+    let open = client.list_transactions().await?;
     session.output.list(TRANSACTIONS, open.iter().map(row).collect(), &session.stderr)
 }
 
 async fn abort(session: &mut Session, id: &str) -> Result {
     let client = session.client().await?;
-    let open = client.latest().list_transactions().await.map_err(|error| match error.code() {
+    let open = client.list_transactions().await.map_err(|error| match error.code() {
         ErrorCode::PermissionDenied => {
             session::failure(&error).hint("an abort needs the role admin")
         }
@@ -99,7 +99,7 @@ async fn abort(session: &mut Session, id: &str) -> Result {
         Failure::of(ErrorCode::KeyNotFound, format!("'{id}' has no open transaction"))
             .hint("prkdb transaction list")
     })?;
-    Ok(session.writing(client.latest().abort_transaction(listed)).await?)
+    Ok(session.writing(client.abort_transaction(listed)).await?)
 }
 
 /// Warns that a partition ends at an offset for its readers. An `id` that is not known is empty.

@@ -4,13 +4,7 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::FutureExt as _;
-use prkdb_client::{
-    Watch, WatchStream,
-    latest::{
-        next_event,
-        wire::{WatchEvent, watch_event::Type as EventType},
-    },
-};
+use prkdb_client::{EventType, Watch, WatchEvent, WatchStream};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
@@ -221,11 +215,11 @@ async fn print(
     while left > 0 && !(args.exit_at_end && stream.is_synced()) {
         // Lets signals through while events keep coming.
         tokio::task::coop::consume_budget().await;
-        let next = match next_event(stream).now_or_never() {
+        let next = match stream.next_or_progress().now_or_never() {
             Some(next) => next,
             None => {
                 form.flush(&mut session.output)?;
-                next_event(stream).await
+                stream.next_or_progress().await
             }
         };
         let event = match (next, stream.interrupted_since()) {

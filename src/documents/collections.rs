@@ -1,6 +1,6 @@
 //! Collections and their settings as rows and documents.
 
-use prkdb_client::{Ttl, latest::wire};
+use prkdb_client::{Ttl, wire};
 
 use super::{
     Listing,

@@ -1,6 +1,6 @@
 //! Consumer groups, their partitions and their members as rows.
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 
 use super::{
     Listing,

@@ -2,7 +2,7 @@
 
 use prkdb_client::{
     Row, Value, Written,
-    latest::wire::{WatchEvent, watch_event::Type as EventType},
+    wire::{WatchEvent, watch_event::Type as EventType},
 };
 
 use super::{

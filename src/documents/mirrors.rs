@@ -1,6 +1,6 @@
 //! Mirrors as rows.
 
-use prkdb_client::latest::wire::Mirror;
+use prkdb_client::wire::Mirror;
 
 use super::{
     Listing,

@@ -1,6 +1,6 @@
 //! Quotas and clients as rows.
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 
 use super::{
     Listing,

@@ -1,6 +1,6 @@
 //! The plan of a reset of offsets.
 
-use prkdb_client::latest::wire::{PlanOffsetResetReply, PlannedOffset};
+use prkdb_client::wire::{PlanOffsetResetReply, PlannedOffset};
 use serde::Serialize;
 
 use super::{

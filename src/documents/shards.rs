@@ -1,6 +1,6 @@
 //! Shards as rows.
 
-use prkdb_client::latest::wire::ClusterShard;
+use prkdb_client::wire::ClusterShard;
 
 use super::{
     Listing,

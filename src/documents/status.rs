@@ -9,7 +9,7 @@ mod views;
 use std::collections::BTreeMap;
 
 use futures_util::future::{join_all, join3};
-use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, latest::wire};
+use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, wire};
 
 pub use self::{
     reasons::{reasons, says_no_leader},
@@ -193,7 +193,7 @@ pub async fn ask_with(
     request: wire::StatusRequest,
 ) -> Result<(Client, wire::StatusReply), Failure> {
     let client = connect(options, address).await?;
-    let reply = client.latest().status_with(request).await?;
+    let reply = client.status_with(request).await?;
     Ok((client, reply))
 }
 

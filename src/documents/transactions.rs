@@ -1,6 +1,6 @@
 //! Open transactions of Kafka clients as rows.
 
-use prkdb_client::latest::wire::OpenTransaction;
+use prkdb_client::wire::OpenTransaction;
 
 use super::{
     Listing,

@@ -28,7 +28,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 async fn ask_all(call: &Call) -> Result<Vec<Asked>> {
     // The caller's usual client leaves a node without a leader, and would wait for frozen ones.
     let own = Client::connect(call.connected.options.clone()).await?;
-    let first = own.latest().status().await?;
+    let first = own.status().await?;
     Ok(status::ask_others(&call.direct_options(), &own, first).await)
 }
 
@@ -41,8 +41,8 @@ pub(super) async fn status(call: Call) -> Result {
 
 /// Lists the shards. `racks` has the rack of each of a shard's `nodes`, in their order.
 pub(super) async fn list_shards(call: Call) -> Result {
-    let latest = call.client().latest();
-    let (list, members) = (latest.list_shards().await?, latest.list_members().await?.members);
+    let client = call.client();
+    let (list, members) = (client.describe_shards().await?, client.list_members().await?);
     let rack = |node: u64| {
         let member = members.iter().find(|member| member.node == node)?;
         Some(member.rack.clone()).filter(|rack| !rack.is_empty())
@@ -59,7 +59,7 @@ pub(super) async fn list_shards(call: Call) -> Result {
 }
 
 pub(super) async fn list_transactions(call: Call) -> Result {
-    let open = call.client().latest().list_transactions().await?;
+    let open = call.client().list_transactions().await?;
     call.found(&TRANSACTIONS.document(open.iter().map(transactions::row)))
 }
 
@@ -71,7 +71,7 @@ pub(super) async fn who_am_i(call: Call) -> Result {
 pub(super) async fn sign_in(call: Call) -> Result {
     let create = async {
         if supports_level(&call.api.node, sessions::LEVEL) {
-            return call.client().latest().create_session().await;
+            return call.client().create_session().await;
         }
         let request = wire::CreateTokenRequest {
             user: String::new(),

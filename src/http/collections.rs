@@ -6,7 +6,7 @@ use hyper::{
     StatusCode,
     header::{IF_MATCH, IF_NONE_MATCH},
 };
-use prkdb_client::{Listing, Ttl, latest::wire};
+use prkdb_client::{Listing, Ttl, wire};
 use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
@@ -27,7 +27,7 @@ struct Settings {
 }
 
 pub(super) async fn list(call: Call) -> Result {
-    let states = call.client().latest().list_collections(Listing::Named).await?;
+    let states = call.client().list_collections(Listing::Named).await?;
     call.list(LISTING, states, collections::name, |state| {
         LISTING
             .item(collections::row(state).get(..COLUMNS_SHOWN).unwrap_or_default(), TimeStyle::Utc)
@@ -35,12 +35,12 @@ pub(super) async fn list(call: Call) -> Result {
 }
 
 pub(super) async fn list_mirrors(call: Call) -> Result {
-    let listed = call.client().latest().list_mirrors(wire::ListMirrorsRequest {}).await?;
+    let listed = call.client().list_mirrors(wire::ListMirrorsRequest {}).await?;
     call.found(&MIRRORS.document(listed.mirrors.iter().map(mirrors::row)))
 }
 
 pub(super) async fn describe(call: Call) -> Result {
-    let state = call.client().latest().describe_collection(&call.name).await?;
+    let state = call.client().describe_collection(&call.name).await?;
     call.found(&collections::described(&state, TimeStyle::Utc))
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn create(call: Call) -> Result {
         ranges,
         ..Default::default()
     };
-    let reply = call.client().latest().create(request).await?;
+    let reply = call.client().create_collection_with(request).await?;
     // A new collection fulfils `If-None-Match`.
     if call.headers.contains_key(IF_MATCH)
         || call.headers.contains_key(IF_NONE_MATCH) && !reply.changed

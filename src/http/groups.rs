@@ -1,6 +1,6 @@
 //! Lists and describes consumer groups, commits their offsets, and resets them.
 
-use prkdb_client::latest::wire::{
+use prkdb_client::wire::{
     self,
     plan_offset_reset_request::{Destination, Scope},
     position::Place,
@@ -72,7 +72,7 @@ fn name(call: &Call) -> Result<String> {
 }
 
 pub(super) async fn list(call: Call) -> Result {
-    let client = call.client().latest();
+    let client = call.client();
     let all = match call.query.get::<String>("collection")? {
         None => client.list_groups().await?,
         Some(name) => client
@@ -106,7 +106,7 @@ fn in_collection(described: wire::GroupDescription, collection: &str) -> Option<
 
 pub(super) async fn describe(call: Call) -> Result {
     let described =
-        call.client().latest().describe_groups(vec![name(&call)?]).await?.pop().unwrap_or_default();
+        call.client().describe_groups(vec![name(&call)?]).await?.pop().unwrap_or_default();
     let members = groups::member_rows(&described);
     let members: Vec<Object> =
         members.iter().map(|row| MEMBERS.item(row, TimeStyle::Utc)).collect();
@@ -145,7 +145,7 @@ pub(super) async fn commit(call: Call) -> Result {
         offsets,
         ..Default::default()
     };
-    call.client().latest().commit_offsets(request).await?;
+    call.client().commit_offsets(request).await?;
     Ok(call.done(&document))
 }
 
@@ -186,7 +186,7 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         destination,
         ..Default::default()
     };
-    let planned = call.client().latest().plan_offset_reset(request).await.map_err(|error| {
+    let planned = call.client().plan_offset_reset(request).await.map_err(|error| {
         // With these targets, both codes mean that the group has no offsets. The node's hint is for the command line.
         let is_new = matches!(error.code(), ErrorCode::GroupNotFound | ErrorCode::ResetRefused);
         let error = Error::from(error);
@@ -224,7 +224,7 @@ async fn carry_out(call: &Call, plan: Plan) -> Result {
         offsets: steps.collect(),
         ..Default::default()
     };
-    let reply = call.client().latest().reset_consumer_offset(request).await?;
+    let reply = call.client().reset_consumer_offset(request).await?;
     // The reset is refused unless the group is empty.
     let applied = wire::PlanOffsetResetReply {
         state: "empty".to_owned(),

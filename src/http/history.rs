@@ -1,7 +1,7 @@
 //! The rates and latencies of the last hour: those of this node, or the sum of all nodes.
 
 use futures_util::future::join_all;
-use prkdb_client::{Client, Endpoint, latest::wire::HistoryPoint};
+use prkdb_client::{Client, Endpoint, wire::HistoryPoint};
 use prkdb_node::{
     context::Admission,
     metrics::HISTORY_STEP,
@@ -70,7 +70,7 @@ async fn ask(
     began: Instant,
 ) -> Option<Vec<HistoryPoint>> {
     let options = call.direct_options().for_server(&Endpoint::parse(address).ok()?);
-    let asking = async { Client::connect(options).await?.latest().history(age_max_ms).await };
+    let asking = async { Client::connect(options).await?.history(age_max_ms).await };
     let mut points = timeout(NODE_TIME_MAX, asking).await.ok()?.ok()?;
     let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(0);
     points.iter_mut().for_each(|point| point.age_ms = point.age_ms.saturating_sub(waited_ms));

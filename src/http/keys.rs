@@ -5,9 +5,7 @@ use hyper::{
     StatusCode,
     header::{ETAG, IF_NONE_MATCH},
 };
-use prkdb_client::{
-    ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream, latest::next_event,
-};
+use prkdb_client::{ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
 use prkdb_documents::{
     cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
     records::preview, values,
@@ -183,11 +181,11 @@ fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {
 
 async fn send_changes(mut changes: WatchStream, mut events: Events) -> Result<()> {
     loop {
-        let next = match next_event(&mut changes).now_or_never() {
+        let next = match changes.next_or_progress().now_or_never() {
             Some(next) => next,
             None => {
                 events.flush().await;
-                next_event(&mut changes).await
+                changes.next_or_progress().await
             }
         };
         let Some(change) = next? else {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use memchr::memmem::Finder;
 use prkdb_client::{
     Consumer, ConsumerOptions, ErrorCode, FetchedBatch, RecordView, StartAt,
-    latest::wire::list_offsets_reply::Item,
+    wire::list_offsets_reply::Item,
     wire::{self, position::Place},
 };
 use prkdb_documents::{
@@ -145,7 +145,7 @@ pub(super) async fn warn_if_position(call: &Call, collection: &str, time: &str) 
     let Some((partition, offset)) = position.and_then(|(mut it, _)| it.0.pop_first()) else {
         return Ok(());
     };
-    let items = call.client().latest().list_offsets(collection, Vec::new()).await?;
+    let items = call.client().list_offsets(collection, Vec::new()).await?;
     if items.iter().any(|item| item.partition == partition && offset <= item.log_end) {
         call.warnings.add(format!(
             "'{time}' was read as a time of day, but it is also a position: pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}"
@@ -176,7 +176,7 @@ async fn known_offsets(
             (position.0, only.is_none().then_some(after_last))
         }
         (None, Some(group)) => {
-            let committed = client.latest().fetch_offsets(&group, &call.name).await?;
+            let committed = client.fetch_offsets(&group, &call.name).await?;
             let offsets = committed.offsets.iter().map(|commit| (commit.partition, commit.offset));
             let has_begun = committed.partitions_at_start > 0 && !committed.offsets.is_empty();
             (offsets.collect(), has_begun.then_some(committed.partitions_at_start))
@@ -206,7 +206,7 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
     let from = call.query.read("from", |text| place(call, text))?;
     let has_position = after.is_some();
     let (known, first_added) = known_offsets(call, after).await?;
-    let mut items = client.latest().list_offsets(&call.name, Vec::new()).await?;
+    let mut items = client.list_offsets(&call.name, Vec::new()).await?;
     if let Some(missing) = known.keys().chain(&only).find(|number| **number as usize >= items.len())
     {
         let message = format!("collection '{}' has no partition {missing}", call.name);
@@ -235,7 +235,7 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
             let place = from(partition).or(Some(Place::Latest(true)));
             wire::list_offsets_request::Item { partition, position: Some(wire::Position { place }) }
         });
-        items = client.latest().list_offsets(&call.name, asked.collect()).await?;
+        items = client.list_offsets(&call.name, asked.collect()).await?;
     }
     let until = requested_ends(call, &items)?;
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());

@@ -17,7 +17,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, future::join, stream};
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
 use tokio::time::{Instant, sleep_until};
 

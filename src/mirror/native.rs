@@ -11,10 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use prkdb_client::{
     Client, ClientError, ClientOptions, Listing, MultiGet,
-    latest::{
-        Latest,
-        wire::{self, define_mirror_request::Original, mirror_append::Expiry},
-    },
+    wire::{self, define_mirror_request::Original, mirror_append::Expiry},
 };
 use prkdb_documents::{client_error, failure::Failure};
 use prkdb_storage::sequencer::is_jump;
@@ -157,7 +154,7 @@ impl NativeSource {
 
     async fn bounds_of(&self, places: &[(usize, &Place)]) -> Result<BTreeMap<u32, Bounds>> {
         let name = places.first().map_or("", |(_, place)| &place.topic.name);
-        let items = self.call(|client| client.latest().list_offsets(name, Vec::new())).await?;
+        let items = self.call(|client| client.list_offsets(name, Vec::new())).await?;
         let bounds = |item: wire::list_offsets_reply::Item| {
             let end = item.log_end.saturating_add(item.held);
             (item.partition, Bounds { log_start: item.log_start, stable_end: item.log_end, end })
@@ -198,12 +195,12 @@ impl NativeSource {
             ..Default::default()
         };
         let mut fetched = BTreeMap::new();
-        for mut reply in self.call(|client| client.latest().fetch_once(request)).await? {
+        for mut reply in self.call(|client| client.fetch_once(request)).await? {
             let Some(&from) = starts.get(&reply.partition) else { continue };
             let entry = fetched
                 .entry(reply.partition)
                 .or_insert(Ok(Fetched::Piece(Piece { end: from, ..Piece::default() })));
-            match (reply.error.take().map(Latest::item_error), &mut *entry) {
+            match (reply.error.take().map(Client::item_error), &mut *entry) {
                 (None, Ok(Fetched::Piece(piece))) => add_reply(piece, from, reply)?,
                 // The records before an error are copied, and the next fetch meets the error again.
                 (Some(_), Ok(Fetched::Piece(piece))) if piece.end > from => {}
@@ -256,9 +253,8 @@ impl NativeSource {
 impl Source for NativeSource {
     fn catalog(&self) -> Call<'_, Catalog> {
         Box::pin(async {
-            let metadata = self.call(|client| client.latest().metadata(&[])).await?;
-            let states =
-                self.call(|client| client.latest().list_collections(Listing::Named)).await?;
+            let metadata = self.call(|client| client.metadata(&[])).await?;
+            let states = self.call(|client| client.list_collections(Listing::Named)).await?;
             let collections: BTreeMap<_, _> = states
                 .into_iter()
                 .filter_map(|it| it.collection)
@@ -300,7 +296,7 @@ impl Source for NativeSource {
                 ))
                 .hint("rename it back at the source, or drop this mirror"));
             }
-            match self.call(|client| client.latest().describe_collection(name)).await {
+            match self.call(|client| client.describe_collection(name)).await {
                 Ok(state) if state.collection.as_ref().is_some_and(|it| topic_id(it) == id) => {
                     Err(outdated("the collection has just been created at the source"))
                 }
@@ -421,7 +417,7 @@ impl Source for NativeSource {
 
     fn groups(&self) -> Call<'_, Groups> {
         Box::pin(async {
-            let listed = self.call(|client| client.latest().list_groups()).await?;
+            let listed = self.call(Client::list_groups).await?;
             let group = |it: wire::Group| Group {
                 name: it.name,
                 has_members: it.members > 0,
@@ -433,13 +429,11 @@ impl Source for NativeSource {
 
     fn offsets<'a>(&'a self, group: &'a Group) -> Call<'a, Offsets> {
         Box::pin(async {
-            let described = match self
-                .call(|client| client.latest().describe_groups(vec![group.name.clone()]))
-                .await
-            {
-                Err(failure) if code(&failure) == Some(ErrorCode::GroupNotFound) => Vec::new(),
-                described => described?,
-            };
+            let described =
+                match self.call(|client| client.describe_groups(vec![group.name.clone()])).await {
+                    Err(failure) if code(&failure) == Some(ErrorCode::GroupNotFound) => Vec::new(),
+                    described => described?,
+                };
             let offset = |it: wire::GroupPartition| {
                 // A group without a commit has a lag only in an added partition, which it reads from the start.
                 let offset = it.committed.or(it.lag.map(|_| it.log_start))?;

@@ -1,6 +1,6 @@
 //! The plans of `mirror run --dry-run` and `mirror promote`.
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
 
 use crate::{

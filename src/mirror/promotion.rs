@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
 use prkdb_types::shell;
 use tokio::time::{Instant, sleep_until};

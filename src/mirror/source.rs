@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use prkdb_client::latest::wire::{define_mirror_request::Original, mirror_append::Expiry};
+use prkdb_client::wire::{define_mirror_request::Original, mirror_append::Expiry};
 use prkdb_documents::failure::Failure;
 
 use crate::{Call, Calls};

@@ -2,7 +2,7 @@
 
 mod cluster;
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 
 pub use self::cluster::ClusterTarget;
 use crate::{Call, Calls};

@@ -5,7 +5,7 @@ mod random;
 
 use std::{io::pipe, process::Command};
 
-use prkdb_client::{Client, ClientOptions, ErrorCode, latest::wire};
+use prkdb_client::{Client, ClientOptions, ErrorCode, wire};
 
 use crate::{
     fake::Fake,
@@ -345,7 +345,7 @@ async fn a_repeated_definition_succeeds_and_an_outdated_one_does_not() {
             version,
             ..Default::default()
         };
-        let defined = client.latest().define(request).await;
+        let defined = client.define_collection(request).await;
         defined.map(|it| (it.id, it.version)).map_err(|error| error.code())
     };
     let first = define((0, 0), "flush.ms", "1").await.unwrap();

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use prkdb_client::{Client, ClientOptions, Credentials, latest::wire};
+use prkdb_client::{Client, ClientOptions, Credentials, wire};
 use prkdb_testkit::wait_until;
 use serde_json::Value;
 
@@ -86,7 +86,7 @@ async fn each_commit_below_the_stored_offset_has_its_own_line() {
             offsets,
             ..Default::default()
         };
-        client.latest().commit_offsets(request).await.unwrap();
+        client.commit_offsets(request).await.unwrap();
     }
     drop(client);
     let expected = [

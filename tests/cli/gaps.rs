@@ -4,7 +4,7 @@ use std::fs;
 
 use prkdb_client::{
     Client, ClientOptions,
-    latest::wire::{
+    wire::{
         self,
         plan_offset_reset_request::{Destination, Scope},
     },
@@ -130,13 +130,13 @@ async fn forced_reset_counts_the_gap_again_if_the_group_has_passed_it_since_the_
         destination: Some(Destination::Earliest(true)),
         ..Default::default()
     };
-    let offsets = client.latest().plan_offset_reset(plan).await.unwrap().offsets;
+    let offsets = client.plan_offset_reset(plan).await.unwrap().offsets;
     let gap = offsets[0].vacant_before;
     assert!(gap > 0, "{offsets:?}");
     node.done("reset-offset g --topic t:0 --to-latest");
     let group = "g".to_owned();
     let reset =
         wire::ResetConsumerOffsetRequest { group, offsets, force: true, ..Default::default() };
-    let applied = client.latest().reset_consumer_offset(reset).await.unwrap().offsets;
+    let applied = client.reset_consumer_offset(reset).await.unwrap().offsets;
     assert_eq!((applied[0].vacant_before, applied[0].vacant_after), (0, gap));
 }

@@ -27,7 +27,7 @@ struct Connection(TcpStream);
 impl Connection {
     async fn to(cluster: &Cluster, node: usize) -> Self {
         let client = client_of(&[*cluster.addresses.get(node).unwrap()], Transport::Unary, 0).await;
-        let status = client.latest().status().await.unwrap();
+        let status = client.status().await.unwrap();
         Self(TcpStream::connect(status.node.unwrap().kafka_address).unwrap())
     }
 
@@ -86,7 +86,7 @@ async fn a_node_that_is_cut_off_names_the_other_brokers_and_closes_the_connectio
     cluster.wires().cut([(0, 1), (1, 0), (0, 2), (2, 0)]);
     wait_until("the connection is closed", || connection.metadata(Vec::new()).is_none());
     let client = client_of(&cluster.addresses[..1], Transport::Unary, 0).await;
-    let uptime_ms = async || client.latest().status().await.unwrap().node.unwrap().uptime_ms;
+    let uptime_ms = async || client.status().await.unwrap().node.unwrap().uptime_ms;
     let cut_ms = uptime_ms().await;
     wait_until_async("a node with a majority would have forgotten the silent ones", async || {
         let is_late = uptime_ms().await > cut_ms + 6000;

@@ -230,7 +230,7 @@ impl Scene {
                 let wanted = v1::CreateCollectionRequest { name: "d".into(), ..Default::default() };
                 let request =
                     v1::DefineCollectionRequest { collection: Some(wanted), ..Default::default() };
-                client.latest().define(request).await.unwrap();
+                client.define_collection(request).await.unwrap();
             }
             "drain" => client.drain(false).await.unwrap(),
             "transaction" => {
@@ -244,7 +244,8 @@ impl Scene {
                 transaction.commit().await.unwrap();
             }
             "commit" => {
-                let offsets = vec![wire::CommittedOffset { partition: 0, offset: 1 }];
+                let offsets =
+                    vec![wire::CommittedOffset { continues: None, partition: 0, offset: 1 }];
                 let request = wire::CommitOffsetsRequest {
                     group: "g".into(),
                     collection: "t".into(),
@@ -254,7 +255,7 @@ impl Scene {
                 client.commit_offsets(request).await.unwrap();
             }
             "kafka-transaction" => {
-                let node = client.latest().status().await.unwrap().node.unwrap();
+                let node = client.status().await.unwrap().node.unwrap();
                 open_transaction(&node.kafka_address, self.token.as_ref().unwrap());
             }
             "session" => {
@@ -271,7 +272,7 @@ impl Scene {
                 let client = prkdb_client::Client::connect(options.with_credentials(credentials))
                     .await
                     .unwrap();
-                client.latest().create_session().await.map_err(|error| error.to_string())?;
+                client.create_session().await.map_err(|error| error.to_string())?;
             }
             "revoke" => {
                 let id = cluster.must(0, "token list --user ann --columns id --no-headers");

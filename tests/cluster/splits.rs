@@ -168,7 +168,7 @@ async fn a_kafka_group_begins_the_child_at_its_first_record() {
     cluster.must(0, "put -c users x 2");
     cluster.split("users:0", "m");
     cluster.must(0, "put -c users x 3");
-    let status = client(&cluster).await.latest().status().await.unwrap();
+    let status = client(&cluster).await.status().await.unwrap();
     let mut socket = TcpStream::connect(status.node.unwrap().kafka_address).unwrap();
     for (group, wanted) in [("mailer", [1, 2]), ("new", [-1, -1])] {
         let topic = OffsetFetchRequestTopic::default()

@@ -128,13 +128,10 @@ async fn movable_outputs_and_automatic_commits_are_refused() {
         (error.code(), error.hint()),
         (ErrorCode::CrossShard, Some("prkdb collection alter events --colocate"))
     );
-    client.latest().colocate("events").await.unwrap();
+    client.colocate("events").await.unwrap();
     append("events").await.unwrap();
     client.ensure_collection("spread", 2).await.unwrap();
-    assert_eq!(
-        client.latest().colocate("spread").await.unwrap_err().code(),
-        ErrorCode::AlterRefused
-    );
+    assert_eq!(client.colocate("spread").await.unwrap_err().code(), ErrorCode::AlterRefused);
 
     let mut automatic = Consumer::builder().group("g").topics(["in"]).join(&client).await.unwrap();
     let refused = client.begin().consumed(&next(&mut automatic).await).unwrap_err();

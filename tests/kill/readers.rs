@@ -122,7 +122,7 @@ impl Churn {
     /// Looks how far the group is; no commit may go back.
     async fn look(&mut self) -> u64 {
         let reply = self.client.fetch_offsets(GROUP, TOPIC).await.unwrap();
-        for wire::CommittedOffset { partition, offset } in reply.offsets {
+        for wire::CommittedOffset { partition, offset, .. } in reply.offsets {
             let before = self.commits.insert(partition, offset).unwrap_or_default();
             assert!(offset >= before, "partition {partition} went back from {before} to {offset}");
         }

@@ -9,9 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use prkdb_client::{
-    Client, ClientError, Compression, ErrorCode, Expire, Get, Scan, Watch, latest::next_event,
-};
+use prkdb_client::{Client, ClientError, Compression, ErrorCode, Expire, Get, Scan, Watch};
 use prkdb_proto::v1::CollectionSettings;
 use prkdb_testkit::{
     Rng,
@@ -152,7 +150,7 @@ impl Filled {
         let watch = async {
             let mut events = client.watch(Watch::new("c", "").initial()).await?;
             while !events.is_synced() {
-                lines.extend(next_event(&mut events).await?.map(|event| line(&change(&event))));
+                lines.extend(events.next_or_progress().await?.map(|event| line(&change(&event))));
             }
             Ok(())
         };

@@ -146,7 +146,12 @@ impl Run {
 
     async fn truncate_before(&self, partition: Option<u32>, before: Before) {
         let name = self.expected.name.clone();
-        let request = wire::TruncateCollectionRequest { name, partition, before: Some(before) };
+        let request = wire::TruncateCollectionRequest {
+            collection_id: 0,
+            name,
+            partition,
+            before: Some(before),
+        };
         self.client.truncate_collection(request).await.unwrap();
     }
 

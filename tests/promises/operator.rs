@@ -23,7 +23,7 @@ fn is_accepted<T>(result: Result<T, ClientError>) -> bool {
 
 impl Run {
     pub(crate) async fn describe(&self) -> Vec<PartitionState> {
-        self.client.latest().describe_collection(&self.expected.name).await.unwrap().partitions
+        self.client.describe_collection(&self.expected.name).await.unwrap().partitions
     }
 
     pub(crate) async fn wait_for_layout(&self) {
@@ -91,7 +91,7 @@ impl Run {
     pub(crate) async fn move_partition(&self, of_key: usize, waits: bool) {
         self.wait_for_layout().await;
         let (name, number) = (&self.expected.name, self.partitions.of(key(of_key).as_bytes()));
-        let state = self.client.latest().describe_collection(name).await.unwrap();
+        let state = self.client.describe_collection(name).await.unwrap();
         let mut places = state.partitions.into_iter().filter_map(|it| it.place);
         let other = 3 - places.find(|place| place.number == number).unwrap().shard;
         let moves = is_accepted(self.client.move_partition(name, number, other).await);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kafka_protocol::ResponseError;
 use prkdb_client::{
     Client, ClientError, Consumer, ConsumerOptions, ErrorCode, FetchedBatch, GroupConsumer,
-    Isolation, Record, RecordView, StartAt, Watch, WatchStream, latest::next_event,
+    Isolation, Record, RecordView, StartAt, Watch, WatchStream,
 };
 use prkdb_proto::v1::{WatchEvent, watch_event::Type as EventType};
 use prkdb_testkit::model::{Seen, key_name};
@@ -198,7 +198,7 @@ impl Run {
                 records(&batch)
             }),
             Link::Watch(watch) => {
-                let event = next_event(watch).await?;
+                let event = watch.next_or_progress().await?;
                 reader.offsets.extend(event.iter().map(|it| (it.partition, it.version + 1)));
                 Some(event.iter().map(change).collect())
             }

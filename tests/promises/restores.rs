@@ -59,7 +59,7 @@ impl Run {
         self.client = self.node.client().await;
         self.follow_ranges().await;
         wait_until_async("the transactions that were open are aborted", async || {
-            self.client.latest().list_transactions().await.unwrap().is_empty()
+            self.client.list_transactions().await.unwrap().is_empty()
         })
         .await;
         self.check_log().await;

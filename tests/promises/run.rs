@@ -148,7 +148,7 @@ impl Run {
             lag: times.lag_ms.unwrap_or(0),
             tombstone_retention: times.tombstone_retention_ms.unwrap_or(DAY),
         });
-        client.latest().create(create).await.unwrap();
+        client.create_collection_with(create).await.unwrap();
         // With a planted defect, the wait is meant to be in vain.
         let seconds = if bug.is_some() { 10 } else { TIME_LIMIT.as_secs() };
         let mut run = Self {

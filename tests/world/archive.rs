@@ -23,7 +23,7 @@ use prkdb_archive::{
     Folder, Page, Point,
     restore::{CancellationToken, Restore},
 };
-use prkdb_client::{Client, ErrorCode, Put, Scan, latest::wire};
+use prkdb_client::{Client, ErrorCode, Put, Scan, wire};
 use tokio::time::sleep;
 
 use crate::{
@@ -125,7 +125,7 @@ fn lengths(links: &BTreeSet<u64>, era: usize, place: &str) -> Lengths {
 pub(crate) async fn keep_leaders_apart(run: &Run) {
     let client = run.hosts.client(Some(Duration::from_secs(3))).await;
     while !run.is_ending() {
-        let spread = client.latest().rebalance(wire::RebalanceRequest::default()).await;
+        let spread = client.rebalance_with(wire::RebalanceRequest::default()).await;
         let _refused = spread.inspect_err(refuse_internal);
         let draw = |from| ((from, run.hosts.any()), chance::millis(10..50));
         let links: Vec<_> = run.hosts.all().into_iter().map(draw).collect();
@@ -214,7 +214,7 @@ impl Archived {
         match chance::below(8) {
             0 => client.split_partition(COLLECTION, 1, Some(b"c")).await.map(drop),
             1 | 2 => {
-                let shards = client.latest().list_shards().await?.shards.len() as u64;
+                let shards = client.list_shards().await?.len() as u64;
                 let shard = u32::try_from(1 + chance::below(shards - 1)).unwrap();
                 client.move_partition(COLLECTION, chance::one_of(&[0, 1, 2]), shard).await.map(drop)
             }
@@ -229,7 +229,7 @@ impl Archived {
     ) -> Result<Option<i64>, prkdb_client::ClientError> {
         let acknowledged_before = self.acknowledged.get();
         let request = wire::SyncArchiveRequest { wait_ms: 2000, base, ..Default::default() };
-        let reply = client.latest().sync_archive(request).await?;
+        let reply = client.sync_archive(request).await?;
         match reply.time_ms {
             Some(time_ms) => {
                 let acknowledged_after = self.acknowledged.get();

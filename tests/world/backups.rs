@@ -13,7 +13,7 @@ use prkdb::storage::{
 };
 use prkdb_client::{
     Client, ClientError, ClientOptions, Consistency, Get,
-    latest::wire::BackupRequest,
+    wire::BackupRequest,
     wire::backup_reply::{Begin, Message},
 };
 use tokio::time::{sleep, timeout};
@@ -66,7 +66,7 @@ pub(crate) struct Backups {
 
 pub(crate) async fn take(client: &Client, is_stale: bool) -> Result<Backup, ClientError> {
     let request = BackupRequest { is_stale, skips_lost_shards: false };
-    let mut stream = client.latest().backup(request).await?;
+    let mut stream = client.backup_with(request).await?;
     let mut backup = Backup { begin: Begin::default(), files: Vec::new() };
     loop {
         match stream.next().await?.expect("a backup is cut short without an error") {

@@ -11,7 +11,7 @@ use std::{
 use futures_util::future::join_all;
 use prkdb_client::{
     Client, ClientError, Condition, Consumer, ConsumerOptions, Delete, ErrorCode, Get, Outcome,
-    Put, StartAt, Written, latest::wire,
+    Put, StartAt, Written, wire,
 };
 use tokio::time::sleep;
 

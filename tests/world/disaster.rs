@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::FutureExt as _;
 use prkdb::{node::config::HttpListen, storage::disk::sim::Loss};
-use prkdb_client::{Client, ClientError, Put, latest::wire};
+use prkdb_client::{Client, ClientError, Put, wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -227,8 +227,7 @@ impl Disaster<'_> {
                 "the operator runs: rebalance --replicas {replicas} --shards {shards}"
             ));
             client
-                .latest()
-                .rebalance(wire::RebalanceRequest { dry_run: false, replicas, shards })
+                .rebalance_with(wire::RebalanceRequest { dry_run: false, replicas, shards })
                 .await
                 .unwrap();
         }

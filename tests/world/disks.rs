@@ -8,7 +8,7 @@ use prkdb::storage::{
     dir::{OfflineDir, ReplicaDir, Use},
     disk::{Access, Disk as _, sim::SimDisk},
 };
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{chance, hosts, log, run::Run};
@@ -107,6 +107,6 @@ async fn watch_deletions(run: &Run) {
 
 /// Returns a shard as its leader describes it.
 async fn view(client: &Client, shard: u32) -> Option<wire::ClusterShard> {
-    let list = client.latest().list_shards().await.ok()?;
+    let list = client.describe_shards().await.ok()?;
     list.shards.into_iter().find(|it| it.shard == shard && it.leader != 0)
 }

@@ -160,6 +160,7 @@ impl Groups {
                     group: GROUP.to_owned(),
                     collection: streams::COLLECTION.to_owned(),
                     offsets: vec![wire::CommittedOffset {
+                        continues: None,
                         partition: chance::one_of(&[0, 1, 2]),
                         offset: 0,
                     }],

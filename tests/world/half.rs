@@ -5,7 +5,7 @@ pub(crate) mod faults;
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
-use prkdb_client::{Client, ClientOptions, latest::wire};
+use prkdb_client::{Client, ClientOptions, wire};
 use prkdb_documents::status;
 use tokio::time::{sleep, timeout};
 
@@ -161,7 +161,7 @@ async fn reasons(run: &Run) -> Vec<wire::Reason> {
     let client = run.hosts.client(Some(Duration::from_secs(3))).await;
     let options = ClientOptions::at(&client.server()).unwrap();
     let options = ClientOptions { timeout: Some(Duration::from_secs(3)), ..options };
-    let Ok(first) = client.latest().status().await else { return Vec::new() };
+    let Ok(first) = client.status().await else { return Vec::new() };
     let mut asked = status::ask_others(&options, &client, first).await;
     if is_planted(VIEWS_IGNORED) {
         // Without any view, `status` would treat the nodes as an older release, and still compare their roles.
@@ -182,7 +182,7 @@ async fn try_recovery(run: &Run, survivor: u8) {
     let lost = run.hosts.all().into_iter().filter(|it| *it != survivor).map(u64::from).collect();
     let client = Hosts::hasty_client_of(survivor, PAUSE_MAX).await.unwrap();
     let request = wire::RecoverRequest { lost, dry_run: true, ..Default::default() };
-    let Ok(plan) = client.latest().recover(request).await else { return };
+    let Ok(plan) = client.recover(request).await else { return };
     let options = ClientOptions::at(&client.server()).unwrap();
     let checked = status::check_lost(&options, &client.server(), &plan.removed).await;
     assert!(
@@ -222,7 +222,7 @@ async fn await_report(run: &Run, draw: &Draw) -> Vec<wire::Reason> {
 async fn stop_if_safe(run: &Run, draw: &Draw) -> Option<u8> {
     let host = draw.healthy(run).into_iter().rfind(|it| !run.hosts.is_standby(*it))?;
     let client = run.hosts.client(Some(Duration::from_secs(5))).await;
-    let shards = client.latest().list_voters().await.ok()?;
+    let shards = client.list_voters().await.ok()?;
     status::check_safe_to_stop(&shards, &reasons(run).await, &[host.into()]).ok()?;
     log::note(&format!("the operator stops node {host}, which is safe to stop"));
     run.hosts.kill(host, None);
@@ -238,7 +238,7 @@ async fn count_moves(host: u8, moves: &RefCell<BTreeMap<u32, (u64, usize)>>) {
             client = Hosts::try_client_of(host).await;
         }
         if let Some(client) = &client {
-            let shards = client.latest().list_shards().await.unwrap_or_default().shards;
+            let shards = client.describe_shards().await.unwrap_or_default().shards;
             for shard in shards.iter().filter(|it| it.leader != 0) {
                 let mut moves = moves.borrow_mut();
                 let (leader, count) = moves.entry(shard.shard).or_insert((shard.leader, 0));
@@ -273,7 +273,7 @@ async fn set_up(run: &Run) -> (u8, bool) {
         operator::await_healthy(run).await;
         let replicas = if run.hosts.all().len() > 4 { chance::one_of(&[0, 3]) } else { 0 };
         let request = wire::RebalanceRequest { dry_run: false, replicas, shards: 0 };
-        client.latest().rebalance(request).await.unwrap();
+        client.rebalance_with(request).await.unwrap();
         sleep(Duration::from_secs(3)).await;
     }
     operator::await_healthy(run).await;
@@ -281,9 +281,9 @@ async fn set_up(run: &Run) -> (u8, bool) {
 }
 
 async fn leader(client: &Client) -> u8 {
-    let described = client.latest().describe_collection(COLLECTION).await.unwrap();
+    let described = client.describe_collection(COLLECTION).await.unwrap();
     let shard = described.partitions[0].place.as_ref().unwrap().shard;
-    let shards = client.latest().list_shards().await.unwrap().shards;
+    let shards = client.list_shards().await.unwrap();
     shards[shard as usize].leader.try_into().unwrap()
 }
 
@@ -412,8 +412,7 @@ async fn follow_hint_to_drain(run: &Run, draw: &Draw, found: &[wire::Reason]) {
     assert!(found.iter().any(|it| it.hint.contains(&command)), "no hint names drain: {found:?}");
     let client = Hosts::hasty_client_of(draw.healthy(run)[0], PAUSE_MAX).await.unwrap();
     client
-        .latest()
-        .drain(wire::DrainRequest { undo: false, node: draw.hosts[0].into() })
+        .drain_with(wire::DrainRequest { undo: false, node: draw.hosts[0].into() })
         .await
         .unwrap();
     run.count("drains");

@@ -263,7 +263,7 @@ impl KafkaTransactions {
     }
 
     pub(crate) async fn check(&self, client: &Client) {
-        let is_idle = async || client.latest().list_transactions().await.unwrap().is_empty();
+        let is_idle = async || client.list_transactions().await.unwrap().is_empty();
         assert_soon("a Kafka transaction stays open", is_idle).await;
         let (found, asked) = (read_all(client, &self.committed()).await, self.requested());
         assert_eq!(found.difference(&asked).next(), None, "a transaction without a commit is read");

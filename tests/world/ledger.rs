@@ -13,7 +13,7 @@ use std::{
 use prkdb::storage::disk::{Access, Disk as _, sim::SimDisk};
 use prkdb_client::{
     Client, ClientError, Consumer, ConsumerOptions, Get, Producer, ProducerOptions, Put, Record,
-    Scan, StartAt, latest::wire,
+    Scan, StartAt, wire,
 };
 use tokio::time::sleep;
 
@@ -124,7 +124,7 @@ impl Ledger {
             let (group, collection) = (GROUP.to_owned(), streams::COLLECTION.to_owned());
             let request =
                 wire::CommitOffsetsRequest { group, collection, offsets, ..Default::default() };
-            bounded("a commit", client.latest().commit_offsets(request)).await?;
+            bounded("a commit", client.commit_offsets(request)).await?;
         }
         Ok(())
     }

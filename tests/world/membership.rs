@@ -166,7 +166,7 @@ pub(crate) async fn write_beside_slow_learner(run: &Run) {
     for key in 0..10 {
         let put = client.put(Put::new("default", key.to_string(), "1"));
         let Ok(written) = timeout(Duration::from_secs(15), put).await else {
-            let shards = client.latest().list_shards().await;
+            let shards = client.describe_shards().await;
             panic!("a slow learner blocks writes: {:?}, {shards:?}", operator::problems(run).await);
         };
         written.unwrap();

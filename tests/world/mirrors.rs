@@ -7,7 +7,7 @@ mod frozen;
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, time::Duration};
 
-use prkdb_client::{Client, ErrorCode, Get, Producer, ProducerOptions, Put, Record, latest::wire};
+use prkdb_client::{Client, ErrorCode, Get, Producer, ProducerOptions, Put, Record, wire};
 use prkdb_documents::failure::Failure;
 use prkdb_mirror::{
     Copier, Observer, Options, Patterns,
@@ -121,7 +121,7 @@ pub(crate) async fn live(run: &Run, seed: u64) {
 
 /// Returns the records and the bounds of each partition; nothing if the collection does not exist yet.
 async fn read(client: &Client, name: &str) -> Vec<(Records, Range<u64>)> {
-    let collection = match client.latest().describe_collection(name).await {
+    let collection = match client.describe_collection(name).await {
         Err(error) if error.code() == ErrorCode::CollectionNotFound => return Vec::new(),
         described => described.unwrap(),
     };
@@ -137,7 +137,7 @@ async fn read(client: &Client, name: &str) -> Vec<(Records, Range<u64>)> {
                 max_wait_ms: Some(0),
                 ..Default::default()
             };
-            match client.latest().fetch_once(request).await {
+            match client.fetch_once(request).await {
                 Ok(replies) => {
                     for reply in replies {
                         add_records(&mut records, reply.batches, next);
@@ -147,7 +147,7 @@ async fn read(client: &Client, name: &str) -> Vec<(Records, Range<u64>)> {
                 // The mirror has followed its source's log start meanwhile.
                 Err(error) => {
                     assert_eq!(error.code(), ErrorCode::OffsetOutOfRange, "{error}");
-                    let now = client.latest().describe_collection(name).await.unwrap();
+                    let now = client.describe_collection(name).await.unwrap();
                     start = now.partitions[partition as usize].log_start;
                     (records, next) = (Records::new(), start);
                 }
@@ -326,7 +326,7 @@ impl Sites<'_> {
         }
         let groups = self.broker.groups.borrow().clone();
         for (group, (_, offsets)) in groups {
-            let described = client.latest().describe_groups(vec![group.clone()]).await;
+            let described = client.describe_groups(vec![group.clone()]).await;
             for ((_, partition), committed) in offsets.into_iter().filter(|it| it.0.0 == name) {
                 let (offset, metadata) = committed.unwrap();
                 let all = described.iter().flatten().flat_map(|it| &it.partitions);

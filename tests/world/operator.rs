@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
-use prkdb_client::{Client, ClientError, ErrorCode, Get, Health, Outcome, latest::wire};
+use prkdb_client::{Client, ClientError, ErrorCode, Get, Health, Outcome, wire};
 use tokio::{
     sync::Mutex,
     time::{sleep, timeout},
@@ -52,7 +52,7 @@ async fn is_ready(host: u8) -> bool {
         let client = Hosts::try_client_of(host).await?;
         let serves = client.health("").await.ok()? == Health::Serving;
         let reads = client.get(Get::new("default", "health")).await.is_ok();
-        Some(serves && reads && !client.latest().is_catching_up().await.ok()?)
+        Some(serves && reads && !client.is_catching_up().await.ok()?)
     };
     asked.await == Some(true)
 }
@@ -157,7 +157,7 @@ impl Operator {
             return promote(run, standby).await;
         }
         let say = |line: String| log::note(&format!("the operator runs: {line}"));
-        let (host, list) = (run.hosts.any(), client.latest().list_shards().await?);
+        let (host, list) = (run.hosts.any(), client.describe_shards().await?);
         let shard = chance::one_of(&list.shards.iter().skip(1).collect::<Vec<_>>());
         match chance::below(11) {
             0 | 1 => {
@@ -165,8 +165,7 @@ impl Operator {
                     u32::try_from(list.shards.len()).unwrap().min(4) - chance::one_of(&[0, 1]);
                 say(format!("rebalance --replicas 3 --shards {shards}"));
                 client
-                    .latest()
-                    .rebalance(wire::RebalanceRequest { dry_run: false, replicas: 3, shards })
+                    .rebalance_with(wire::RebalanceRequest { dry_run: false, replicas: 3, shards })
                     .await?;
             }
             2 => {
@@ -174,7 +173,6 @@ impl Operator {
                     chance::one_of(&shard.replicas.iter().map(|it| it.node).collect::<Vec<_>>());
                 say(format!("shard move {} --from {from} --to {host}", shard.shard));
                 client
-                    .latest()
                     .move_shard(wire::MoveShardRequest {
                         shard: shard.shard,
                         from,
@@ -242,7 +240,7 @@ impl Operator {
 
 /// Returns the reasons in the `status` of a node; `None` if it does not answer.
 pub(crate) async fn reasons_of(host: u8) -> Option<Vec<wire::Reason>> {
-    Some(Hosts::try_client_of(host).await?.latest().status().await.ok()?.reasons)
+    Some(Hosts::try_client_of(host).await?.status().await.ok()?.reasons)
 }
 
 /// Returns what is wrong with the cluster. A clock that was set, the racks that were drawn and a stopped mirror stay as they are.
@@ -258,7 +256,7 @@ pub(crate) async fn problems(run: &Run) -> Vec<wire::Reason> {
     });
     if found.is_empty() {
         let client = run.hosts.client(Some(Duration::from_secs(2))).await;
-        match client.latest().list_shards().await {
+        match client.describe_shards().await {
             Ok(list) if !list.is_spreading && list.shards.iter().all(|it| it.state == "ok") => {}
             list => found.push(other(format!("the shards are not in place: {list:?}"))),
         }

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use prkdb_client::{Client, ClientError, Get, Put, latest::wire};
+use prkdb_client::{Client, ClientError, Get, Put, wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -90,7 +90,7 @@ async fn await_repair(run: &Run) {
 /// Returns a key of [`PROBES`] in each shard that has a partition of it.
 pub(crate) async fn create_probes(client: &Client) -> Result<BTreeMap<u32, String>, ClientError> {
     client.ensure_collection(PROBES, 4).await?;
-    let places = client.latest().describe_collection(PROBES).await?.partitions;
+    let places = client.describe_collection(PROBES).await?.partitions;
     let partitions = client.partitions(PROBES).await?;
     let shard =
         |key: &str| places[partitions.of(key.as_bytes()) as usize].place.clone().unwrap().shard;
@@ -108,7 +108,7 @@ async fn prepare(run: &Run) -> (Outage<'_>, BTreeMap<u32, String>) {
                 operator::reasons_of(host).await?.iter().any(|it| it.code == "rack_majority");
         }
         operator::are_ready(run).await.then_some(())?;
-        Some((keys, is_warned, client.latest().list_shards().await.ok()?))
+        Some((keys, is_warned, client.describe_shards().await.ok()?))
     };
     let attempts = async || loop {
         match attempt().await {

@@ -12,7 +12,7 @@ use std::{cell::RefCell, ops::Range, time::Duration};
 use futures_util::{FutureExt as _, future::join_all};
 use prkdb_client::{
     Client, ClientError, ErrorCode, Outcome, Producer, ProducerOptions, Record,
-    latest::wire::{
+    wire::{
         self,
         plan_offset_reset_request::{Destination, Scope},
     },
@@ -96,7 +96,7 @@ async fn work(run: &Run) {
     let groups = ["members", "readers"].map(|name| Group { name, steps: RefCell::default() });
     for group in &groups {
         let plan = plan(&client, group.name, 0).await.unwrap();
-        client.latest().reset_consumer_offset(plan).await.unwrap();
+        client.reset_consumer_offset(plan).await.unwrap();
     }
     let [members, readers] = &groups;
     let mixed = chance::one_of(&[members, readers]);
@@ -165,7 +165,7 @@ async fn plan(
         allow_new: true,
         strict: true,
     };
-    let offsets = client.latest().plan_offset_reset(request).await?.offsets;
+    let offsets = client.plan_offset_reset(request).await?.offsets;
     Ok(wire::ResetConsumerOffsetRequest { group: group.to_owned(), offsets, ..Default::default() })
 }
 
@@ -175,7 +175,7 @@ async fn lose_responses(run: &Run, group: &str) -> Option<wire::GroupDescription
     sleep(Duration::from_millis(60)).await;
     let describe = async {
         let observer = run.hosts.client(CALL_TIMEOUT).await;
-        observer.latest().describe_groups(vec![group.to_owned()]).await.ok()?.pop()
+        observer.describe_groups(vec![group.to_owned()]).await.ok()?.pop()
     };
     let described = timeout(Duration::from_millis(200), Box::pin(describe)).await;
     network::disconnect_clients().await;
@@ -234,7 +234,7 @@ impl Group {
             sleep(chance::millis(1..4)).await;
         }
         log::note(&format!("{}: {reset:?}, forced: {force}", self.name));
-        let reply = client.latest().reset_consumer_offset(request).await?;
+        let reply = client.reset_consumer_offset(request).await?;
         assert_eq!(reply.removed_kafka_members, Some(0));
         run.count(if force { "forced_resets" } else { "unforced_resets" });
         run.count_up("rejoins_during_reset", is_racing.into());

@@ -20,7 +20,7 @@ use prkdb::{
         },
     },
 };
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use tokio::time::{sleep, timeout};
 
 use self::clients::Clients;
@@ -124,7 +124,7 @@ pub(crate) async fn save(run: &Run) -> Saved {
             Err(_) => sleep(Duration::from_millis(200)).await,
         }
     };
-    let shards = client.latest().list_shards().await.unwrap().shards;
+    let shards = client.list_shards().await.unwrap();
     let host = run.hosts.any();
     let ends = shards.iter().map(|it| it.committed).collect();
     Saved { backup, image: (host, run.hosts.synced(host)), ends }
@@ -250,7 +250,7 @@ async fn run_command(run: &Run, lost: &[u8]) {
         let Some(client) = Hosts::hasty_client_of(host, Duration::from_secs(10)).await else {
             continue;
         };
-        match client.latest().recover(request.clone()).await.inspect_err(refuse_internal) {
+        match client.recover(request.clone()).await.inspect_err(refuse_internal) {
             Ok(plan) if request.dry_run => {
                 (request.dry_run, request.cluster_id) = (false, plan.cluster_id);
             }

@@ -9,7 +9,7 @@ use std::{
     cell::RefCell, collections::BTreeMap, env, os::unix::process::CommandExt as _, time::Duration,
 };
 
-use prkdb_client::{Client, ClientError, Get, Put, latest::wire};
+use prkdb_client::{Client, ClientError, Get, Put, wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -233,7 +233,7 @@ impl<'a> Operator<'a> {
                 sleep(Duration::from_millis(200)).await;
                 let request =
                     wire::AddMemberRequest { address: hosts::address(host), ..Default::default() };
-                let is_done = self.attempt(None, client.latest().add_member(request)).await;
+                let is_done = self.attempt(None, client.add_member(request)).await;
                 self.conclude(host, Some(false), is_done).await;
             }
             Command::Join => {
@@ -290,7 +290,7 @@ impl<'a> Operator<'a> {
         let replicas =
             chance::one_of(&[1, 3, 3]).min(self.with_role(false).len()).try_into().unwrap();
         let request = wire::RebalanceRequest { dry_run: false, replicas, shards: 2 };
-        let is_done = self.attempt(None, client.latest().rebalance(request)).await;
+        let is_done = self.attempt(None, client.rebalance_with(request)).await;
         self.run.count_up("placements", is_done.into());
     }
 
@@ -360,7 +360,7 @@ impl<'a> Operator<'a> {
     /// Gives a node an empty disk, perhaps after `member replace`, which may be interrupted. The node keeps its role.
     async fn renew(&self, client: &Client, replacement: Option<bool>) {
         let hosts = &self.run.hosts;
-        let shards = client.latest().list_shards().await.unwrap().shards;
+        let shards = client.list_shards().await.unwrap();
         let mut spare = hosts.all();
         spare.retain(|host| {
             shards
@@ -427,7 +427,7 @@ impl<'a> Operator<'a> {
             };
             let lost = lost.iter().map(|host| u64::from(*host)).collect();
             let request = wire::RecoverRequest { lost, dry_run: true, ..Default::default() };
-            let plan = client.latest().recover(request.clone()).await;
+            let plan = client.recover(request.clone()).await;
             let Ok(plan) =
                 plan.inspect_err(|error| log::note(&format!("the operator is told: {error}")))
             else {
@@ -439,7 +439,7 @@ impl<'a> Operator<'a> {
             self.run.count_up("partly_forced", (1..3).contains(&plan.shards.len()).into());
             let request =
                 wire::RecoverRequest { dry_run: false, cluster_id: plan.cluster_id, ..request };
-            if self.attempt(situation.take(), client.latest().recover(request)).await {
+            if self.attempt(situation.take(), client.recover(request)).await {
                 return;
             }
         }

@@ -105,7 +105,7 @@ async fn stop_nodes_while_it_is_safe(run: &Run) {
     let mut stopped = Vec::new();
     for _ in 0..3 {
         let host = run.hosts.any();
-        let shards = client.latest().list_voters().await.unwrap();
+        let shards = client.list_voters().await.unwrap();
         if stopped.contains(&host) || check_safe_to_stop(&shards, &[], &[host.into()]).is_err() {
             run.count_up("unsafe_stops", usize::from(!stopped.contains(&host)));
             continue;
@@ -228,7 +228,7 @@ async fn replace_full_nodes(run: &Run) {
     let began = scheduler::now();
     for key in 0.. {
         let written = writer.put(Put::new("large", key.to_string(), vec![7; 200_000])).await;
-        let members = client.latest().list_members().await.unwrap().members;
+        let members = client.list_members().await.unwrap();
         let are_full = members.iter().all(|it| it.disk_is_full || it.is_standby);
         if written.is_err() && (are_full || scheduler::now() > began + FILLING_TIME_MAX) {
             // The cluster needs a node with free space until the full ones have left.

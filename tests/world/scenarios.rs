@@ -14,9 +14,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use prkdb::storage::dir::ReplicaDir;
-use prkdb_client::{
-    Client, ClientOptions, Consistency, Get, Isolation, Put, Scan, Watch, latest::wire,
-};
+use prkdb_client::{Client, ClientOptions, Consistency, Get, Isolation, Put, Scan, Watch, wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -190,7 +188,7 @@ async fn reach(run: &Run, situations: &[&str], round: impl AsyncFn()) {
 /// Waits until a shard has a leader, and returns its host.
 async fn leader_of(client: &Client, shard: u32) -> u8 {
     loop {
-        match client.latest().list_shards().await.unwrap().shards[shard as usize].leader {
+        match client.list_shards().await.unwrap()[shard as usize].leader {
             0 => sleep(Duration::from_millis(50)).await,
             leader => return leader.try_into().unwrap(),
         }
@@ -198,7 +196,7 @@ async fn leader_of(client: &Client, shard: u32) -> u8 {
 }
 
 async fn shard_of(client: &Client, collection: &str, partition: u32) -> u32 {
-    let described = client.latest().describe_collection(collection).await.unwrap();
+    let described = client.describe_collection(collection).await.unwrap();
     described.partitions[partition as usize].place.as_ref().unwrap().shard
 }
 
@@ -241,7 +239,7 @@ async fn transactions_follow_the_leader(run: &Run) {
     for (client, reads) in &clients {
         commit(client, *reads).await;
     }
-    let leader = client.latest().list_shards().await.unwrap().shards[1].leader;
+    let leader = client.list_shards().await.unwrap()[1].leader;
     run.hosts.kill(leader.try_into().unwrap(), Some(faults::draw_loss()));
     for (client, reads) in &clients {
         commit(client, *reads).await;
@@ -258,7 +256,7 @@ async fn stale_backup_in_a_change_of_members(run: &Run) {
     let client = &start(run).await;
     Transfers::create(client).await;
     Table::create(client).await;
-    let leader = client.latest().list_shards().await.unwrap().shards[0].leader;
+    let leader = client.list_shards().await.unwrap()[0].leader;
     let leader = u8::try_from(leader).unwrap();
     let (last, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let standby = run.hosts.add_standby();
@@ -306,7 +304,7 @@ async fn ages_of_two_offsets(run: &Run) {
             partition: 0,
             position: Some(wire::Position { place: Some(wire::position::Place::Offset(offset)) }),
         });
-        let listed = client.latest().list_offsets("name", items.into()).await.unwrap();
+        let listed = client.list_offsets("name", items.into()).await.unwrap();
         assert!(listed[1].age_ms.is_some(), "{listed:?}");
         for item in listed {
             assert!(item.age_ms.is_none_or(|ms| (ms > 30_000) == (item.offset == 0)), "{item:?}");
@@ -317,9 +315,9 @@ async fn ages_of_two_offsets(run: &Run) {
 /// Rebalances the cluster, and returns its shards afterwards. With 0 replicas, every node keeps every shard.
 async fn rebalance(run: &Run, client: &Client, replicas: u32) -> Vec<wire::ClusterShard> {
     let request = wire::RebalanceRequest { dry_run: false, replicas, shards: replicas.min(1) };
-    client.latest().rebalance(request).await.unwrap();
+    client.rebalance_with(request).await.unwrap();
     operator::await_healthy(run).await;
-    client.latest().list_shards().await.unwrap().shards
+    client.list_shards().await.unwrap()
 }
 
 /// A machine without power refuses no connection. `--replace-after` counts its whole silence.
@@ -346,7 +344,7 @@ async fn empty_replica_without_a_leader(run: &Run) {
     tail.next(&[&format!("ready node={empty}")]).await;
     sleep(Duration::from_secs(3)).await;
     let asked = Hosts::try_client_of(empty).await.unwrap();
-    assert!(asked.latest().is_catching_up().await.unwrap(), "a node without its data is ready");
+    assert!(asked.is_catching_up().await.unwrap(), "a node without its data is ready");
     run.hosts.start(down, false);
     operator::await_healthy(run).await;
     second_failure::check(run).await;
@@ -365,7 +363,7 @@ impl Spread {
         rebalance(run, client, 0).await;
         loop {
             sleep(Duration::from_secs(1)).await;
-            let shards = client.latest().list_shards().await.unwrap().shards;
+            let shards = client.list_shards().await.unwrap();
             let leaders: Vec<u8> = shards.iter().map(|it| it.leader.try_into().unwrap()).collect();
             if leaders[1] != leaders[2] && !leaders.contains(&0) {
                 let late = run.hosts.all().into_iter().find(|it| !leaders.contains(it)).unwrap();
@@ -409,7 +407,7 @@ async fn removal_beside_a_stuck_shard(run: &Run) {
         tail.next(&[&format!("ready node={founder}")]).await;
         founder
     };
-    let (founder, _unanswered) = tokio::join!(lose_founder, client.latest().rebalance(request));
+    let (founder, _unanswered) = tokio::join!(lose_founder, client.rebalance_with(request));
     let gone = run.hosts.all().into_iter().rfind(|host| *host != founder).unwrap();
     run.hosts.kill(gone, None);
     run.hosts.set_apart(&[gone]);
@@ -482,7 +480,7 @@ async fn stale_backup_beside_a_move(run: &Run, loses_leader: bool) {
     Transfers::create(client).await;
     Table::create(client).await;
     move_to(client, 1, old).await;
-    let leader = client.latest().list_shards().await.unwrap().shards[0].leader;
+    let leader = client.list_shards().await.unwrap()[0].leader;
     let mover = Hosts::try_client_of(late_link.0).await.unwrap();
     network::cut([late_link]);
     let (backups, moving) = (Backups::default(), async {
@@ -516,7 +514,7 @@ async fn deposed_leader_beside_a_node_without_the_shard(run: &Run) {
     let (home, other) = (lacking.next().unwrap(), lacking.next().unwrap());
     // It gets the catalogue only, so the two shards have different leaders.
     client.transfer_leader(Some(other.into())).await.unwrap();
-    let shards = client.latest().list_shards().await.unwrap().shards;
+    let shards = client.list_shards().await.unwrap();
     let shard = &shards[1];
     let options = ClientOptions::at(&hosts::address(home)).unwrap();
     let client = Client::connect(ClientOptions { timeout: None, retries: u32::MAX, ..options })
@@ -548,14 +546,14 @@ async fn new_disk_during_a_move(run: &Run) {
     let mut others = shard.replicas.iter().filter(|it| !it.is_leader).map(|it| it.node);
     let [one, other] = [(); 2].map(|()| u8::try_from(others.next().unwrap()).unwrap());
     let request = wire::MoveShardRequest { shard: 1, from: shard.leader, to: to.into() };
-    client.latest().move_shard(request).await.unwrap();
+    client.move_shard(request).await.unwrap();
     network::cut([(one, other), (other, one)]);
     let mut tail = log::Tail::new();
     run.hosts.renew_beside(leader, to);
     tail.next(&[&format!("ready node={leader}")]).await;
     sleep(Duration::from_secs(3)).await;
     let asked = Hosts::try_client_of(leader).await.unwrap();
-    assert!(asked.latest().is_catching_up().await.unwrap(), "a voter without its data is ready");
+    assert!(asked.is_catching_up().await.unwrap(), "a voter without its data is ready");
     network::cut([]);
     operator::await_healthy(run).await;
     second_failure::check(run).await;
@@ -564,7 +562,7 @@ async fn new_disk_during_a_move(run: &Run) {
 /// A value ends while its leader has no majority. That returns without an election, and no read has the value.
 async fn expiry_without_a_majority(run: &Run) {
     let client = &start_with_shards(run, 1).await;
-    let leader = client.latest().list_shards().await.unwrap().shards[1].leader;
+    let leader = client.list_shards().await.unwrap()[1].leader;
     let leader = u8::try_from(leader).unwrap();
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     run.hosts.kill(third, None);

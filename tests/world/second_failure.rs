@@ -61,7 +61,7 @@ pub(crate) async fn await_no_markers(run: &Run) {
 async fn stable_voters(client: &Client) -> Vec<Vec<u64>> {
     let mut last = Vec::new();
     loop {
-        let shards = client.latest().list_shards().await.unwrap().shards;
+        let shards = client.list_shards().await.unwrap();
         let voters: Vec<Vec<u64>> = shards
             .iter()
             .map(|shard| shard.replicas.iter().filter(|it| it.is_voter).map(|it| it.node).collect())
@@ -100,7 +100,7 @@ async fn probe(client: &Client, keys: &BTreeMap<u32, String>) -> Result<bool, Cl
         client.put(Put::new(PROBES, key.clone(), "after")).await?;
     }
     client.ensure_collection("after-second-failure", 1).await?;
-    Ok(client.latest().list_shards().await?.shards.iter().all(|shard| shard.leader != 0))
+    Ok(client.list_shards().await?.iter().all(|shard| shard.leader != 0))
 }
 
 async fn restart_without_minority(run: &Run) {

@@ -6,7 +6,7 @@ use futures_util::{
     FutureExt as _,
     future::{LocalBoxFuture, join_all},
 };
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -171,7 +171,7 @@ impl Wide {
             log::note("the operator runs: rebalance --replicas 3 --shards 2");
             let tail = log::Tail::new();
             let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 2 };
-            let _refused = client.latest().rebalance(request).await.inspect_err(refuse_internal);
+            let _refused = client.rebalance_with(request).await.inspect_err(refuse_internal);
             if chance::one_in(2) {
                 let _no_move =
                     timeout(Duration::from_secs(2), lose_filling_leader(run, tail)).await;

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_proto::{
-    pinned as wire,
-    v1::{self, put_request},
-};
+use prkdb_proto::v1::{self, put_request};
 use prkdb_types::headers::Ttl;
 
 /// The condition that a key must meet for a write to be applied.
@@ -175,8 +172,8 @@ pub struct Renewed {
     pub revision: u64,
 }
 
-impl From<wire::ExpireReply> for Renewed {
-    fn from(reply: wire::ExpireReply) -> Self {
+impl From<v1::ExpireReply> for Renewed {
+    fn from(reply: v1::ExpireReply) -> Self {
         let v1::ExpireReply { existed, expired_before, version, partition, revision } = reply;
         Self { existed, expired_before, version, partition, revision }
     }
@@ -257,8 +254,8 @@ pub struct Written {
     pub duplicate: bool,
 }
 
-impl From<wire::WriteReply> for Written {
-    fn from(reply: wire::WriteReply) -> Self {
+impl From<v1::WriteReply> for Written {
+    fn from(reply: v1::WriteReply) -> Self {
         Self {
             partition: reply.partition,
             offset: reply.offset,
@@ -283,7 +280,7 @@ pub enum Consistency {
     Follower,
 }
 
-impl From<Consistency> for wire::Consistency {
+impl From<Consistency> for v1::Consistency {
     fn from(consistency: Consistency) -> Self {
         match consistency {
             Consistency::Linearizable => Self::Linearizable,
@@ -360,8 +357,8 @@ pub struct Expiry {
     pub remaining: Duration,
 }
 
-impl From<wire::Value> for Value {
-    fn from(value: wire::Value) -> Self {
+impl From<v1::Value> for Value {
+    fn from(value: v1::Value) -> Self {
         Self {
             value: value.value,
             version: value.version,
@@ -384,8 +381,8 @@ pub struct Read {
     pub revision: u64,
 }
 
-impl From<wire::GetReply> for Read {
-    fn from(reply: wire::GetReply) -> Self {
+impl From<v1::GetReply> for Read {
+    fn from(reply: v1::GetReply) -> Self {
         Self { value: reply.found.map(Value::from), revision: reply.revision }
     }
 }

@@ -16,7 +16,7 @@ use prkdb_proto::v1;
 use prkdb_types::{PartitionTable, Partitioner, limits};
 use tokio::time::Instant;
 
-use crate::{lanes::PartitionKey, latest::pinned, wire};
+use crate::{lanes::PartitionKey, wire};
 
 /// How many collections are remembered.
 const COLLECTIONS_MAX: usize = 4096;
@@ -27,15 +27,9 @@ const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Partitions {
     collection: wire::Collection,
-    /// The version and the compaction settings, which `collection` does not have.
-    compaction: (u64, Option<v1::Compaction>),
-    /// Whether producers choose the partition of a key.
-    pub(crate) has_client_partitioner: bool,
     /// Whether the cluster accepted runs of puts when it described the collection.
     pub(crate) accepts_put_runs: bool,
     table: Arc<PartitionTable>,
-    /// The range of each partition, by number; empty if keys are hashed.
-    ranges: Vec<v1::PartitionRange>,
     /// The partition that gets the keys from each of these on.
     range_starts: BTreeMap<Bytes, u32>,
     described: Instant,
@@ -51,7 +45,7 @@ impl Partitions {
         if !(1..=limits::MAX_PARTITIONS).contains(&partitions) {
             return Err(format!("collection '{}' has {partitions} partitions", collection.name));
         }
-        let ranges = collection.ranges.clone();
+        let ranges = &collection.ranges;
         if !ranges.is_empty() && u32::try_from(ranges.len()) != Ok(partitions) {
             return Err(format!(
                 "collection '{}' has {} ranges for {partitions} partitions",
@@ -70,20 +64,17 @@ impl Partitions {
         };
         let table = PartitionTable::shared(partitioner, partitions);
         Ok(Self {
-            collection: pinned(collection),
-            compaction: (collection.version, collection.compaction),
-            has_client_partitioner: collection.client_partitioner,
+            collection: collection.clone(),
             accepts_put_runs: false,
             described: Instant::now(),
             table,
             range_starts: ranges.iter().map(|range| range.from.clone()).zip(0..).collect(),
-            ranges,
         })
     }
 
     /// Returns whether partitions may have been added unnoticed. That is possible if any partition accepts any key.
     pub(crate) fn has_expired(&self) -> bool {
-        (self.has_client_partitioner
+        (self.collection.client_partitioner
             || self.collection.settings.is_some_and(|it| it.key_index() == wire::KeyIndex::Off))
             && !self.has_ranges()
             && self.described.elapsed() > UNCHECKED_AGE_MAX
@@ -94,12 +85,6 @@ impl Partitions {
         &self.collection
     }
 
-    /// Returns the version of the collection, and its compaction settings. It is not part of the stable API.
-    #[doc(hidden)]
-    pub fn compaction(&self) -> (u64, Option<wire::Compaction>) {
-        self.compaction
-    }
-
     /// Returns how many partitions there are.
     pub fn count(&self) -> u32 {
         self.table.partitions()
@@ -107,7 +92,7 @@ impl Partitions {
 
     /// Returns whether producers may send a key to any partition, and not only to that of [`Self::of`].
     pub fn has_client_partitioner(&self) -> bool {
-        self.has_client_partitioner
+        self.collection.client_partitioner
     }
 
     /// Returns the number of the key's partition.
@@ -119,7 +104,7 @@ impl Partitions {
 
     /// Returns whether keys are mapped to partitions by ranges, which a split changes.
     pub fn has_ranges(&self) -> bool {
-        !self.ranges.is_empty()
+        !self.collection.ranges.is_empty()
     }
 
     /// Returns the first key of each range with its partition, in the order of the keys. The lowest range begins with
@@ -154,14 +139,16 @@ impl Partitions {
 
     /// Returns the partitions that a partition was split from, its parent first.
     pub(crate) fn ancestors(&self, partition: u32) -> impl Iterator<Item = u32> {
-        let parent =
-            |child: u32| self.ranges.get(child as usize)?.parent.filter(|parent| *parent < child);
+        let parent = |child: u32| {
+            self.collection.ranges.get(child as usize)?.parent.filter(|parent| *parent < child)
+        };
         std::iter::successors(parent(partition), move |child| parent(*child))
     }
 
     /// Returns the offset at which the child of a split began, if the server has said that.
     pub(crate) fn first_offset(&self, partition: u32) -> Option<u64> {
-        Some(self.ranges.get(partition as usize)?.first_offset).filter(|offset| *offset > 0)
+        Some(self.collection.ranges.get(partition as usize)?.first_offset)
+            .filter(|offset| *offset > 0)
     }
 
     /// Returns a key for a partition that no other partition ever has.

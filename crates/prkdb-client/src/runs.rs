@@ -203,7 +203,7 @@ impl Shared {
             return None;
         }
         let partitions = self.routes.known(&put.collection)?;
-        if !partitions.accepts_put_runs || partitions.has_client_partitioner {
+        if !partitions.accepts_put_runs || partitions.has_client_partitioner() {
             return None;
         }
         let partition = partitions.of(&put.key);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_proto::v1::{self, WatchReply, WatchRequest};
+use prkdb_proto::v1::{WatchReply, WatchRequest};
 use prkdb_types::{CollectionName, ErrorCode, ErrorKind};
 use tokio::time::Instant;
 use tokio_stream::Stream;
@@ -106,7 +106,7 @@ pub struct WatchStream {
     /// Its token is the position after the last event that was returned.
     request: WatchRequest,
     state: State,
-    events: VecDeque<v1::WatchEvent>,
+    events: VecDeque<WatchEvent>,
     /// The last reply, without its events.
     last: WatchReply,
     is_synced: bool,
@@ -148,11 +148,6 @@ impl WatchStream {
     /// # Errors
     /// As [`Client::watch`].
     pub async fn next_or_progress(&mut self) -> Result<Option<WatchEvent>, ClientError> {
-        Ok(self.next_latest().await?.map(pinned))
-    }
-
-    /// As [`Self::next_or_progress`], with every field of the current protocol.
-    pub(crate) async fn next_latest(&mut self) -> Result<Option<v1::WatchEvent>, ClientError> {
         poll_fn(|context| self.poll_step(context)).await
     }
 
@@ -193,7 +188,7 @@ impl WatchStream {
     fn poll_step(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<Option<v1::WatchEvent>, ClientError>> {
+    ) -> Poll<Result<Option<WatchEvent>, ClientError>> {
         if self.events.is_empty() {
             let reply = ready!(self.poll_reply(context))?;
             self.accept(reply);
@@ -253,25 +248,10 @@ impl Stream for WatchStream {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while !matches!(self.state, State::Ended(_)) {
             if let Some(next) = ready!(self.poll_step(context)).transpose() {
-                return Poll::Ready(Some(next.map(pinned)));
+                return Poll::Ready(Some(next));
             }
         }
         Poll::Ready(None)
-    }
-}
-
-/// Converts an event to its released type.
-fn pinned(event: v1::WatchEvent) -> WatchEvent {
-    WatchEvent {
-        event_type: event.event_type,
-        key: event.key,
-        value: event.value,
-        version: event.version,
-        partition: event.partition,
-        timestamp_ms: event.timestamp_ms,
-        prev_value: event.prev_value,
-        initial: event.initial,
-        token: event.token,
     }
 }
 

@@ -230,7 +230,7 @@ impl Shared {
                 }
                 *partition
             }
-            _ if partitions.has_client_partitioner && !in_doubt => {
+            _ if partitions.has_client_partitioner() && !in_doubt => {
                 let current = Box::pin(self.current_partition(course, attempts))
                     .await
                     .map_err(Fault::Final)?;

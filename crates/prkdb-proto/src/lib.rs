@@ -24,25 +24,6 @@ pub mod v1 {
     include!("gen/prkdb.v1.rs");
 }
 
-/// The package `prkdb.v1`, with each message, enum and service in the shape that it was first released in.
-///
-/// A new field, value or call is compatible on the wire, but breaks struct literals, matches and trait implementations
-/// in Rust. So a type that has grown is generated here a second time, without the additions; the type of the same name
-/// in [`v1`] documents its members. All other types are those of [`v1`].
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::pedantic,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    reason = "generated code"
-)]
-pub mod pinned {
-    pub use crate::v1::*;
-    include!("gen/pinned.rs");
-}
-
 /// The descriptor set of every file in `proto/`, for reflection and for tests that walk the services.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptor_set.bin");
 

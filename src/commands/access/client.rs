@@ -48,7 +48,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let Command::List = args.command;
     session.output.begin(CLIENTS)?;
     let client = session.client().await?;
-    let listed = client.latest().list_clients().await?;
+    let listed = client.list_clients().await?;
     let rows = listed.clients.into_iter().map(client_row).collect();
     let shown =
         if session.output.options.format.is_json() { CLIENTS.columns.len() } else { USUAL_COLUMNS };

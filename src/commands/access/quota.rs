@@ -1,7 +1,7 @@
 //! `prkdb quota`: sets and lists the rates of users, and the space of collections.
 
 use clap::ArgGroup;
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, wire};
 use prkdb_documents::{
     cell::readable_size,
     failure::Result,
@@ -134,7 +134,7 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
         dry_run: false,
     };
     let client = session.client().await?;
-    let set = session.writing(client.latest().set_quota(request)).await;
+    let set = session.writing(client.set_quota(request)).await;
     let wire::SetQuotaReply { changed, rates, space } = set?;
     let text =
         |bytes: Option<u64>, unit| bytes.map_or("none".to_owned(), |it| readable_size(it) + unit);
@@ -155,7 +155,7 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
         let wire::RateQuota { user, write_rate_bytes: write, read_rate_bytes: read, .. } =
             rates.unwrap_or_default();
         if user != "*" && [args.write_rate, args.read_rate].contains(&Some(0)) {
-            let listed = client.latest().list_quotas(false).await.unwrap_or_default();
+            let listed = client.list_quotas(false).await.unwrap_or_default();
             if listed.rates.iter().any(|rates| {
                 rates.user == "*"
                     && (write.is_none() && rates.write_rate_bytes.is_some()
@@ -180,7 +180,7 @@ async fn set(session: &mut Session, args: SetArgs) -> Result {
 async fn list(session: &mut Session) -> Result {
     session.output.begin(QUOTAS)?;
     let client = session.client().await?;
-    let listed = client.latest().list_quotas(true).await?;
+    let listed = client.list_quotas(true).await?;
     let rows = listed.rates.into_iter().map(rate_row);
     let rows = rows.chain(listed.spaces.into_iter().map(space_row)).collect();
     session.output.list(QUOTAS, rows, &session.stderr)?;

@@ -79,7 +79,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         Command::List { user } => {
             session.output.begin(LISTED_TOKENS)?;
             let client = session.client().await?;
-            let listed = client.latest().list_tokens(user.unwrap_or_default()).await?;
+            let request = wire::ListTokensRequest { user: user.unwrap_or_default() };
+            let listed = client.list_tokens(request).await?;
             let ended = HashSet::<String>::from_iter(listed.of_other_key);
             let shown = if ended.is_empty() { TOKENS } else { LISTED_TOKENS };
             let row = |token: wire::TokenInfo| {
@@ -93,7 +94,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             // People paste the whole token, or the beginning that a log shows.
             let id = id.trim_start_matches("prk_").split('_').next().unwrap_or_default().to_owned();
             let client = session.client().await?;
-            let revoked = session.writing(client.latest().revoke_token(id)).await?;
+            let revoked =
+                session.writing(client.revoke_token(wire::RevokeTokenRequest { id })).await?;
             let info = revoked.info.unwrap_or_default();
             if revoked.has_password {
                 session.stderr.notice(&format!(

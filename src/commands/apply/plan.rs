@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prkdb_client::{Client, ClientError, latest::wire};
+use prkdb_client::{Client, ClientError, wire};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use serde_json::Value;
@@ -135,7 +135,7 @@ async fn collection(
     }
     (request.id, request.version) = known.map_or((0, 0), |known| (known.id, known.version));
     let dry_run = wire::DefineCollectionRequest { dry_run: true, ..request.clone() };
-    let after = client.latest().define(dry_run).await;
+    let after = client.define_collection(dry_run).await;
     let after = after.map_err(|error| refused(session::failure(&error)))?;
     let (changes, risks) = match &before {
         Some(before) => {
@@ -236,7 +236,7 @@ async fn users(client: &Client, file: &File, wanted: &[User]) -> Result<Vec<Step
     let steps: Vec<_> = wanted.iter().filter_map(|it| user(it, existing.get(&it.name))).collect();
     let granted: BTreeSet<_> = steps.iter().flat_map(Step::granted).collect();
     if !granted.is_empty() {
-        let checked = client.latest().check_roles(granted.into_iter().cloned().collect()).await;
+        let checked = client.check_roles(granted.into_iter().cloned().collect()).await;
         checked.map_err(|error| session::failure(&error).context(file.place(first)))?;
     }
     Ok(steps)

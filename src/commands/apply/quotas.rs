@@ -1,6 +1,6 @@
 //! Compares the quotas of a file with those of the cluster.
 
-use prkdb_client::{Client, ErrorCode, latest::wire};
+use prkdb_client::{Client, ErrorCode, wire};
 use prkdb_documents::failure::Result;
 
 use super::{
@@ -36,7 +36,7 @@ pub(super) async fn steps(
 ) -> Result<Vec<Step>> {
     let Some(first) = wanted.first() else { return Ok(Vec::new()) };
     let client = || client.with_deadline(session.deadline());
-    let existing = client().latest().list_quotas(false).await;
+    let existing = client().list_quotas(false).await;
     let existing =
         existing.map_err(|error| session::failure(&error).context(file.place(first.at)))?;
     let mut steps = Vec::new();
@@ -44,7 +44,7 @@ pub(super) async fn steps(
         let (request, changes) = compare(quota, &existing);
         if changes.is_empty() {
             if let Some(request) = removal_if_unlisted(quota, &existing)
-                && let Err(error) = client().latest().set_quota(request).await
+                && let Err(error) = client().set_quota(request).await
                 && error.code() == ErrorCode::PermissionDenied
             {
                 let (place, name) = (file.place(quota.at), &quota.name);
@@ -53,7 +53,7 @@ pub(super) async fn steps(
             continue;
         }
         let dry_run = wire::SetQuotaRequest { dry_run: true, ..request.clone() };
-        let checked = client().latest().set_quota(dry_run).await;
+        let checked = client().set_quota(dry_run).await;
         let checked = checked.map_err(|error| not_fitting(&error).context(file.place(quota.at)))?;
         let was_exceeded =
             existing.spaces.iter().any(|it| it.collections == quota.name && it.is_exceeded);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _, time::Duration};
 
 use clap::ValueEnum;
-use prkdb_client::{Client, Listing, Ttl, latest::wire};
+use prkdb_client::{Client, Listing, Ttl, wire};
 use prkdb_documents::{
     collections::RetentionArg,
     failure::{Failure, Result},
@@ -65,7 +65,7 @@ pub(crate) struct Settings {
 /// # Errors
 /// 14 if the node is too old to report all settings.
 pub(crate) async fn collections(client: &Client) -> Result<Vec<wire::Collection>> {
-    let states = client.latest().list_collections(Listing::Named).await?;
+    let states = client.list_collections(Listing::Named).await?;
     let mut all: Vec<_> = states.into_iter().filter_map(|state| state.collection).collect();
     if all.iter().any(|collection| collection.version == 0) {
         let message = format!("the node at {} is too old to report all settings", client.server());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, ClientError, ErrorCode, latest::wire};
+use prkdb_client::{Client, ClientError, ErrorCode, wire};
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::shell::quoted;
 use tokio::time::Instant;
@@ -47,7 +47,7 @@ async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest
     let client = session.client().await?.with_deadline(deadline);
     let mut request = wire::SyncArchiveRequest { wait_ms: WAIT_MS, ..request };
     let time_ms = loop {
-        let reply = match client.latest().sync_archive(request.clone()).await {
+        let reply = match client.sync_archive(request.clone()).await {
             Err(error) if error.code() == ErrorCode::Deadline => wire::SyncArchiveReply {
                 cause: "the node has not responded".to_owned(),
                 ..Default::default()
@@ -142,7 +142,7 @@ pub(super) async fn report(
     client: &Client,
 ) -> std::result::Result<wire::SyncArchiveReply, ClientError> {
     let request = wire::SyncArchiveRequest { report_only: true, ..Default::default() };
-    client.latest().sync_archive(request).await
+    client.sync_archive(request).await
 }
 
 /// Takes a point if the cluster has an archive. Returns a client whose deadline does not count that time.
@@ -158,7 +158,7 @@ pub(crate) async fn point_before(
     };
     let time_max = session.timeout.map_or(POINT_TIME_MAX, |it| it.min(POINT_TIME_MAX));
     let hasty = client.with_deadline(Some(Instant::now() + time_max));
-    let (time_ms, cause) = match hasty.latest().sync_archive(request).await {
+    let (time_ms, cause) = match hasty.sync_archive(request).await {
         Ok(reply) => (reply.time_ms, reply.cause),
         Err(error) => match error.code() {
             // An older node has no archive. The change itself reports the others.

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use prkdb_client::{Client, ClientError, ErrorCode, Listing, Ttl, latest::wire as latest};
+use prkdb_client::{Client, ClientError, ErrorCode, Listing, Ttl, wire};
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::{
     limits::MAX_COLLECTION_NAME,
@@ -115,21 +115,20 @@ pub(crate) async fn restore(
 /// Returns the request that creates the copy, still without a name, and the settings of the original.
 async fn creation(
     (backup, name): Place<'_>,
-) -> std::result::Result<(latest::CreateCollectionRequest, latest::CollectionSettings), ClientError>
-{
+) -> std::result::Result<(wire::CreateCollectionRequest, wire::CollectionSettings), ClientError> {
     let partitions = backup.partitions(name).await?;
     let settings = partitions.collection().settings.unwrap_or_default();
-    let described = backup.latest().describe_collection(name).await?;
-    let latest::Collection { compaction, movable, .. } = described.collection.unwrap_or_default();
+    let described = backup.describe_collection(name).await?;
+    let wire::Collection { compaction, movable, .. } = described.collection.unwrap_or_default();
     let keys = partitions.range_starts().skip(1).map(|(key, _)| key.to_vec().into()).collect();
-    let ranges = partitions.has_ranges().then_some(latest::SplitKeys { keys });
+    let ranges = partitions.has_ranges().then_some(wire::SplitKeys { keys });
     // Others are movable without the mark, which older nodes lack.
     let movable = movable
-        && (settings.placement() == latest::Placement::Colocated
-            || (ranges.is_none() && settings.key_index() == latest::KeyIndex::On));
-    let request = latest::CreateCollectionRequest {
+        && (settings.placement() == wire::Placement::Colocated
+            || (ranges.is_none() && settings.key_index() == wire::KeyIndex::On));
+    let request = wire::CreateCollectionRequest {
         name: String::new(),
-        settings: Some(latest::CollectionSettings {
+        settings: Some(wire::CollectionSettings {
             // Each record gets its own expiry: the default may have changed since it was written.
             ttl_ms: 0,
             // The copy is encoded anew, and may be larger: the limit follows when it is complete.
@@ -148,7 +147,7 @@ async fn create_partial(
     session: &Session,
     cluster: &Client,
     target: &str,
-    request: latest::CreateCollectionRequest,
+    request: wire::CreateCollectionRequest,
 ) -> Result<String> {
     let is_partial =
         |name: &String| name.len() > target.len() && final_name(name).eq_ignore_ascii_case(target);
@@ -161,8 +160,8 @@ async fn create_partial(
         Failure::of(ErrorCode::Io, format!("generate a random number: {error}"))
     })?;
     let create = |name: &str| {
-        let named = latest::CreateCollectionRequest { name: name.to_owned(), ..request.clone() };
-        session.writing(cluster.latest().create(named))
+        let named = wire::CreateCollectionRequest { name: name.to_owned(), ..request.clone() };
+        session.writing(cluster.create_collection_with(named))
     };
     let partial = format!("{target}{PARTIAL}{random:0PARTIAL_DIGITS$x}");
     let obstacle = if partial.len() > MAX_COLLECTION_NAME {
@@ -195,7 +194,7 @@ async fn create_partial(
 async fn set_limits(
     session: &Session,
     (cluster, target): Place<'_>,
-    settings: latest::CollectionSettings,
+    settings: wire::CollectionSettings,
 ) -> std::result::Result<(), ClientError> {
     if prkdb_storage::bug!(CopyLosesLimits) {
         return Ok(());

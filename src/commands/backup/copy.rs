@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use bytes::Bytes;
 use prkdb_client::{
     Client, ClientError, Clock, Consumer, ConsumerOptions, Delete, Producer, ProducerOptions, Put,
-    Record, Row, Scan, latest::wire,
+    Record, Row, Scan, wire,
 };
 use prkdb_storage::kv::layout::{Layout, Range};
 use prkdb_types::{
@@ -43,7 +43,7 @@ impl TargetTime<'_> {
             Some((read_at, now_ms)) if read_at.elapsed() < TIME_READING_AGE_MAX => now_ms,
             _ => {
                 let (cluster, name) = self.target;
-                let reported = cluster.latest().describe_collection(name).await?.log_time_ms;
+                let reported = cluster.describe_collection(name).await?.log_time_ms;
                 let now_ms = reported.unwrap_or_else(|| self.clock.now_ms());
                 self.reading = Some((Instant::now(), now_ms));
                 now_ms
@@ -62,7 +62,7 @@ pub(super) async fn copy(from: Place<'_>, to: Place<'_>, clock: &dyn Clock) -> R
         cluster.use_client_partitioner(target).await?;
     }
     // The node ends the Kafka transactions of the backup by itself. Until then, partitions end at their first records.
-    while !backup.latest().list_transactions().await?.is_empty() {
+    while !backup.list_transactions().await?.is_empty() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let settings = partitions.collection().settings.unwrap_or_default();
@@ -214,7 +214,7 @@ async fn correct_keys(
 /// Returns for each range the version before which its inherited keys have lost their records. The node deletes such keys
 /// about a second after a retention, so a backup can still contain them.
 async fn first_versions((backup, name): Place<'_>) -> Result<HashMap<u32, u64>> {
-    let described = backup.latest().describe_collection(name).await?.collection.unwrap_or_default();
+    let described = backup.describe_collection(name).await?.collection.unwrap_or_default();
     let ranges = described.ranges.iter().map(|range| Range {
         parent: range.parent,
         first_offset: range.first_offset,

@@ -8,7 +8,7 @@ use std::{
 
 use prkdb_client::{
     Client,
-    latest::wire::BackupRequest,
+    wire::BackupRequest,
     wire::backup_reply::{Begin, Message},
 };
 
@@ -193,7 +193,7 @@ pub(super) async fn conclude(
     if args.consistency == Freshness::Linearizable && written.damaged.is_empty() {
         let client = client.with_deadline(session.deadline());
         // An older node has no such metric.
-        if let Err(error) = client.latest().confirm_backup(written.begin.created_ms).await
+        if let Err(error) = client.confirm_backup(written.begin.created_ms).await
             && error.code() != ErrorCode::Unsupported
         {
             session.stderr.warning(&format!(
@@ -236,8 +236,7 @@ async fn receive_into<W: Write>(
     let failed = |error: io::Error| Failure::io("write the backup", &error);
     let odd = || Failure::of(ErrorCode::Internal, "the node sent an invalid backup");
     let is_stale = args.consistency == Freshness::Stale;
-    let opened =
-        client.latest().backup(BackupRequest { is_stale, skips_lost_shards: is_stale }).await;
+    let opened = client.backup_with(BackupRequest { is_stale, skips_lost_shards: is_stale }).await;
     let mut stream = opened?;
     let mut out = Some(out);
     let mut writer: Option<(Writer<W>, Begin)> = None;

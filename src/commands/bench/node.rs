@@ -61,7 +61,7 @@ impl Bench {
         let options = ClientOptions { transport, ..session.options.clone() };
         let client = Client::connect(options).await?;
         // Where shards are on some nodes only, the keys are in all of them.
-        let list = client.latest().list_shards().await.ok().filter(|list| list.replicas > 0);
+        let list = client.describe_shards().await.ok().filter(|list| list.replicas > 0);
         let spread = list.and_then(|list| u32::try_from(list.shards.len().checked_sub(1)?).ok());
         let settings =
             wire::CollectionSettings { partitions: 3 * spread.unwrap_or(1), ..Default::default() };

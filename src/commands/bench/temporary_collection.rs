@@ -36,7 +36,7 @@ impl TemporaryCollection {
             movable,
             ..Default::default()
         };
-        client.latest().create(asks).await?;
+        client.create_collection_with(asks).await?;
         Ok(name)
     }
 

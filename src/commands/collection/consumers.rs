@@ -12,7 +12,7 @@ const ADVICE: &str = "Stop their Kafka consumers before you use the name again, 
 
 /// Returns the warning for a collection that active groups read, if the node serves Kafka clients.
 pub(super) async fn warning(client: &Client, name: &str) -> Option<String> {
-    let status = timeout(LOOKUP_TIME_MAX, Box::pin(client.latest().status())).await.ok()?.ok()?;
+    let status = timeout(LOOKUP_TIME_MAX, Box::pin(client.status())).await.ok()?.ok()?;
     status.node.filter(|node| !node.kafka_address.is_empty())?;
     let Ok(Ok(mut groups)) = timeout(LOOKUP_TIME_MAX, Box::pin(client.list_groups())).await else {
         return Some(format!("cannot list the groups that were reading '{name}'. {ADVICE}"));

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use prkdb_client::{
-    Ttl,
-    latest::wire::{Compaction, CreateCollectionRequest, SplitKeys},
-    wire,
+    Ttl, wire,
+    wire::{Compaction, CreateCollectionRequest, SplitKeys},
 };
 use prkdb_documents::{
     cell::{readable_duration, readable_size},

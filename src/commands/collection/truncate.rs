@@ -2,11 +2,11 @@
 
 use prkdb_client::{
     Client, ErrorCode, ErrorKind, Scan,
-    latest::wire::{
+    wire::KeyIndex,
+    wire::{
         Position, TruncateCollectionRequest, list_offsets_request::Item, position::Place,
         truncate_collection_reply::Partition, truncate_collection_request::Before,
     },
-    wire::KeyIndex,
 };
 use prkdb_documents::failure::{Failure, Outcome, Result};
 use prkdb_types::shell::quoted;
@@ -117,7 +117,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
         session.stderr.notice(&format!("the collection now has {} fewer keys", before - after));
     }
     // The truncation is done, also if this call fails.
-    for end in client.latest().list_offsets(&args.name, Vec::new()).await.unwrap_or_default() {
+    for end in client.list_offsets(&args.name, Vec::new()).await.unwrap_or_default() {
         if let Some(id) = &end.open_transaction
             && !matches!(position, At::Offset(offset) if offset <= end.log_end)
             && partitions
@@ -231,6 +231,7 @@ async fn truncate_all(
         name: args.name.clone(),
         partition: args.partition,
         before: Some(before),
+        collection_id: 0,
     };
     Ok(session.writing(client.truncate_collection(request)).await?.partitions)
 }
@@ -250,7 +251,7 @@ async fn truncate_each(
             before: Some(Before::Offset(cut.end)),
             collection_id: plan.collection_id,
         };
-        match session.writing(client.latest().truncate(request)).await {
+        match session.writing(client.truncate_collection(request)).await {
             Ok(reply) => done.extend(reply.partitions),
             Err(error) if done.is_empty() => return Err(session::failure(&error).into()),
             Err(error) => {
@@ -281,7 +282,7 @@ async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u
     }
     let position = Some(Position { place: Some(Place::Latest(true)) });
     let wanted = args.partition.map(|partition| Item { partition, position });
-    let ends = match client.latest().list_offsets(&args.name, wanted.into_iter().collect()).await {
+    let ends = match client.list_offsets(&args.name, wanted.into_iter().collect()).await {
         Ok(ends) => ends,
         // The truncation reports a missing collection or partition.
         Err(error) if error.code().kind() == ErrorKind::NotFound => return Ok(()),

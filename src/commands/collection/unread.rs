@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_client::{
     Client, ClientError, ErrorCode, ErrorKind,
-    latest::wire::{GroupDescription, GroupPartition, list_offsets_request::Item},
+    wire::{GroupDescription, GroupPartition, list_offsets_request::Item},
 };
 use tokio::time::timeout;
 
@@ -68,7 +68,7 @@ impl Reader {
 
 /// Returns the groups of a collection that the user may see.
 pub(super) async fn readers(client: &Client, collection: &str) -> Result<Vec<Reader>, ClientError> {
-    let groups = client.latest().describe_groups(Vec::new()).await?;
+    let groups = client.describe_groups(Vec::new()).await?;
     Ok(groups.into_iter().filter_map(|group| Reader::of(group, collection)).collect())
 }
 
@@ -90,8 +90,7 @@ pub(super) async fn cuts(
         None => (0..client.partitions(collection).await?.count()).collect(),
     };
     let item = |partition| Item { partition, position: Some(before.position()) };
-    let found =
-        client.latest().list_offsets(collection, numbers.into_iter().map(item).collect()).await?;
+    let found = client.list_offsets(collection, numbers.into_iter().map(item).collect()).await?;
     let cuts = found.iter().map(|it| Cut {
         partition: it.partition,
         start: it.log_start,
@@ -179,7 +178,7 @@ pub(super) async fn warn_before_truncation(
     let planned = async |client: &Client| {
         has_ranges = client.partitions(collection).await?.has_ranges();
         if let Some(number) = partition.filter(|_| has_ranges) {
-            let described = client.latest().describe_collection(collection).await?;
+            let described = client.describe_collection(collection).await?;
             let ranges = described.collection.unwrap_or_default().ranges;
             parent = ranges.get(number as usize).and_then(|range| range.parent);
         }
@@ -231,7 +230,7 @@ pub(super) async fn warn_before_retention(stderr: Stderr, client: &Client, colle
 
 #[cfg(test)]
 mod tests {
-    use prkdb_client::latest::wire::GroupMember;
+    use prkdb_client::wire::GroupMember;
 
     use super::*;
 

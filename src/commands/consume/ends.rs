@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_client::{Client, ErrorCode, latest::wire};
+use prkdb_client::{Client, ErrorCode, wire};
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{args::Args, start_at::At};
@@ -19,7 +19,7 @@ pub(super) async fn ends(
     if wanted.is_none() && !args.exit_at_end {
         return Ok(until);
     }
-    let bounds = client.latest().list_offsets(&args.collection, Vec::new()).await?;
+    let bounds = client.list_offsets(&args.collection, Vec::new()).await?;
     check_start(args, from, &bounds)?;
     let is_at_end = args.exit_at_end || wanted == Some(At::Latest);
     for bound in &bounds {

@@ -245,7 +245,7 @@ impl Handler<'_> {
     /// A member also loses the partitions of a collection that is dropped.
     async fn check_collection_exists(&self) -> Result {
         let client = self.client.with_deadline(self.session.deadline());
-        match Box::pin(client.latest().metadata(&[&self.args.collection])).await {
+        match Box::pin(client.metadata(&[&self.args.collection])).await {
             Err(error) if error.code() == ErrorCode::CollectionNotFound => {
                 Err(session::failure(&error).into())
             }

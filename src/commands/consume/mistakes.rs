@@ -23,7 +23,7 @@ pub(super) async fn warn_of_positions(
         }
     }
     if let (Some(group), At::Time(_) | At::Offset(_)) = (&args.group, from)
-        && let Ok(reply) = client.latest().fetch_offsets(group, &args.collection).await
+        && let Ok(reply) = client.fetch_offsets(group, &args.collection).await
         && !reply.offsets.is_empty()
     {
         session.stderr.warning(&format!(

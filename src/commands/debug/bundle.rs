@@ -5,7 +5,7 @@ use std::{io, path::Path};
 use flate2::{Compression, write::GzEncoder};
 use futures_util::future::{join, join_all};
 use prkdb_client::{
-    Client, ClientError, Clock as _, ErrorCode, Listing as Which, SystemClock, latest::wire,
+    Client, ClientError, Clock as _, ErrorCode, Listing as Which, SystemClock, wire,
 };
 use prkdb_documents::{
     collections,
@@ -101,7 +101,7 @@ async fn ask(nodes: &Nodes, node: &wire::Node) -> Answers {
         Err(failure) => return (asked(Err(failure.clone())), Err(failure)),
     };
     let (status, identity, diagnosis) =
-        tokio::join!(client.latest().status(), client.who_am_i(), diagnose(&client));
+        tokio::join!(client.status(), client.who_am_i(), diagnose(&client));
     let failed = |error| session::failure(&error);
     let mut asked = asked(status.map_err(failed));
     asked.certificates.extend(identity.unwrap_or_default().certificates);
@@ -110,7 +110,7 @@ async fn ask(nodes: &Nodes, node: &wire::Node) -> Answers {
 
 /// Of a node of an earlier release, returns a reply with only the metrics, which names no nodes.
 async fn diagnose(client: &Client) -> std::result::Result<wire::DiagnoseReply, ClientError> {
-    match client.latest().diagnose(wire::DiagnoseRequest { only_nodes: false }).await {
+    match client.diagnose(wire::DiagnoseRequest { only_nodes: false }).await {
         Err(error) if is_too_old(&error) => {
             let lacking =
                 "its version does not provide logs, history, options or files: upgrade the node";
@@ -132,13 +132,12 @@ impl Bundle {
                 return self.lacks(lists, &session::failure(&error).message());
             }
         };
-        let latest = client.latest();
         let (shards, collections, groups, transactions, clients) = tokio::join!(
-            latest.list_shards(),
-            latest.list_collections(Which::All),
-            latest.list_groups(),
-            latest.list_transactions(),
-            latest.list_clients(),
+            client.describe_shards(),
+            client.list_collections(Which::All),
+            client.list_groups(),
+            client.list_transactions(),
+            client.list_clients(),
         );
         let shards = shards.map(|it| shards::SHARDS.document(it.shards.iter().map(shards::row)));
         self.add_list("shards.json", shards);

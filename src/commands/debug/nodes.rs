@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, ErrorCode, latest::wire};
+use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, ErrorCode, wire};
 use prkdb_documents::{exit, failure::Failure};
 use tokio::time::Instant;
 
@@ -112,10 +112,10 @@ impl Reached {
         let client = Client::connect(options).await?;
         let client = client.with_deadline(Some(deadline));
         let request = wire::DiagnoseRequest { only_nodes: true };
-        let answer = match client.latest().diagnose(request).await {
+        let answer = match client.diagnose(request).await {
             Ok(reply) => Ok((reply.node_id, reply.cluster_id, reply.nodes)),
             Err(error) if is_too_old(&error) => {
-                let status = client.latest().status().await;
+                let status = client.status().await;
                 status.map(|it| (it.node.unwrap_or_default().id, it.cluster_id, it.nodes))
             }
             Err(error) => Err(error),

@@ -86,7 +86,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         Target { partitions: count, ..target(&metadata, partitions.collection(), &options.cut) };
     let mut state = state(session, job, target)?;
     if let Some(state) = &mut state {
-        let metadata = client.latest().metadata(&[&job.collection]).await?;
+        let metadata = client.metadata(&[&job.collection]).await?;
         state.check_recovery(metadata.last_recovery)?;
     }
     let mut writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };

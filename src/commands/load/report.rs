@@ -50,7 +50,7 @@ impl Tally {
         let is_accepted = revert::obstacle(settings, partitions.has_client_partitioner()).is_none();
         // Without a lag, compaction may remove the earlier values at any time.
         let is_kept = settings.cleanup() != Cleanup::Compact
-            || revert::certain_lag_ms(partitions.compaction()) > 0;
+            || revert::certain_lag_ms(partitions.collection()) > 0;
         self.writer.filter(|_| is_accepted && is_kept && self.written > 0 && !self.has_keyless)
     }
 

@@ -23,7 +23,7 @@ pub(super) async fn remove(
     dry_run: bool,
 ) -> Result {
     let client = session.client().await.map_err(with_rollback_hint)?;
-    let members = client.latest().list_members().await?.members;
+    let members = client.list_members().await?;
     let (nodes, staying) =
         (ids(&members, |it| it.node > last), ids(&members, |it| it.node <= last));
     let voters = Voters {
@@ -91,7 +91,7 @@ fn named(nodes: &[u64]) -> String {
 
 /// Refuses to begin if the last removal would be refused: too few nodes would stay for the replicas of a shard.
 async fn check_room(client: &Client, last: u64, staying: usize) -> Result {
-    let shards = client.latest().list_shards().await?;
+    let shards = client.describe_shards().await?;
     let needed = shards.replicas.max(1) as usize;
     if staying >= needed {
         return Ok(());
@@ -121,7 +121,7 @@ async fn remove_each(
     let has_warnings = nodes.len() == 1;
     let mut refused: Vec<(u64, ClientError)> = Vec::new();
     while let Some(node) = nodes.pop() {
-        match session.writing(client.latest().remove_member(node, dry_run)).await {
+        match session.writing(client.remove_member_with(node, dry_run)).await {
             Ok(removed) => {
                 let warnings = removed.warnings.iter().filter(|_| has_warnings);
                 warnings.for_each(|warning| session.stderr.warning(warning));

@@ -30,7 +30,7 @@ pub(super) async fn run(
         return Err(Failure::usage(message).hint("prkdb member promote NEW --demote OLD").into());
     }
     let (client, old) = (session.client().await?, node_list(&demoted));
-    let members = client.latest().list_members().await?.members;
+    let members = client.list_members().await?;
     let before = members.iter().filter(|it| it.is_voter).count();
     let stays = |it: &&ClusterMember| {
         let gets_free_vote = !it.is_standby && !it.is_unavailable;
@@ -50,7 +50,7 @@ pub(super) async fn run(
     let stderr = session.stderr;
     let switched = session.writing(async {
         let request = SwitchRolesRequest { node, demoted: demoted.clone(), dry_run };
-        let reply = client.latest().switch_roles(request).await.map_err(|it| failure(&it))?;
+        let reply = client.switch_roles(request).await.map_err(|it| failure(&it))?;
         reply.warnings.iter().for_each(|warning| stderr.warning(warning));
         if !dry_run {
             await_demotion(&client, node, &demoted).await?;
@@ -86,8 +86,8 @@ async fn await_demotion(client: &Client, node: u64, demoted: &[u64]) -> Result {
              without a quorum, run: prkdb recover --lost {node} --dry-run"
         ))
     };
-    while !client.latest().have_no_vote(demoted).await.map_err(unfinished)? {
-        let members = client.latest().list_members().await.map_err(unfinished)?.members;
+    while !client.have_no_vote(demoted).await.map_err(unfinished)? {
+        let members = client.describe_members().await.map_err(unfinished)?.members;
         if let Some(kept) = members.iter().find(|it| demoted.contains(&it.node) && !it.is_standby) {
             let message = format!("another command has promoted node {} again", kept.node);
             return Err(Failure::of(ErrorCode::MemberRefused, message)

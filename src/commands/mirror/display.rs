@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::{
     collections::{retention_cell, wire_name},
     failure::{Failure, Result},

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use prkdb_client::latest::wire::{PlannedOffset, plan_offset_reset_request::Target};
+use prkdb_client::wire::{PlannedOffset, plan_offset_reset_request::Target};
 use prkdb_documents::{
     failure::{Failure, Result},
     lenient::Integer,

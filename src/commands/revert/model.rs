@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
 };
 
-use prkdb_client::{Condition, ErrorCode, Ttl, latest::wire};
+use prkdb_client::{Condition, ErrorCode, Ttl, wire};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_testkit::Rng;
 use prkdb_types::headers::Operation;

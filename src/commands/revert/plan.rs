@@ -6,7 +6,7 @@ use std::{
     ops::{Bound, Range},
 };
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::{ErrorCode, headers::Ttl};
 
@@ -78,9 +78,10 @@ pub(crate) fn obstacle(
 
 /// Returns for how long compaction keeps the earlier values of new records; 0 if that is not certain. The lag of an altered
 /// collection may have been raised after values were removed.
-pub(crate) fn certain_lag_ms((version, compaction): (u64, Option<wire::Compaction>)) -> u64 {
-    let is_unaltered = version == FIRST_VERSION || prkdb_storage::bug!(RevertTrustsAlteredLag);
-    compaction.filter(|_| is_unaltered).and_then(|it| it.lag_ms).unwrap_or(0)
+pub(crate) fn certain_lag_ms(collection: &wire::Collection) -> u64 {
+    let is_unaltered =
+        collection.version == FIRST_VERSION || prkdb_storage::bug!(RevertTrustsAlteredLag);
+    collection.compaction.filter(|_| is_unaltered).and_then(|it| it.lag_ms).unwrap_or(0)
 }
 
 /// Hashes with secret keys, so that nobody can choose data that collides.
@@ -272,7 +273,7 @@ impl Plan {
     /// Returns whether compaction cannot have reached the selected records yet. It then has removed none of their earlier values.
     async fn is_within_lag(&self, store: &impl Store) -> Result<bool> {
         let collection = &self.state.collection;
-        let lag_ms = certain_lag_ms((collection.version, collection.compaction));
+        let lag_ms = certain_lag_ms(collection);
         let first = self.beginnings.first_selected();
         // An older period may contain selected records that are removed already.
         let reach_ms = store.now_ms().saturating_sub_unsigned(lag_ms);

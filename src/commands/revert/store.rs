@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_client::{Client, Condition, Delete, ErrorCode, Put, Scan, Ttl, latest::wire};
+use prkdb_client::{Client, Condition, Delete, ErrorCode, Put, Scan, Ttl, wire};
 use prkdb_documents::failure::Result;
 
 use crate::{
@@ -114,7 +114,7 @@ impl Store for Remote<'_> {
         };
         let items = records.iter().map(item).collect();
         let client = self.client.with_deadline(self.session.deadline());
-        let found = client.latest().list_offsets(self.name, items).await?;
+        let found = client.list_offsets(self.name, items).await?;
         Ok(found.iter().try_fold(0, |greatest, it| Some(it.age_ms?.max(greatest))))
     }
 

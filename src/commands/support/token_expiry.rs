@@ -16,7 +16,7 @@ static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Prints a warning if the node has reported that the token of a new client expires soon.
 pub(crate) fn warn(stderr: Stderr, client: &Client) {
-    let Some(token) = client.latest().expiring_token() else { return };
+    let Some(token) = client.expiring_token() else { return };
     if !REPORTED.lock().unwrap_or_else(PoisonError::into_inner).insert(token.id.clone()) {
         return;
     }

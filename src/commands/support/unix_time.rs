@@ -22,7 +22,7 @@ pub(crate) async fn is_meant(
     if !UNIX_TIMES.contains(&offset) && !UNIX_TIMES.contains(&(offset / 1000)) {
         return Ok(false);
     }
-    let mut bounds = client.latest().list_offsets(collection, Vec::new()).await?;
+    let mut bounds = client.list_offsets(collection, Vec::new()).await?;
     bounds.retain(|bound| partitions.is_empty() || partitions.contains(&bound.partition));
     let (mut starts, mut until) = (BTreeMap::new(), BTreeMap::new());
     for bound in &bounds {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_client::{Clock as _, SystemClock, latest::wire};
+use prkdb_client::{Clock as _, SystemClock, wire};
 
 use super::reading::{Reading, Series, label, p99, sum};
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, latest::wire};
+use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, wire};
 use prkdb_documents::failure::Failure;
 use tokio::{
     sync::{Notify, mpsc},
@@ -106,7 +106,7 @@ impl Contact {
                 Client::connect(ClientOptions { retries: 0, ..options }).await?
             }
         };
-        let (status, metrics) = tokio::try_join!(client.latest().status(), client.metrics())?;
+        let (status, metrics) = tokio::try_join!(client.status(), client.metrics())?;
         self.reading.advance(Sample::parse(&metrics, Instant::now()));
         self.client = Some(client);
         Ok(status)

@@ -1,6 +1,6 @@
 //! Problems of a cluster: those that its nodes report, and those that only appear when all nodes are asked.
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 
 use super::{Asked, State, views};
 

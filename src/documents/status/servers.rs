@@ -1,7 +1,7 @@
 //! Checks that all addresses which a client was given belong to one cluster.
 
 use futures_util::future::join_all;
-use prkdb_client::{ClientOptions, latest::wire};
+use prkdb_client::{ClientOptions, wire};
 
 use super::{ask, has_cluster, views::of_fenced};
 

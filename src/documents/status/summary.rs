@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 
 use super::{
     Asked,

@@ -1,6 +1,6 @@
 //! How many nodes may fail, and whether some nodes may stop. Both follow from the available voters of each shard.
 
-use prkdb_client::{ClientOptions, ErrorCode, latest::wire};
+use prkdb_client::{ClientOptions, ErrorCode, wire};
 
 use super::{Asked, connect};
 use crate::failure::Failure;
@@ -30,7 +30,7 @@ pub(super) async fn ask_leader(
     status: &wire::StatusReply,
 ) -> Option<Vec<wire::ShardVoters>> {
     status.node.as_ref().filter(|node| node.role() == wire::Role::Leader)?;
-    connect(options, address).await.ok()?.latest().list_voters().await.ok()
+    connect(options, address).await.ok()?.list_voters().await.ok()
 }
 
 /// Returns how many more nodes may fail, or `None` if no leader has reported the voters.

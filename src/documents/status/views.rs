@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use prkdb_client::{ClientOptions, ErrorCode, latest::wire};
+use prkdb_client::{ClientOptions, ErrorCode, wire};
 
 use super::{Asked, ask_with, check_sender, node_list, says_no_leader};
 use crate::failure::Failure;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
 use prkdb_storage::{bug::bug, sequencer::is_jump};
 use prkdb_types::batch::mirrored;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::future::try_join;
-use prkdb_client::latest::wire::{self, define_mirror_request::Original};
+use prkdb_client::wire::{self, define_mirror_request::Original};
 use prkdb_documents::failure::Failure;
 use prkdb_types::{shell, topic};
 use tokio::time::Instant;

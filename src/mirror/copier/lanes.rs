@@ -15,7 +15,7 @@ use futures_util::{
     future::{join, join_all},
     stream,
 };
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
 use prkdb_storage::TOMBSTONE_GRACE_MS;
 use prkdb_types::batch::mirrored;

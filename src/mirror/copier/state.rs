@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use prkdb_client::latest::wire::{self, define_mirror_request::Original};
+use prkdb_client::wire::{self, define_mirror_request::Original};
 use prkdb_documents::failure::Failure;
 use tokio::time::Instant;
 

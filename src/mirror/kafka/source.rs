@@ -24,7 +24,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use prkdb_client::latest::wire::{
+use prkdb_client::wire::{
     define_mirror_request::{self, Original},
     mirror_append::Expiry,
 };

@@ -7,10 +7,7 @@ use std::{
 };
 
 use futures_util::future::{join_all, try_join_all};
-use prkdb_client::{
-    Client, ClientError,
-    latest::{Latest, wire},
-};
+use prkdb_client::{Client, ClientError, wire};
 use prkdb_documents::{client_error::failure, failure::Failure};
 use prkdb_types::{ErrorCode, batch::mirrored, shell};
 
@@ -56,7 +53,7 @@ fn checked(mut end: wire::MirrorEnd) -> Result<wire::MirrorEnd> {
     let partition = end.partition;
     match end.error.take() {
         Some(error) => {
-            Err(of_mirror(&Latest::item_error(error))
+            Err(of_mirror(&Client::item_error(error))
                 .context(format_args!("partition {partition}")))
         }
         None => Ok(end),
@@ -135,12 +132,7 @@ impl ClusterTarget {
     }
 
     async fn find_route(&self, mirror: &MirrorId) -> Result<Rc<Route>> {
-        let reply = self
-            .client
-            .latest()
-            .metadata(&[&mirror.name])
-            .await
-            .map_err(|error| failure(&error))?;
+        let reply = self.client.metadata(&[&mirror.name]).await.map_err(|error| failure(&error))?;
         let places = reply.collections.into_iter().flat_map(|collection| collection.partitions);
         let limit = reply.limits.map_or(0, |limits| limits.max_message_bytes);
         let route = Rc::new(Route {
@@ -171,7 +163,7 @@ impl ClusterTarget {
                 collection_id: mirror.id,
                 partitions,
             };
-            match self.client.latest().append_mirror(address.to_owned(), request).await {
+            match self.client.append_mirror(address.to_owned(), request).await {
                 Ok(reply) => {
                     let ends = reply
                         .partitions
@@ -197,7 +189,7 @@ impl ClusterTarget {
 
     /// Returns the failure for an ordinary collection that has the name of a topic.
     async fn name_is_taken(&self, name: &str, taken: Failure) -> Failure {
-        let state = self.client.latest().describe_collection(name).await;
+        let state = self.client.describe_collection(name).await;
         let is_empty =
             state.is_ok_and(|state| state.partitions.iter().all(|it| it.size_bytes == 0));
         let hint = if is_empty {
@@ -215,7 +207,7 @@ impl ClusterTarget {
 impl Target for ClusterTarget {
     fn list(&self) -> Call<'_, wire::ListMirrorsReply> {
         Box::pin(async {
-            let listed = self.client.latest().list_mirrors(wire::ListMirrorsRequest {}).await;
+            let listed = self.client.list_mirrors(wire::ListMirrorsRequest {}).await;
             listed.map_err(|error| match error.code() {
                 ErrorCode::Unsupported => {
                     let message =
@@ -231,7 +223,7 @@ impl Target for ClusterTarget {
     fn define(&self, request: wire::DefineMirrorRequest) -> Call<'_, wire::Collection> {
         Box::pin(async {
             let name = request.name.clone();
-            match self.client.latest().define_mirror(request).await {
+            match self.client.define_mirror(request).await {
                 Ok(reply) => Ok(reply.collection.unwrap_or_default()),
                 Err(error) if error.code() == ErrorCode::CollectionExists => {
                     Err(self.name_is_taken(&name, failure(&error)).await)
@@ -253,7 +245,7 @@ impl Target for ClusterTarget {
                     collection_id: mirror.id,
                     partitions,
                 };
-                self.client.latest().mirror_ends(address, request)
+                self.client.mirror_ends(address, request)
             }));
             let replies = replies.await.map_err(|error| of_mirror(&error))?;
             let mut ends: Vec<_> = replies
@@ -294,14 +286,13 @@ impl Target for ClusterTarget {
     fn read_group<'a>(&'a self, group: &'a str) -> Call<'a, wire::ReadMirrorGroupReply> {
         let request = wire::ReadMirrorGroupRequest { group: group.to_owned() };
         Box::pin(async {
-            self.client.latest().read_mirror_group(request).await.map_err(|error| failure(&error))
+            self.client.read_mirror_group(request).await.map_err(|error| failure(&error))
         })
     }
 
     fn commit(&self, request: wire::CommitMirrorGroupRequest) -> Call<'_, ()> {
         Box::pin(async {
             self.client
-                .latest()
                 .commit_mirror_group(request)
                 .await
                 .map(drop)
@@ -312,23 +303,13 @@ impl Target for ClusterTarget {
     fn report(&self, reports: Vec<wire::MirrorReport>) -> Call<'_, ()> {
         let request = wire::ReportMirrorsRequest { reports };
         Box::pin(async {
-            self.client
-                .latest()
-                .report_mirrors(request)
-                .await
-                .map(drop)
-                .map_err(|error| failure(&error))
+            self.client.report_mirrors(request).await.map(drop).map_err(|error| failure(&error))
         })
     }
 
     fn promote(&self, request: wire::PromoteMirrorRequest) -> Call<'_, ()> {
         Box::pin(async {
-            self.client
-                .latest()
-                .promote_mirror(request)
-                .await
-                .map(drop)
-                .map_err(|error| failure(&error))
+            self.client.promote_mirror(request).await.map(drop).map_err(|error| failure(&error))
         })
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::{AbortedTransaction, PartitionData};
-use prkdb_client::latest::wire::{
+use prkdb_client::wire::{
     self,
     define_mirror_request::{self, Original},
     mirror_append::Expiry,

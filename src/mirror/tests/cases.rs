@@ -5,7 +5,7 @@ mod resuming;
 
 use std::time::Duration;
 
-use prkdb_client::latest::wire;
+use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
 use prkdb_mirror::{
     Copier, Options, Result, Summary,

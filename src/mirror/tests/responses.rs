@@ -15,7 +15,7 @@ use kafka_protocol::{
     },
     protocol::{Decodable as _, Encodable, HeaderVersion, StrBytes},
 };
-use prkdb_client::latest::wire::define_mirror_request::Original;
+use prkdb_client::wire::define_mirror_request::Original;
 use prkdb_mirror::{
     Result, Source as _,
     kafka::{Config, KafkaSource, committed},

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use prkdb_client::latest::wire::{self, define_mirror_request::Original};
+use prkdb_client::wire::{self, define_mirror_request::Original};
 use prkdb_documents::failure::Failure;
 use prkdb_mirror::{Call, Calls, Result, Target, target::MirrorId};
 use prkdb_storage::{

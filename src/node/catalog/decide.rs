@@ -8,7 +8,7 @@ use prkdb_storage::kv::{
     layout::Layout,
 };
 use prkdb_types::{
-    AlterError, Cleanup, CollectionChanges, CollectionName, CollectionSettings, ErrorCode,
+    AlterError, CollectionChanges, CollectionName, CollectionSettings, ErrorCode,
     KeyIndex, Placement, command::PartitionPlace,
 };
 

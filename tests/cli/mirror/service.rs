@@ -15,10 +15,7 @@ use kafka_protocol::{
 };
 use prkdb_client::{
     Client, ClientError, ErrorCode,
-    latest::{
-        Latest,
-        wire::{self, define_mirror_request},
-    },
+    wire::{self, define_mirror_request},
 };
 use prkdb_types::{Batch, ProducerStamp};
 
@@ -68,7 +65,7 @@ async fn fetch(
     isolation: i8,
     offset: i64,
 ) -> (i16, i64, Option<bool>) {
-    let address = client.latest().status().await.unwrap().node.unwrap().kafka_address;
+    let address = client.status().await.unwrap().node.unwrap().kafka_address;
     let partition =
         FetchPartition::default().with_partition(number).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default()
@@ -94,16 +91,16 @@ impl Target {
     async fn new(policy: &str) -> Self {
         let node = Node::start_with(Home::new(), &["--shards", "2", "--kafka", "127.0.0.1:0"]);
         let client = Client::connect(client_options(&node)).await.unwrap();
-        let defined = client.latest().define_mirror(definition("m", "paris", policy)).await;
+        let defined = client.define_mirror(definition("m", "paris", policy)).await;
         Self { id: defined.unwrap().collection.unwrap().id, node, client }
     }
 
     async fn send(&self, appends: Vec<wire::MirrorAppend>) -> Result<(u64, u64), ClientError> {
         let (collection, collection_id) = ("m".to_owned(), self.id);
         let request = wire::AppendMirrorRequest { collection, collection_id, partitions: appends };
-        let reply = self.client.latest().append_mirror(self.node.address.clone(), request).await;
+        let reply = self.client.append_mirror(self.node.address.clone(), request).await;
         let end = reply?.partitions.remove(0);
-        end.error.map_or(Ok((end.log_start, end.end)), |error| Err(Latest::item_error(error)))
+        end.error.map_or(Ok((end.log_start, end.end)), |error| Err(Client::item_error(error)))
     }
 
     /// Returns the log start and the end after an append.
@@ -126,7 +123,7 @@ impl Target {
             ..Default::default()
         }];
         let request = wire::CommitMirrorGroupRequest { group: "g".to_owned(), offsets };
-        code(self.client.latest().commit_mirror_group(request).await)
+        code(self.client.commit_mirror_group(request).await)
     }
 
     async fn promote(&self, final_ends: Vec<u64>) -> Option<ErrorCode> {
@@ -137,12 +134,12 @@ impl Target {
             final_ends,
             source_lost: false,
         };
-        code(self.client.latest().promote_mirror(request).await)
+        code(self.client.promote_mirror(request).await)
     }
 
     async fn report(&self, report: wire::MirrorReport) -> Option<ErrorCode> {
         let reports = vec![wire::MirrorReport { collection_id: self.id, ..report }];
-        code(self.client.latest().report_mirrors(wire::ReportMirrorsRequest { reports }).await)
+        code(self.client.report_mirrors(wire::ReportMirrorsRequest { reports }).await)
     }
 }
 
@@ -219,7 +216,7 @@ async fn mirrored_group_needs_a_valid_name() {
             ..Default::default()
         }];
         let request = wire::CommitMirrorGroupRequest { group: group.to_owned(), offsets };
-        let committed = target.client.latest().commit_mirror_group(request).await;
+        let committed = target.client.commit_mirror_group(request).await;
         assert_eq!(code(committed), expected, "{group:?}");
     }
 }
@@ -236,7 +233,7 @@ async fn definition_cannot_take_over_another_collection() {
         ("new", &"x".repeat(256), Some(ErrorCode::InvalidArgument)),
         ("new", &"x".repeat(255), None),
     ] {
-        let defined = target.client.latest().define_mirror(definition(name, cluster_id, "delete"));
+        let defined = target.client.define_mirror(definition(name, cluster_id, "delete"));
         assert_eq!(code(defined.await), expected, "{name} {cluster_id}");
     }
 }
@@ -274,7 +271,7 @@ async fn status_and_metrics_show_a_report_until_the_promotion() {
 async fn problems_list_the_first_stalled_mirrors_and_each_mirror_keeps_its_own_report() {
     let target = Target::new("delete").await;
     assert_eq!(target.promote(vec![0]).await, None);
-    let latest = target.client.latest();
+    let client = &target.client;
     for (name, listed) in [
         ("f", "f"),
         ("e", "e, f"),
@@ -283,7 +280,7 @@ async fn problems_list_the_first_stalled_mirrors_and_each_mirror_keeps_its_own_r
         ("b", "b, c, d, e, f"),
         ("a", "a, b, c, d, e, and others"),
     ] {
-        let defined = latest.define_mirror(definition(name, "paris", "delete")).await.unwrap();
+        let defined = client.define_mirror(definition(name, "paris", "delete")).await.unwrap();
         let broken = wire::MirrorReport {
             collection: name.to_owned(),
             collection_id: defined.collection.unwrap().id,
@@ -292,8 +289,8 @@ async fn problems_list_the_first_stalled_mirrors_and_each_mirror_keeps_its_own_r
             ..Default::default()
         };
         let reports = vec![broken];
-        latest.report_mirrors(wire::ReportMirrorsRequest { reports }).await.unwrap();
-        let reasons = latest.status().await.unwrap().reasons;
+        client.report_mirrors(wire::ReportMirrorsRequest { reports }).await.unwrap();
+        let reasons = client.status().await.unwrap().reasons;
         let stalled = reasons.iter().find(|it| it.code == "mirror_stalled").unwrap();
         assert_eq!(stalled.message.split_once(": ").unwrap().1, listed);
     }

@@ -2,7 +2,7 @@
 
 use prkdb_client::{
     Client,
-    latest::wire::{self, define_mirror_request::Original},
+    wire::{self, define_mirror_request::Original},
 };
 use prkdb_mirror::{
     Target as _,

@@ -7,7 +7,7 @@ use prkdb_proto::v1::{self, define_mirror_request};
 
 /// Sends a call, whose name begins the step. A number in the step is an offset.
 pub(super) async fn call(client: &Client, at: SocketAddr, step: &str) {
-    let (client, collection) = (client.latest(), "copy".to_owned());
+    let collection = "copy".to_owned();
     let listed = client.list_mirrors(v1::ListMirrorsRequest {}).await.unwrap().mirrors;
     let collection_id = listed.first().map_or(0, |mirror| mirror.collection_id);
     let (name, offset) =

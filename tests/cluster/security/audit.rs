@@ -125,7 +125,7 @@ impl Scene {
             prkdb_client::ClientOptions { timeout: Some(prkdb_testkit::TIME_LIMIT), ..options };
         let token = prkdb_client::Credentials::token(&cluster.read("root")).unwrap();
         let root = Client::connect(options.with_credentials(Some(token))).await.unwrap();
-        let kafka = root.latest().status().await.unwrap().node.unwrap().kafka_address;
+        let kafka = root.status().await.unwrap().node.unwrap().kafka_address;
         Self { cluster, root, kafka }
     }
 
@@ -231,7 +231,7 @@ impl Scene {
                     offsets,
                     ..Default::default()
                 };
-                self.root.latest().commit_offsets(request).await.unwrap();
+                self.root.commit_offsets(request).await.unwrap();
             }
             ["@commit-in-transaction"] => self.commit_in_transaction().await,
             ["@mirror"] => {
@@ -244,9 +244,9 @@ impl Scene {
                     original: Some(v1::define_mirror_request::Original::Topic(topic)),
                     dry_run: false,
                 };
-                self.root.latest().define_mirror(request).await.unwrap();
+                self.root.define_mirror(request).await.unwrap();
             }
-            ["@session"] => drop(self.root.latest().create_session().await.unwrap()),
+            ["@session"] => drop(self.root.create_session().await.unwrap()),
             ["@revoke"] => {
                 let (_, id, _) = self.command("token list --user bob --columns id --no-headers");
                 self.command(&format!("token revoke {}", id.trim()));

@@ -245,7 +245,7 @@ async fn keys_and_watches_have_only_committed_records_also_after_a_restart() {
     let client = client_of(&scene.cluster.addresses, Transport::Unary, u32::MAX).await;
     producer.begin();
     producer.write(0, Some("key"), "aborted").unwrap();
-    let listed = client.latest().list_transactions().await.unwrap().pop().unwrap();
+    let listed = client.list_transactions().await.unwrap().pop().unwrap();
     scene.cluster.kill(&[0]);
     scene.start_again(&[0]);
     let must = |line: &str| scene.cluster.must(0, line);
@@ -271,7 +271,7 @@ async fn keys_and_watches_have_only_committed_records_also_after_a_restart() {
     producer.write(0, Some("key"), "new").unwrap();
     // A late attempt of the abort names the earlier transaction.
     assert_eq!(
-        client.latest().abort_transaction(&listed).await.unwrap_err().code(),
+        client.abort_transaction(&listed).await.unwrap_err().code(),
         ErrorCode::VersionMismatch
     );
     assert_eq!(must("get -c t key"), "old");

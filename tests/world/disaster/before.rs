@@ -88,10 +88,10 @@ impl Disaster<'_> {
     /// Splits the first range, and moves each other partition at most once.
     async fn reshape(&self) {
         let client = self.run.hosts.client(Some(Duration::from_secs(1))).await;
-        let Ok(list) = client.latest().list_shards().await else { return };
+        let Ok(list) = client.describe_shards().await else { return };
         let shards: Vec<u32> = list.shards.iter().skip(1).map(|it| it.shard).collect();
         for name in [keys::COLLECTION, streams::COLLECTION] {
-            let Ok(described) = client.latest().describe_collection(name).await else { return };
+            let Ok(described) = client.describe_collection(name).await else { return };
             let places = described.partitions.iter().filter_map(|it| it.place.as_ref());
             self.sources
                 .borrow_mut()

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use prkdb_client::{ErrorCode, latest::wire};
+use prkdb_client::{ErrorCode, wire};
 use tokio::time::sleep;
 
 use super::{Disaster, Fates, STEPS, await_step};
@@ -67,7 +67,7 @@ impl Disaster<'_> {
                 sleep(Duration::from_millis(100)).await;
                 continue;
             };
-            match client.latest().recover(asks.clone()).await {
+            match client.recover(asks.clone()).await {
                 Ok(plan) if asks.dry_run => {
                     (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id.clone());
                     self.check_sources(&plan);

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, wire};
 use prkdb_mirror::{
     Call, Calls, Target,
     target::{ClusterTarget, MirrorId},

@@ -1,7 +1,7 @@
 //! Commits of several partitions, against a model. Each partition is changed, unchanged or refused, and a commit stores all of
 //! its offsets or none.
 
-use prkdb_client::{Client, ErrorCode, latest::wire};
+use prkdb_client::{Client, ErrorCode, wire};
 
 use super::{append, create};
 use crate::{chance, groups::Offsets, run::Run};
@@ -69,7 +69,7 @@ pub(super) async fn check_several_partitions(run: &Run, client: &Client) {
             offsets: offsets.clone(),
             ..Default::default()
         };
-        let result = client.latest().commit_offsets(request).await;
+        let result = client.commit_offsets(request).await;
         assert_eq!(
             result.err().map(|error| error.code()),
             refusal,

@@ -163,7 +163,7 @@ async fn commit(
     };
     let loss =
         async { if chance::one_in(4) { lose_responses(run, group.name).await } else { None } };
-    let (during_loss, result) = tokio::join!(loss, client.latest().commit_offsets(request));
+    let (during_loss, result) = tokio::join!(loss, client.commit_offsets(request));
     match result.inspect_err(refuse_internal).map_err(|error| error.code()) {
         Ok(()) => {
             let stored =
@@ -216,7 +216,7 @@ async fn commit_in_transaction(
 pub(super) async fn assert_can_continue(client: &Client, group: &Group) {
     let mut request = plan(client, group.name, RECORDS - 1).await.unwrap();
     request.force = true;
-    client.latest().reset_consumer_offset(request).await.unwrap();
+    client.reset_consumer_offset(request).await.unwrap();
     let mut member = groups::join(client, group.name, COLLECTION).await;
     for _ in 0..PARTITIONS {
         let offset = member.next().await.unwrap().unwrap().offset;

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
 };
 use prkdb_client::{
     Client, CollectionChanges, Consumer, ConsumerOptions, ErrorCode, StartAt,
-    latest::wire::{
+    wire::{
         self,
         plan_offset_reset_request::{Destination, Scope},
     },
@@ -45,13 +45,13 @@ pub(super) async fn check_kafka_member(run: &Run) {
     let client = run.hosts.client(CALL_TIMEOUT).await;
     Kafka::new(run, RESPONSE_TIME_MAX).ask((None, 3), &request, |it| it.error_code).await.unwrap();
     // The member has no assignment yet, but `truncate --keep-unread` must already count it.
-    let described = client.latest().describe_groups(vec!["kafka".to_owned()]).await.unwrap();
+    let described = client.describe_groups(vec!["kafka".to_owned()]).await.unwrap();
     assert_eq!(described[0].members[0].collections, [COLLECTION]);
     let mut request = plan(&client, "kafka", 0).await.unwrap();
-    let refusal = client.latest().reset_consumer_offset(request.clone()).await.unwrap_err();
+    let refusal = client.reset_consumer_offset(request.clone()).await.unwrap_err();
     assert_eq!(refusal.code(), ErrorCode::GroupActive);
     request.force = true;
-    let reply = client.latest().reset_consumer_offset(request).await;
+    let reply = client.reset_consumer_offset(request).await;
     assert_eq!(
         reply.unwrap().removed_kafka_members,
         Some(1),
@@ -73,12 +73,13 @@ pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
         let committed = chance::one_of(&[before - 1, before, 9, 11]);
         commit(&mut kafka, committed).await;
         let request = TruncateCollectionRequest {
+            collection_id: 0,
             name: TRIMMED.to_owned(),
             partition: chance::one_of(&[None, Some(0), Some(1)]),
             before: Some(Before::Offset(before)),
         };
         client.truncate_collection(request).await.unwrap();
-        let described = client.latest().describe_groups(vec![TRIMMED.to_owned()]).await.unwrap();
+        let described = client.describe_groups(vec![TRIMMED.to_owned()]).await.unwrap();
         // The group has no offset in partition 1, and partition 2 was added after its first commit.
         let starts = [StartAt::Offset(committed), StartAt::Earliest, StartAt::Offset(0)];
         count = 0;
@@ -94,7 +95,7 @@ pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
                 (true, _) => "added_out_of_range",
             });
         }
-        let lookup = client.latest().group_starts(TRIMMED, TRIMMED, StartAt::Earliest, false).await;
+        let lookup = client.group_starts(TRIMMED, TRIMMED, StartAt::Earliest, false).await;
         assert_eq!(lookup.is_err(), count > 0, "a member's lookup disagrees: {lookup:?}");
     }
     let samples = [("out_of_range", count), ("missing_offsets", 1)]
@@ -123,22 +124,27 @@ pub(super) async fn check_moving_log_start(client: &Client) {
             allow_new: true,
             strict: true,
         };
-        let offsets = client.latest().plan_offset_reset(request).await.unwrap().offsets;
+        let offsets = client.plan_offset_reset(request).await.unwrap().offsets;
         resets.push(wire::ResetConsumerOffsetRequest {
             group: NAME.to_owned(),
             offsets,
             ..Default::default()
         });
     }
-    let starts = client.latest().group_starts(NAME, NAME, StartAt::Earliest, false).await.unwrap();
+    let starts = client.group_starts(NAME, NAME, StartAt::Earliest, false).await.unwrap();
     let before = Some(Before::Offset(5));
-    let request = TruncateCollectionRequest { name: NAME.to_owned(), partition: None, before };
+    let request = TruncateCollectionRequest {
+        collection_id: 0,
+        name: NAME.to_owned(),
+        partition: None,
+        before,
+    };
     client.truncate_collection(request).await.unwrap();
 
     assert!(!is_refused_in(client, NAME, 0, starts[&0]).await, "a new group cannot start");
-    let refusal = client.latest().reset_consumer_offset(resets.pop().unwrap()).await.unwrap_err();
+    let refusal = client.reset_consumer_offset(resets.pop().unwrap()).await.unwrap_err();
     assert_eq!(refusal.code(), ErrorCode::OffsetsMoved);
-    let reply = client.latest().reset_consumer_offset(resets.pop().unwrap()).await.unwrap();
+    let reply = client.reset_consumer_offset(resets.pop().unwrap()).await.unwrap();
     assert_eq!(reply.offsets[0].new, Some(5));
 }
 
@@ -151,7 +157,12 @@ pub(super) async fn check_expiring(client: &Client) {
     client.create_collection(NAME, settings).await.unwrap();
     append(client, NAME, 0..1, 10).await;
     let before = Some(Before::Offset(1));
-    let request = TruncateCollectionRequest { name: NAME.to_owned(), partition: None, before };
+    let request = TruncateCollectionRequest {
+        collection_id: 0,
+        name: NAME.to_owned(),
+        partition: None,
+        before,
+    };
     client.truncate_collection(request).await.unwrap();
     for is_expiring in [false, true] {
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -162,7 +173,7 @@ pub(super) async fn check_expiring(client: &Client) {
             allow_new: true,
             strict: true,
         };
-        let planned = client.latest().plan_offset_reset(request).await.unwrap().offsets;
+        let planned = client.plan_offset_reset(request).await.unwrap().offsets;
         assert_eq!(planned[0].is_expiring, is_expiring, "{planned:?}");
     }
 }

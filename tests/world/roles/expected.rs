@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, wire};
 use tokio::time::sleep;
 
 use super::Roles;
@@ -40,14 +40,14 @@ pub(super) async fn await_roles(run: &Run, roles: &Roles) {
 }
 
 async fn compare(run: &Run, client: &Client, roles: &Roles) -> Result<(), String> {
-    let members = client.latest().list_members().await.map_err(|it| it.to_string())?.members;
+    let members = client.describe_members().await.map_err(|it| it.to_string())?.members;
     let recorded = members.iter().map(|it| (it.node, it.is_standby, it.address.clone()));
     if !recorded
         .eq(roles.iter().map(|(host, role)| (u64::from(*host), *role, hosts::address(*host))))
     {
         return Err(format!("the members are {members:?}"));
     }
-    let list = client.latest().list_shards().await.map_err(|it| it.to_string())?;
+    let list = client.describe_shards().await.map_err(|it| it.to_string())?;
     let eligible: BTreeSet<u8> = roles.keys().copied().filter(|host| !roles[host]).collect();
     for shard in &list.shards {
         let voting = voters(shard);
@@ -72,7 +72,7 @@ async fn compare(run: &Run, client: &Client, roles: &Roles) -> Result<(), String
     }
     for host in roles.keys() {
         let client = hosts::Hosts::try_client_of(*host).await.ok_or("a member does not respond")?;
-        let status = client.latest().status().await.map_err(|it| format!("node {host}: {it}"))?;
+        let status = client.status().await.map_err(|it| format!("node {host}: {it}"))?;
         if !status.nodes.iter().map(|it| &it.address).eq(members.iter().map(|it| &it.address)) {
             return Err(format!("node {host} knows the addresses {:?}", status.nodes));
         }
@@ -85,7 +85,7 @@ pub(super) async fn lasting_role(run: &Run, host: u8) -> Option<bool> {
     let client = run.hosts.client(None).await;
     let mut last = None;
     loop {
-        let members = client.latest().list_members().await.unwrap().members;
+        let members = client.list_members().await.unwrap();
         let own = members.iter().find(|it| it.node == u64::from(host));
         let role = own.map(|it| it.is_standby);
         if last.replace(role) == Some(role) && own.is_none_or(|it| !it.is_leaving) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prkdb::storage::disk::sim::Loss;
-use prkdb_client::{Client, ErrorCode, Put, latest::wire};
+use prkdb_client::{Client, ErrorCode, Put, wire};
 use tokio::time::{sleep, timeout};
 
 use super::{Command, Operator, TIME_MAX, expected};
@@ -98,7 +98,7 @@ impl Operator<'_> {
         if let Some(other) = self.with_role(true).into_iter().find(|host| *host != new) {
             // Beside a voter, a standby changes nothing.
             named.push(other);
-            let refusal = client.latest().switch_roles(request(new, &[other])).await.err();
+            let refusal = client.switch_roles(request(new, &[other])).await.err();
             assert_eq!(
                 refusal.map(|it| it.code()),
                 Some(ErrorCode::MemberRefused),
@@ -107,14 +107,13 @@ impl Operator<'_> {
         }
         Self::announce(new, &old);
         self.run.count_up("standby_among_demoted", (named != old).into());
-        let call = || client.latest().switch_roles(request(new, &named));
+        let call = || client.switch_roles(request(new, &named));
         let is_done = self.attempt(is_interrupted.then_some("interrupted_switch"), call()).await;
         if is_interrupted {
             let is_promoted = expected::lasting_role(self.run, new).await == Some(false);
             let members = self.run.hosts.client(None).await.list_members().await.unwrap();
-            let is_old = |it: &&prkdb_client::wire::ClusterMember| {
-                old.iter().any(|host| u64::from(*host) == it.node)
-            };
+            let is_old =
+                |it: &&wire::ClusterMember| old.iter().any(|host| u64::from(*host) == it.node);
             let marked = members.iter().filter(is_old).filter(|it| it.is_standby).count();
             assert!(
                 (is_promoted && marked == old.len()) || (marked == 0 && !is_done),
@@ -142,7 +141,7 @@ impl Operator<'_> {
         voters.retain(|host| *host != down);
         // Only the new voter and the one that is down would remain.
         Self::announce(new, &voters);
-        let refusal = client.latest().switch_roles(request(new, &voters)).await.err();
+        let refusal = client.switch_roles(request(new, &voters)).await.err();
         assert_eq!(
             refusal.map(|it| it.code()),
             Some(ErrorCode::MemberRefused),
@@ -152,7 +151,7 @@ impl Operator<'_> {
         let mut old = voters.split_off(1 + usize::from(chance::one_in(2)));
         old.extend((old.is_empty() || chance::one_in(2)).then_some(down));
         Self::announce(new, &old);
-        client.latest().switch_roles(request(new, &old)).await.unwrap();
+        client.switch_roles(request(new, &old)).await.unwrap();
         self.run.count("switch_with_a_voter_down");
         self.finish_switch(client, new, &old, Some(down)).await;
     }
@@ -167,7 +166,7 @@ impl Operator<'_> {
             tail.next(&["nodes are demoted to standbys"]).await;
             self.run.hosts.kill(new, None);
         };
-        let switching = async { client.latest().switch_roles(request(new, &old)).await.unwrap() };
+        let switching = async { client.switch_roles(request(new, &old)).await.unwrap() };
         tokio::join!(failing, switching);
         sleep(Duration::from_secs(5)).await;
         let probe = self.run.hosts.client(Some(Duration::from_secs(5))).await;
@@ -186,7 +185,7 @@ impl Operator<'_> {
     async fn finish_switch(&self, client: &Client, new: u8, old: &[u8], down: Option<u8>) {
         let demoted = request(new, old).demoted;
         assert_soon("a switch does not end", async || {
-            client.latest().have_no_vote(&demoted).await.unwrap_or(false)
+            client.have_no_vote(&demoted).await.unwrap_or(false)
         })
         .await;
         self.set_role(new, Some(false));

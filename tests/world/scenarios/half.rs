@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kafka_protocol::{ResponseError, messages::OffsetFetchRequest};
-use prkdb_client::{Client, Consistency, ErrorCode, Get, Put, latest::wire};
+use prkdb_client::{Client, Consistency, ErrorCode, Get, Put, wire};
 use tokio::time::{sleep, timeout};
 
 use super::{leader_of, start_with_shards};
@@ -54,8 +54,7 @@ pub(super) async fn has_reason(host: u8, code: &str) -> bool {
 
 /// Returns whether a node reports that it is not ready, and refuses Kafka clients.
 async fn is_aside(host: u8) -> bool {
-    client_of(host).await.latest().is_catching_up().await.unwrap()
-        && kafka::connect(host).await.is_none()
+    client_of(host).await.is_catching_up().await.unwrap() && kafka::connect(host).await.is_none()
 }
 
 /// A transfer would leave the shard without a leader for as long as the other disks are slow.
@@ -165,7 +164,7 @@ pub(super) async fn failed_election(run: &Run) {
     network::cut([(2, 3), (3, 2)]);
     sleep(Duration::from_secs(2)).await;
     let leads = async || {
-        let status = client_of(1).await.latest().status().await.unwrap();
+        let status = client_of(1).await.status().await.unwrap();
         status.view.unwrap().led_shards.contains(&1)
     };
     assert!(!leads().await);
@@ -207,7 +206,7 @@ pub(super) async fn standby(run: &Run) {
     let standby = add_standby(run, &client).await;
     let request =
         wire::SwitchRolesRequest { node: standby.into(), demoted: vec![1], dry_run: true };
-    let switch = || client.latest().switch_roles(request.clone());
+    let switch = || client.switch_roles(request.clone());
     let warnings = switch().await.unwrap().warnings;
     let findings: Vec<_> = warnings.iter().filter_map(|it| it.split(':').next()).collect();
     let expected = [
@@ -218,7 +217,7 @@ pub(super) async fn standby(run: &Run) {
 
     during(run, (standby, Fault::HangingSyncs), async {
         let stalled = async || -> Vec<bool> {
-            let members = client.latest().list_members().await.unwrap().members;
+            let members = client.list_members().await.unwrap();
             members.iter().map(|it| it.disk_is_stalled).collect()
         };
         assert_soon("a stalled standby is not listed", async || stalled().await == [false, true])

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prkdb::node::config::HttpListen;
-use prkdb_client::{Client, ClientOptions, ErrorCode, Put, latest::wire};
+use prkdb_client::{Client, ClientOptions, ErrorCode, Put, wire};
 use prkdb_documents::status;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -38,7 +38,7 @@ async fn readiness(host: u8, query: &str) -> u16 {
 
 /// Returns the nodes that do not count as a voter of some shard when another node is to be stopped.
 async fn unavailable_voters(client: &Client) -> Vec<u64> {
-    let shards = client.latest().list_voters().await.unwrap();
+    let shards = client.list_voters().await.unwrap();
     let voters = shards.iter().flat_map(|shard| &shard.voters);
     let mut nodes: Vec<_> = voters.filter(|it| !it.fault.is_empty()).map(|it| it.node).collect();
     nodes.sort_unstable();
@@ -155,7 +155,7 @@ async fn status_from(host: u8) -> Vec<wire::Reason> {
     let client = client_of(host).await;
     let options = ClientOptions::at(&client.server()).unwrap();
     let options = ClientOptions { timeout: Some(Duration::from_secs(3)), ..options };
-    let first = client.latest().status().await.unwrap();
+    let first = client.status().await.unwrap();
     status::reasons(&status::ask_others(&options, &client, first).await)
 }
 
@@ -202,7 +202,7 @@ pub(super) async fn rebalance_after_a_stall(run: &Run) {
     let client = start_with_shards(run, 3).await;
     client.transfer_leader(Some(1)).await.unwrap();
     let stalled = client_of(3).await;
-    let is_aside = async || stalled.latest().is_catching_up().await.unwrap();
+    let is_aside = async || stalled.is_catching_up().await.unwrap();
     during(run, (3, Fault::HangingSyncs), async {
         assert_soon("a hanging disk is not reported", async || has_reason(3, "disk_stalled").await)
             .await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prkdb::storage::disk::Disk as _;
-use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put, latest::wire};
+use prkdb_client::{Client, ClientOptions, ErrorCode, Get, Put, wire};
 use tokio::{
     task::JoinHandle,
     time::{sleep, timeout},
@@ -77,7 +77,7 @@ pub(super) async fn slow_links(run: &Run) {
     let leader = members.iter().find(|member| member.is_leader).unwrap().node;
     client_without_retries(leader.try_into().unwrap()).await.drain(false).await.unwrap();
     client.put(Put::new("default", "key", "next")).await.unwrap();
-    let shards = client.latest().list_shards().await.unwrap().shards;
+    let shards = client.list_shards().await.unwrap();
     assert!(shards.iter().all(|shard| shard.leader != leader), "{shards:?}");
 }
 
@@ -150,7 +150,7 @@ pub(super) async fn interrupted_promotion(run: &Run) {
     tail.next(&["replicas get a vote shard=4"]).await;
     run.hosts.note_promotion(standby);
     operator::await_healthy(run).await;
-    for shard in client.latest().list_shards().await.unwrap().shards {
+    for shard in client.list_shards().await.unwrap() {
         assert_eq!(shard.replicas.iter().filter(|it| it.is_voter).count(), 4, "{shard:?}");
     }
     second_failure::check(run).await;
@@ -161,9 +161,9 @@ pub(super) async fn new_disk_with_many_shards(run: &Run) {
     run.hosts.configure(|_, config| config.repairs_per_day = 1);
     let client = start_with_shards(run, 2).await;
     let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 2 };
-    client.latest().rebalance(request).await.unwrap();
+    client.rebalance_with(request).await.unwrap();
     operator::await_healthy(run).await;
-    let shards = client.latest().list_shards().await.unwrap().shards;
+    let shards = client.list_shards().await.unwrap();
     run.hosts.renew(shards[1].replicas[0].node.try_into().unwrap());
     operator::await_healthy(run).await;
     second_failure::check(run).await;
@@ -211,7 +211,7 @@ pub(super) async fn restart_beside_a_lost_shard(run: &Run) {
     run.hosts.start(restarted, false);
     tail.next(&[&format!("ready node={restarted}")]).await;
     let asked = client_without_retries(restarted).await;
-    while asked.latest().is_catching_up().await.unwrap() {
+    while asked.is_catching_up().await.unwrap() {
         sleep(Duration::from_millis(200)).await;
     }
 }
@@ -282,7 +282,7 @@ pub(super) async fn follower_without_room(run: &Run) {
     run.hosts.configure(|_, config| config.repairs = false);
     let client = start_for_large_values(run).await;
     let without_room = async || -> Vec<u64> {
-        let members = client.latest().list_members().await.unwrap().members;
+        let members = client.list_members().await.unwrap();
         members.iter().filter(|it| it.lacks_room).map(|it| it.node).collect()
     };
     assert!(without_room().await.is_empty());
@@ -301,7 +301,7 @@ pub(super) async fn follower_without_room(run: &Run) {
 pub(super) async fn hanging_disk(run: &Run) {
     let client = start_for_large_values(run).await;
     let unavailable = async || -> Vec<u64> {
-        let shards = client.latest().list_voters().await.unwrap();
+        let shards = client.list_voters().await.unwrap();
         let voters = shards.iter().flat_map(|shard| &shard.voters);
         voters.filter(|it| !it.fault.is_empty()).map(|it| it.node).collect()
     };
@@ -340,7 +340,7 @@ pub(super) async fn hanging_disk_of_leader(run: &Run) {
     };
     assert_soon("a leader with a hanging disk keeps its shard", puts).await;
     let is_stalled = async || {
-        let shards = client.latest().list_voters().await.unwrap_or_default();
+        let shards = client.list_voters().await.unwrap_or_default();
         shards.iter().flat_map(|it| &it.voters).any(|it| it.node == 1 && !it.fault.is_empty())
     };
     assert_soon("a former leader with a hanging disk counts", is_stalled).await;
@@ -372,7 +372,7 @@ pub(super) async fn second_drain(run: &Run) {
     let client = start_with_shards(run, 1).await;
     client.transfer_leader(Some(1)).await.unwrap();
     let terms = async || {
-        let shards = client.latest().list_shards().await.unwrap().shards;
+        let shards = client.list_shards().await.unwrap();
         shards.iter().map(|shard| (shard.leader, shard.term)).collect::<Vec<_>>()
     };
     let drain = async |host, undo| client_without_retries(host).await.drain(undo).await;
@@ -582,8 +582,7 @@ pub(super) async fn former_ids(run: &Run) {
 pub(super) async fn promotion_beside_a_dead_voter(run: &Run) {
     let client = start_with_shards(run, 1).await;
     client
-        .latest()
-        .rebalance(wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 1 })
+        .rebalance_with(wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 1 })
         .await
         .unwrap();
     let standby = run.hosts.add_standby();
@@ -647,7 +646,7 @@ pub(super) async fn election_beside_a_drained_node(run: &Run) {
     let (successor, first_line) = (client_without_retries(2).await, log::len());
     run.hosts.kill(1, Some(faults::draw_loss()));
     assert_soon("the remaining node does not lead every shard", async || {
-        let status = successor.latest().status().await;
+        let status = successor.status().await;
         status.is_ok_and(|it| it.view.unwrap().led_shards.len() == 9)
     })
     .await;
@@ -695,9 +694,9 @@ pub(super) async fn failure_during_a_switch(run: &Run) {
         tail.next(&["a node is promoted"]).await;
         run.hosts.kill(3, None);
     };
-    let (switched, ()) = tokio::join!(client.latest().switch_roles(request), failure);
+    let (switched, ()) = tokio::join!(client.switch_roles(request), failure);
     assert_eq!(switched.unwrap_err().code(), ErrorCode::MemberRefused);
-    let members = client.latest().list_members().await.unwrap().members;
+    let members = client.list_members().await.unwrap();
     assert!(members.iter().all(|it| it.is_voter && !it.is_standby), "{members:?}");
 }
 
@@ -714,5 +713,5 @@ pub(super) async fn addition_of_a_running_copy(run: &Run) {
         dry_run: true,
         ..Default::default()
     };
-    client.latest().add_member(request).await.unwrap_err();
+    client.add_member(request).await.unwrap_err();
 }

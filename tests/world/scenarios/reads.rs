@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use prkdb_client::{
     Client, ClientError, ClientOptions, CollectionChanges, Consistency, Get, MultiGet, Put, Scan,
-    Transport, latest::wire,
+    Transport, wire,
 };
 use prkdb_proto::v1::{self, commit_events_request::Consumed, txn_client::TxnClient};
 use tokio::time::timeout;

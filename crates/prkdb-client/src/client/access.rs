@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{
-    Client,
-    latest::{self, pinned},
-};
+use super::Client;
 use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
@@ -27,7 +24,7 @@ impl Client {
         let attempts = self.attempts("list users", Effect::None);
         let call =
             |link: Arc<Link>, request| async move { link.access().list_users(request).await };
-        self.shared.call(attempts, latest::wire::ListUsersRequest::default(), call).await
+        self.shared.call(attempts, wire::ListUsersRequest::default(), call).await
     }
 
     /// Creates a user and their first token.
@@ -79,7 +76,10 @@ impl Client {
         &self,
         message: wire::ListTokensRequest,
     ) -> Result<wire::ListTokensReply, ClientError> {
-        Ok(pinned(&self.latest().list_tokens(message.user).await?))
+        let attempts = self.attempts("list tokens", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().list_tokens(request).await };
+        self.shared.call(attempts, message, call).await
     }
 
     /// Creates a token. Only this reply has its secret.
@@ -104,6 +104,36 @@ impl Client {
         &self,
         message: wire::RevokeTokenRequest,
     ) -> Result<wire::RevokeTokenReply, ClientError> {
-        Ok(pinned(&self.latest().revoke_token(message.id).await?))
+        let attempts = self.attempts("revoke token", Effect::Once);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().revoke_token(request).await };
+        self.shared.call(attempts, message, call).await
+    }
+
+    /// Checks that every node of the cluster understands some roles.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn check_roles(&self, check_roles: Vec<String>) -> Result<(), ClientError> {
+        let attempts = self.attempts("check roles", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().list_users(request).await };
+        self.shared.call(attempts, wire::ListUsersRequest { check_roles }, call).await.map(drop)
+    }
+
+    /// Returns the client's token if the greeting of its connection has said that it expires soon. It sends no request.
+    pub fn expiring_token(&self) -> Option<wire::ExpiringToken> {
+        self.shared.pool.expiring_token()
+    }
+
+    /// Creates a token that ends with the credential of this client.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn create_session(&self) -> Result<wire::CreateTokenReply, ClientError> {
+        let attempts = self.attempts("create session", Effect::Once);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().create_session(request).await };
+        self.shared.call(attempts, wire::CreateSessionRequest {}, call).await
     }
 }

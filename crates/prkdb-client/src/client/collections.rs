@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use prkdb_types::{CollectionChanges, ErrorCode};
+use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
 
-use super::{Client, Listing, incomplete, latest::pinned};
+use super::{Client, Listing, incomplete};
 use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
@@ -16,7 +16,10 @@ impl Client {
         &self,
         listing: Listing,
     ) -> Result<Vec<wire::CollectionState>, ClientError> {
-        Ok(self.latest().list_collections(listing).await?.iter().map(pinned).collect())
+        let attempts = self.attempts("list collections", Effect::None);
+        let message = wire::ListCollectionsRequest { internal: listing == Listing::All };
+        let call = |link: Arc<Link>, request| async move { link.collections().list(request).await };
+        Ok(self.shared.call(attempts, message, call).await?.collections)
     }
 
     /// Creates a collection; `changed` is false if it already exists with the same settings.
@@ -28,7 +31,13 @@ impl Client {
         name: &str,
         settings: wire::CollectionSettings,
     ) -> Result<wire::CreateCollectionReply, ClientError> {
-        Ok(pinned(&self.latest().create_collection(name, settings).await?))
+        let (name, settings) = (name.to_owned(), Some(settings));
+        self.create_collection_with(wire::CreateCollectionRequest {
+            name,
+            settings,
+            ..Default::default()
+        })
+        .await
     }
 
     /// Creates a collection if it does not exist, and returns whether it did. An existing one keeps its settings. With
@@ -58,7 +67,12 @@ impl Client {
         &self,
         name: &str,
     ) -> Result<wire::CollectionState, ClientError> {
-        Ok(pinned(&self.latest().describe_collection(name).await?))
+        let attempts = self.attempts("describe collection", Effect::None);
+        let message = wire::DescribeCollectionRequest { name: name.to_owned() };
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().describe(request).await };
+        let reply = self.shared.call(attempts, message, call).await?;
+        reply.state.ok_or_else(|| incomplete("a collection"))
     }
 
     /// Changes a collection; `changed` is false if it already has these settings.
@@ -71,7 +85,7 @@ impl Client {
         name: &str,
         changes: CollectionChanges,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        Ok(pinned(&self.latest().alter_collection(name, changes).await?))
+        self.alter_collection_with(name, changes, wire::Cleanup::Unspecified, None).await
     }
 
     /// Changes which records of a collection are removed, together with other settings such as the retention.
@@ -84,7 +98,7 @@ impl Client {
         cleanup: wire::Cleanup,
         others: CollectionChanges,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        Ok(pinned(&self.latest().set_cleanup(name, cleanup, others).await?))
+        self.alter_collection_with(name, others, cleanup, None).await
     }
 
     /// Lets producers choose the partition of each key, as Kafka clients expect. It cannot be undone.
@@ -95,7 +109,12 @@ impl Client {
         &self,
         name: &str,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        Ok(pinned(&self.latest().use_client_partitioner(name).await?))
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            client_partitioner: true,
+            ..Default::default()
+        };
+        self.send_alter(name, message).await
     }
 
     /// Looks up the offsets of positions in partitions, in the order of the request. Without items, it returns the
@@ -108,7 +127,11 @@ impl Client {
         collection: &str,
         items: Vec<wire::list_offsets_request::Item>,
     ) -> Result<Vec<wire::list_offsets_reply::Item>, ClientError> {
-        Ok(self.latest().list_offsets(collection, items).await?.iter().map(pinned).collect())
+        let attempts = self.attempts("list offsets", Effect::None);
+        let message = wire::ListOffsetsRequest { collection: collection.to_owned(), items };
+        let call =
+            |link: Arc<Link>, request| async move { link.stream().list_offsets(request).await };
+        Ok(self.shared.call(attempts, message, call).await?.items)
     }
 
     /// Removes the oldest records of a collection, or of one of its partitions.
@@ -117,14 +140,17 @@ impl Client {
     /// `NotFound` if the collection or the partition does not exist.
     pub async fn truncate_collection(
         &self,
-        request: wire::TruncateCollectionRequest,
+        mut request: wire::TruncateCollectionRequest,
     ) -> Result<wire::TruncateCollectionReply, ClientError> {
-        // A repeat must not reach another collection that has got the name meanwhile.
-        let found = self.metadata(&[&request.name]).await?.collections;
-        let collection_id = found.first().map_or(0, |collection| collection.id);
-        let request =
-            prkdb_proto::v1::TruncateCollectionRequest { collection_id, ..pinned(&request) };
-        self.latest().truncate(request).await
+        // A retry must not reach another collection that has got the name meanwhile.
+        if request.collection_id == 0 {
+            let found = self.metadata(&[&request.name]).await?.collections;
+            request.collection_id = found.first().map_or(0, |collection| collection.id);
+        }
+        let attempts = self.attempts("truncate collection", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().truncate(request).await };
+        self.shared.call(attempts, request, call).await
     }
 
     /// Renames a collection. Requests with the old name then fail with `collection_not_found`.
@@ -145,7 +171,7 @@ impl Client {
         if let Some(before) = self.shared.routes.known(name) {
             self.shared.routes.forget(&before);
         }
-        reply.collection.as_ref().map(pinned).ok_or_else(|| incomplete("a collection"))
+        reply.collection.ok_or_else(|| incomplete("a collection"))
     }
 
     /// Drops a collection with all its records.
@@ -168,6 +194,106 @@ impl Client {
     /// # Errors
     /// `NotFound` if a collection does not exist.
     pub async fn metadata(&self, collections: &[&str]) -> Result<wire::MetadataReply, ClientError> {
-        Ok(pinned(&self.latest().metadata(collections).await?))
+        let attempts = self.attempts("metadata", Effect::None);
+        let message = wire::MetadataRequest {
+            collections: collections.iter().map(|name| String::from(*name)).collect(),
+        };
+        let call = |link: Arc<Link>, request| async move { link.admin().metadata(request).await };
+        self.shared.call(attempts, message, call).await
+    }
+
+    /// As [`Client::create_collection`], with every field of the request.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn create_collection_with(
+        &self,
+        message: wire::CreateCollectionRequest,
+    ) -> Result<wire::CreateCollectionReply, ClientError> {
+        let attempts = self.attempts("create collection", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().create(request).await };
+        self.shared.call(attempts, message, call).await
+    }
+
+    /// Creates a collection, or sets all its settings, unless it has changed since it was read.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn define_collection(
+        &self,
+        message: wire::DefineCollectionRequest,
+    ) -> Result<wire::Collection, ClientError> {
+        let effect = if message.dry_run { Effect::None } else { Effect::Repeatable };
+        let attempts = self.attempts("define collection", effect);
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().define(request).await };
+        let reply = self.shared.call(attempts, message, call).await?;
+        reply.collection.ok_or_else(|| incomplete("a collection"))
+    }
+
+    /// Keeps the partitions of a collection in the first data shard, where they must be already.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn colocate(&self, name: &str) -> Result<wire::AlterCollectionReply, ClientError> {
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            colocate: true,
+            ..Default::default()
+        };
+        self.send_alter(name, message).await
+    }
+
+    /// Changes settings, the cleanup unless that is unspecified, and the times of compaction.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn alter_collection_with(
+        &self,
+        name: &str,
+        changes: CollectionChanges,
+        cleanup: wire::Cleanup,
+        compaction: Option<wire::Compaction>,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        let CollectionChanges { partitions, ttl, retention_ms, retention_bytes } = changes;
+        let ttl_ms = match ttl {
+            // In the protocol, 0 means no time to live.
+            Some(Ttl::Ms(0)) => {
+                let message = SettingsError::Ttl(0).to_string();
+                return Err(ClientError::Request { code: ErrorCode::InvalidArgument, message });
+            }
+            Some(Ttl::Ms(ttl_ms)) => Some(ttl_ms),
+            Some(Ttl::Never) => Some(0),
+            None => None,
+        };
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            partitions,
+            ttl_ms,
+            retention_ms,
+            retention_bytes,
+            cleanup: cleanup.into(),
+            client_partitioner: false,
+            colocate: false,
+            movable: false,
+            compaction,
+        };
+        self.send_alter(name, message).await
+    }
+
+    pub(super) async fn send_alter(
+        &self,
+        name: &str,
+        message: wire::AlterCollectionRequest,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        let attempts = self.attempts("alter collection", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().alter(request).await };
+        let reply = self.shared.call(attempts, message, call).await?;
+        if let Some(known) = self.shared.routes.known(name) {
+            self.shared.routes.forget(&known);
+        }
+        Ok(reply)
     }
 }

@@ -1,9 +1,9 @@
 //! Operations on consumer groups. To read as a member of one, see [`crate::GroupConsumer`].
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Client, latest::pinned};
-use crate::{attempts::Effect, error::ClientError, link::Link, wire};
+use super::Client;
+use crate::{StartAt, attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
     /// Lists the consumer groups, by name.
@@ -11,7 +11,10 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn list_groups(&self) -> Result<Vec<wire::Group>, ClientError> {
-        Ok(self.latest().list_groups().await?.iter().map(pinned).collect())
+        let attempts = self.attempts("list groups", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().list_groups(request).await };
+        Ok(self.shared.call(attempts, wire::ListGroupsRequest {}, call).await?.groups)
     }
 
     /// Describes consumer groups, by partition; without names, all groups.
@@ -22,7 +25,11 @@ impl Client {
         &self,
         groups: Vec<String>,
     ) -> Result<Vec<wire::GroupDescription>, ClientError> {
-        Ok(self.latest().describe_groups(groups).await?.iter().map(pinned).collect())
+        let attempts = self.attempts("describe groups", Effect::None);
+        let message = wire::DescribeGroupsRequest { groups };
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().describe_groups(request).await };
+        Ok(self.shared.call(attempts, message, call).await?.groups)
     }
 
     /// Returns the committed offsets of a group in a collection. A group that never committed there has none.
@@ -34,7 +41,12 @@ impl Client {
         group: &str,
         collection: &str,
     ) -> Result<wire::FetchOffsetsReply, ClientError> {
-        Ok(pinned(&self.latest().fetch_offsets(group, collection).await?))
+        let attempts = self.attempts("fetch offsets", Effect::None);
+        let (group, collection) = (group.to_owned(), collection.to_owned());
+        let message = wire::FetchOffsetsRequest { group, collection };
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().fetch_offsets(request).await };
+        self.shared.call(attempts, message, call).await
     }
 
     /// Commits offsets of a group.
@@ -45,7 +57,11 @@ impl Client {
         &self,
         request: wire::CommitOffsetsRequest,
     ) -> Result<(), ClientError> {
-        self.latest().commit_offsets(pinned(&request)).await
+        let effect = if request.member.is_empty() { Effect::Repeatable } else { Effect::Sequenced };
+        let attempts = self.attempts("commit offsets", effect);
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().commit_offsets(request).await };
+        self.shared.call(attempts, request, call).await.map(|_: wire::CommitOffsetsReply| ())
     }
 
     /// Deletes a group without members, with its offsets.
@@ -69,7 +85,10 @@ impl Client {
         &self,
         request: wire::PlanOffsetResetRequest,
     ) -> Result<wire::PlanOffsetResetReply, ClientError> {
-        Ok(pinned(&self.latest().plan_offset_reset(request).await?))
+        let attempts = self.attempts("plan a reset", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().plan_offset_reset(request).await };
+        self.shared.call(attempts, request, call).await
     }
 
     /// Carries out a planned reset completely, or not at all.
@@ -80,7 +99,11 @@ impl Client {
         &self,
         request: wire::ResetConsumerOffsetRequest,
     ) -> Result<wire::ResetConsumerOffsetReply, ClientError> {
-        Ok(pinned(&self.latest().reset_consumer_offset(pinned(&request)).await?))
+        let attempts = self.attempts("reset offsets", Effect::Once);
+        let call = |link: Arc<Link>, request| async move {
+            link.admin().reset_consumer_offset(request).await
+        };
+        self.shared.call(attempts, request, call).await
     }
 
     /// Deletes committed offsets of a group, and returns the partitions that had one. Without `partitions`, it
@@ -130,5 +153,20 @@ impl Client {
         let call =
             |link: Arc<Link>, request| async move { link.groups().list_resets(request).await };
         Ok(self.shared.call(attempts, message, call).await?.resets)
+    }
+
+    /// Returns where a member of a group would start in each partition, without joining or committing. It fails as that
+    /// member would. With `skips_trimmed`, it returns removed offsets unchanged.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn group_starts(
+        &self,
+        group: &str,
+        collection: &str,
+        from: StartAt,
+        skips_trimmed: bool,
+    ) -> Result<BTreeMap<u32, StartAt>, ClientError> {
+        crate::consumer::preview(self, group, collection, from, skips_trimmed).await
     }
 }

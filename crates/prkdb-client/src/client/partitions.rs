@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prkdb_proto::v1;
-use prkdb_types::ErrorCode;
 
-use super::{Client, latest::pinned};
+use super::Client;
 use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
@@ -21,14 +19,15 @@ impl Client {
         settings: wire::CollectionSettings,
         split_keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<wire::CreateCollectionReply, ClientError> {
-        let ranges = Some(v1::SplitKeys { keys: split_keys.into_iter().map(Into::into).collect() });
-        let request = v1::CreateCollectionRequest {
+        let ranges =
+            Some(wire::SplitKeys { keys: split_keys.into_iter().map(Into::into).collect() });
+        let request = wire::CreateCollectionRequest {
             name: name.to_owned(),
             settings: Some(settings),
             ranges,
             ..Default::default()
         };
-        Ok(pinned(&self.latest().create(request).await?))
+        self.create_collection_with(request).await
     }
 
     /// Gives the keys of a partition from `at` on, or from its middle key on, to a new partition, and returns its number.
@@ -44,7 +43,7 @@ impl Client {
         at: Option<&[u8]>,
     ) -> Result<u32, ClientError> {
         let attempts = self.attempts("split partition", Effect::Once);
-        let message = v1::SplitPartitionRequest {
+        let message = wire::SplitPartitionRequest {
             name: collection.to_owned(),
             partition,
             at: at.map(Bytes::copy_from_slice),
@@ -71,7 +70,8 @@ impl Client {
         to_shard: u32,
     ) -> Result<bool, ClientError> {
         let attempts = self.attempts("move partition", Effect::Repeatable);
-        let message = v1::MovePartitionRequest { name: collection.to_owned(), partition, to_shard };
+        let message =
+            wire::MovePartitionRequest { name: collection.to_owned(), partition, to_shard };
         let call =
             |link: Arc<Link>, request| async move { link.collections().r#move(request).await };
         Ok(self.shared.call(attempts, message, call).await?.changed)
@@ -86,22 +86,11 @@ impl Client {
         &self,
         name: &str,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        Ok(pinned(&self.latest().make_movable(name).await?))
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            movable: true,
+            ..Default::default()
+        };
+        self.send_alter(name, message).await
     }
-}
-
-/// Fails if the node has ignored ranges or the mark of a movable collection, as older nodes do.
-pub(super) fn check_layout(
-    has_ranges: bool,
-    is_movable: bool,
-    now: Option<&v1::Collection>,
-) -> Result<(), ClientError> {
-    let lacks =
-        |it: &v1::Collection| (has_ranges && it.ranges.is_empty()) || (is_movable && !it.movable);
-    let Some(collection) = now.filter(|collection| lacks(collection)) else { return Ok(()) };
-    let message = format!(
-        "the node is too old for ranges and moves: collection '{}' exists without them",
-        collection.name
-    );
-    Err(ClientError::Request { code: ErrorCode::Unsupported, message })
 }

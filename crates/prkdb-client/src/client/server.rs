@@ -7,7 +7,7 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use super::{Client, Health, latest::pinned};
+use super::{Client, Health};
 use crate::{attempts::Effect, backup::BackupStream, error::ClientError, link::Link, wire};
 
 impl Client {
@@ -16,7 +16,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn status(&self) -> Result<wire::StatusReply, ClientError> {
-        Ok(pinned(&self.latest().status().await?))
+        self.status_with(wire::StatusRequest::default()).await
     }
 
     /// Returns the server's metrics as `OpenMetrics` text.
@@ -75,7 +75,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupStream, ClientError> {
         let attempts = self.attempts("backup", Effect::None);
-        BackupStream::open(&self.shared, attempts, prkdb_proto::v1::BackupRequest::default()).await
+        BackupStream::open(&self.shared, attempts, wire::BackupRequest::default()).await
     }
 
     /// As [`Client::backup`], with the data of the node that is asked, for a cluster without a majority. Writes that
@@ -88,7 +88,7 @@ impl Client {
         BackupStream::open(
             &self.shared,
             attempts,
-            prkdb_proto::v1::BackupRequest { is_stale: true, skips_lost_shards: false },
+            wire::BackupRequest { is_stale: true, skips_lost_shards: false },
         )
         .await
     }
@@ -127,5 +127,111 @@ impl Client {
                 Health::NotServing
             }
         }))
+    }
+
+    /// As [`Client::backup`], with the options of the request.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn backup_with(
+        &self,
+        request: wire::BackupRequest,
+    ) -> Result<BackupStream, ClientError> {
+        BackupStream::open(self.shared(), self.attempts("backup", Effect::None), request)
+            .await
+    }
+
+    /// Returns the rates and latencies of the server that are younger than an age.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn history(&self, age_max_ms: u64) -> Result<Vec<wire::HistoryPoint>, ClientError> {
+        let attempts = self.attempts("history", Effect::None);
+        let call = |link: Arc<Link>, request| async move { link.admin().history(request).await };
+        Ok(self.shared.call(attempts, wire::HistoryRequest { age_max_ms }, call).await?.points)
+    }
+
+    /// Returns the log, the metrics, the options and the files of the server.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn diagnose(
+        &self,
+        message: wire::DiagnoseRequest,
+    ) -> Result<wire::DiagnoseReply, ClientError> {
+        let attempts = self.attempts("diagnose", Effect::None);
+        let call = |link: Arc<Link>, request| async move { link.admin().diagnose(request).await };
+        self.shared.call(attempts, message, call).await
+    }
+
+    /// Changes the log level of the server for a time.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn set_log_level(
+        &self,
+        message: wire::SetLogLevelRequest,
+    ) -> Result<(), ClientError> {
+        // A numbered attempt would need a leader. A late one only changes the level again, for a time.
+        let attempts = self.attempts("set the log level", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().set_log_level(request).await };
+        self.shared.call(attempts, message, call).await.map(drop)
+    }
+
+    /// Tells the cluster that the backup which began at this time is stored whole.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn confirm_backup(&self, created_ms: i64) -> Result<(), ClientError> {
+        let attempts = self.attempts("confirm the backup", Effect::Repeatable);
+        let message = wire::ConfirmBackupRequest { created_ms };
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().confirm_backup(request).await };
+        self.shared.call(attempts, message, call).await.map(drop)
+    }
+
+    /// Waits for a point of the archive that has every acknowledged write.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn sync_archive(
+        &self,
+        message: wire::SyncArchiveRequest,
+    ) -> Result<wire::SyncArchiveReply, ClientError> {
+        let attempts = self.attempts("sync the archive", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().sync_archive(request).await };
+        self.shared.call(attempts, message, call).await
+    }
+
+    /// Returns whether the server is ready, if it says so to callers without credentials: only a secured node does.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn readiness(&self) -> Result<Option<bool>, ClientError> {
+        let status = self.serving_status(prkdb_proto::READINESS_SERVICE).await?;
+        Ok(status.map(|status| status == Health::Serving))
+    }
+
+    /// Returns whether the node is still catching up in its shards after its start. An older node never says so.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn is_catching_up(&self) -> Result<bool, ClientError> {
+        Ok(self.serving_status(prkdb_proto::CAUGHT_UP_SERVICE).await? == Some(Health::NotServing))
+    }
+
+    /// As [`Client::status`], with the options of the request.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn status_with(
+        &self,
+        message: wire::StatusRequest,
+    ) -> Result<wire::StatusReply, ClientError> {
+        let attempts = self.attempts("status", Effect::None);
+        let call = |link: Arc<Link>, request| async move { link.admin().status(request).await };
+        self.shared.call(attempts, message, call).await
     }
 }

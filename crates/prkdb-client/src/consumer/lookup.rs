@@ -72,7 +72,7 @@ impl GroupOffsets {
         group: &str,
         collection: &str,
     ) -> Result<Self, ClientError> {
-        let reply = client.latest().fetch_offsets(group, collection).await?;
+        let reply = client.fetch_offsets(group, collection).await?;
         let by_partition = |list: &[v1::CommittedOffset]| {
             list.iter().map(|it| (it.partition, it.offset)).collect()
         };
@@ -206,7 +206,7 @@ impl Asker {
             item(*partition, known.start(*partition, first).unwrap_or(from))
         };
         let items = partitions.iter().map(ask).collect();
-        let bounds = self.client.latest().list_offsets(collection, items).await?;
+        let bounds = self.client.list_offsets(collection, items).await?;
         Ok((known, holds, bounds))
     }
 
@@ -219,7 +219,7 @@ impl Asker {
                 .iter()
                 .map(|(partition, at)| item(*partition, StartAt::Offset(*at)))
                 .collect();
-            for bound in self.client.latest().list_offsets(&collection, items).await? {
+            for bound in self.client.list_offsets(&collection, items).await? {
                 let partition = bound.partition;
                 let hint = || "seek to a valid offset".to_owned();
                 let offset = self.check(&collection, &bound, "cannot seek to", hint);
@@ -329,6 +329,6 @@ impl Asker {
             member: self.member.clone(),
             sequence: self.sequence,
         };
-        self.client.latest().commit_offsets(request).await
+        self.client.commit_offsets(request).await
     }
 }

@@ -51,7 +51,8 @@ impl Settings {
         let settings = partitions.collection().settings.unwrap_or_default();
         let is_keyed = settings.key_index() == KeyIndex::On;
         // Only the size of its batch limits a record of a compacted Kafka topic.
-        let is_topic = partitions.has_client_partitioner && settings.cleanup() == Cleanup::Compact;
+        let is_topic =
+            partitions.has_client_partitioner() && settings.cleanup() == Cleanup::Compact;
         let records_max = match reported.max_keyed_batch_records {
             _ if !is_keyed => u32::MAX,
             0 => limits::MAX_KEYED_BATCH_RECORDS,
@@ -102,7 +103,7 @@ impl Settings {
         if let Some(key) = record.key.filter(|key| !key.is_empty()) {
             check_key(key, limits::key_limit(self.key_bytes_max, record.value.is_some()))?;
             if let Some(partition) = record.partition
-                && !self.partitions.has_client_partitioner
+                && !self.partitions.has_client_partitioner()
             {
                 check_partition(partition, self.partitions.of(key))?;
             }

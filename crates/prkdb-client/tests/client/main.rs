@@ -13,7 +13,6 @@ mod errors;
 mod get_runs;
 mod produces;
 mod reads;
-mod released;
 mod runs;
 mod shortcuts;
 mod writes;

@@ -1,7 +1,7 @@
 //! Keeps `src/gen` equal to what `proto/` generates. `UPDATE=1` writes it.
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 
-mod pins;
+mod released;
 
 use std::{
     fs,
@@ -9,10 +9,8 @@ use std::{
 };
 
 use prost::Message as _;
-use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
-use tonic_prost_build::{Builder, configure};
-
-use crate::pins::{PACKAGE, Pins};
+use prost_types::FileDescriptorSet;
+use tonic_prost_build::configure;
 
 const FILES: &[&str] = &[
     "prkdb/v1/error.proto",
@@ -35,25 +33,7 @@ fn generated_code_is_fresh() {
     let set = compile();
     // Reflection sends the descriptors to clients, which need no comments.
     compare("descriptor_set.bin", &without_comments(set.clone()).encode_to_vec());
-    compare("prkdb.v1.rs", &generate(configure(), set));
-}
-
-#[test]
-fn pinned_types_keep_their_shape() {
-    let mut set = without_comments(compile());
-    let pins = Pins::apply(&fs::read_to_string(path("pins.txt")).unwrap(), &mut set);
-    assert!(pins.broken.is_empty(), "proto/ changes or removes a member of {:?}", pins.broken);
-    let mut builder = configure();
-    for file in &mut set.file {
-        file.service.retain(|service| pins.grown.contains(service.name()));
-        let messages = file.message_type.iter().map(DescriptorProto::name);
-        let names = messages.chain(file.enum_type.iter().map(EnumDescriptorProto::name));
-        for name in names.filter(|name| !pins.grown.contains(*name)) {
-            builder = builder.extern_path(format!("{PACKAGE}{name}"), format!("crate::v1::{name}"));
-        }
-    }
-    compare("pins.txt", pins.text().as_bytes());
-    compare("pinned.rs", &generate(builder, set));
+    compare("prkdb.v1.rs", &generate(set));
 }
 
 fn compile() -> FileDescriptorSet {
@@ -67,9 +47,9 @@ fn without_comments(mut set: FileDescriptorSet) -> FileDescriptorSet {
     set
 }
 
-fn generate(builder: Builder, set: FileDescriptorSet) -> Vec<u8> {
+fn generate(set: FileDescriptorSet) -> Vec<u8> {
     let out = tempfile::tempdir().unwrap();
-    builder
+    configure()
         .bytes(".")
         // These have secrets: `lib.rs` prints them without.
         .skip_debug([".prkdb.v1.AlterUserRequest", ".prkdb.v1.CreateTokenReply"])

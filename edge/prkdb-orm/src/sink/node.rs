@@ -180,7 +180,7 @@ impl Follower for Node {
     fn set_goal(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
             // Read before the offsets, so that a recovery in between is detected with the next goal.
-            let metadata = self.client.latest().metadata(&[]).await;
+            let metadata = self.client.metadata(&[]).await;
             let recovery = metadata.map_err(|error| with_remedy(error.into()))?.last_recovery;
             for route in &mut self.routes {
                 route.goal = read_goal(&self.client, route, recovery).await.map_err(with_remedy)?;
@@ -254,7 +254,7 @@ impl Follower for Node {
 /// Reads the current state of a collection.
 async fn read_goal(client: &Client, route: &Route, recovery: u64) -> Result<Goal> {
     let name = route.collection.as_str();
-    let state = client.latest().describe_collection(name).await?;
+    let state = client.describe_collection(name).await?;
     let collection = state.collection.unwrap_or_default();
     let count = state.partitions.len();
     if collection.client_partitioner && count > 1 && count != route.goal.partitions.len() {

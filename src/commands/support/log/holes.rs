@@ -108,7 +108,7 @@ impl Holes {
 
 #[cfg(test)]
 mod tests {
-    use prkdb_client::latest::wire::PartitionRange;
+    use prkdb_client::wire::PartitionRange;
     use prkdb_storage::sequencer::JUMP_OFFSET_MIN;
 
     use super::*;

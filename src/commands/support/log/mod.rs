@@ -4,7 +4,7 @@ mod holes;
 
 use std::ops::Range;
 
-use prkdb_client::{Client, Consumer, ConsumerOptions, FetchedBatch, StartAt, latest::wire};
+use prkdb_client::{Client, Consumer, ConsumerOptions, FetchedBatch, StartAt, wire};
 use prkdb_documents::failure::Result;
 use prkdb_types::{
     RecordView,
@@ -44,8 +44,8 @@ impl State {
     /// 3 if the collection does not exist.
     pub(crate) async fn of(session: &Session, client: &Client, name: &str) -> Result<Self> {
         let client = client.with_deadline(session.deadline());
-        let metadata = client.latest().metadata(&[name]).await?;
-        let mut offsets = client.latest().list_offsets(name, Vec::new()).await?;
+        let metadata = client.metadata(&[name]).await?;
+        let mut offsets = client.list_offsets(name, Vec::new()).await?;
         offsets.sort_unstable_by_key(|it| it.partition);
         let bounds =
             offsets.iter().map(|it| Bounds { start: it.log_start, end: it.log_end, held: it.held });

@@ -4,104 +4,99 @@ use std::sync::Arc;
 
 use tonic::Response;
 
-use super::{Latest, wire};
-use crate::{Client, attempts::Effect, detail, error::ClientError, link::Link};
+use crate::{Client, attempts::Effect, detail, error::ClientError, link::Link, wire};
 
-impl Latest<'_> {
-    /// Returns a client whose operations each have the timeout of the options, instead of a common deadline.
-    pub fn with_own_timeouts(self) -> Client {
-        self.0.with_own_timeouts()
-    }
-
+#[doc(hidden)]
+impl Client {
     /// Lists the mirrors.
     pub async fn list_mirrors(
-        self,
+        &self,
         message: wire::ListMirrorsRequest,
     ) -> Result<wire::ListMirrorsReply, ClientError> {
-        let attempts = self.0.attempts("list mirrors", Effect::None);
+        let attempts = self.attempts("list mirrors", Effect::None);
         let call = |link: Arc<Link>, request| async move { link.mirrors().list(request).await };
-        self.0.shared.call(attempts, message, call).await
+        self.shared.call(attempts, message, call).await
     }
 
     /// Creates a mirror, or changes its settings.
     pub async fn define_mirror(
-        self,
+        &self,
         message: wire::DefineMirrorRequest,
     ) -> Result<wire::DefineMirrorReply, ClientError> {
-        let attempts = self.0.attempts("define mirror", Effect::Repeatable);
+        let attempts = self.attempts("define mirror", Effect::Repeatable);
         let call = |link: Arc<Link>, request| async move { link.mirrors().define(request).await };
-        self.0.shared.call(attempts, message, call).await
+        self.shared.call(attempts, message, call).await
     }
 
     /// Returns the ends of partitions, from the address of their leader.
     pub async fn mirror_ends(
-        self,
+        &self,
         address: String,
         message: wire::MirrorEndsRequest,
     ) -> Result<wire::MirrorEndsReply, ClientError> {
-        let attempts = self.0.attempts("read the ends of a mirror", Effect::None);
+        let attempts = self.attempts("read the ends of a mirror", Effect::None);
         let call = |link: Arc<Link>, request| async move { link.mirrors().ends(request).await };
-        self.0.shared.call_at(attempts, address, message, call).await
+        self.shared.call_at(attempts, address, message, call).await
     }
 
     /// Appends to partitions, at the address of their leader.
     pub async fn append_mirror(
-        self,
+        &self,
         address: String,
         message: wire::AppendMirrorRequest,
     ) -> Result<wire::AppendMirrorReply, ClientError> {
-        let attempts = self.0.attempts("append to a mirror", Effect::None);
+        let attempts = self.attempts("append to a mirror", Effect::None);
         let call = |link: Arc<Link>, request| async move { link.mirrors().append(request).await };
-        self.0.shared.call_at(attempts, address, message, call).await
+        self.shared.call_at(attempts, address, message, call).await
     }
 
     /// Returns the offsets of a group in mirrors.
     pub async fn read_mirror_group(
-        self,
+        &self,
         message: wire::ReadMirrorGroupRequest,
     ) -> Result<wire::ReadMirrorGroupReply, ClientError> {
-        let attempts = self.0.attempts("read a group", Effect::None);
+        let attempts = self.attempts("read a group", Effect::None);
         let call =
             |link: Arc<Link>, request| async move { link.mirrors().read_group(request).await };
-        self.0.shared.call(attempts, message, call).await
+        self.shared.call(attempts, message, call).await
     }
 
     /// Copies offsets of a group.
     pub async fn commit_mirror_group(
-        self,
+        &self,
         message: wire::CommitMirrorGroupRequest,
     ) -> Result<wire::CommitMirrorGroupReply, ClientError> {
-        let attempts = self.0.attempts("copy a group", Effect::None);
+        let attempts = self.attempts("copy a group", Effect::None);
         let call = |link: Arc<Link>, request| async move { link.mirrors().commit(request).await };
-        self.0.shared.call(attempts, message, call).await
+        self.shared.call(attempts, message, call).await
     }
 
     /// Stores the progress of mirrors.
     pub async fn report_mirrors(
-        self,
+        &self,
         message: wire::ReportMirrorsRequest,
     ) -> Result<wire::ReportMirrorsReply, ClientError> {
-        let attempts = self.0.attempts("report mirrors", Effect::Repeatable);
+        let attempts = self.attempts("report mirrors", Effect::Repeatable);
         let call = |link: Arc<Link>, request| async move { link.mirrors().report(request).await };
-        self.0.shared.call(attempts, message, call).await
+        self.shared.call(attempts, message, call).await
     }
 
     /// Promotes a mirror.
     pub async fn promote_mirror(
-        self,
+        &self,
         message: wire::PromoteMirrorRequest,
     ) -> Result<wire::PromoteMirrorReply, ClientError> {
-        let attempts = self.0.attempts("promote mirror", Effect::Sequenced);
+        let attempts = self.attempts("promote mirror", Effect::Sequenced);
         let call = |link: Arc<Link>, request| async move { link.mirrors().promote(request).await };
-        self.0.shared.call(attempts, message, call).await
+        self.shared.call(attempts, message, call).await
     }
 
     /// Sends a fetch that does not follow, and returns all its replies.
     pub async fn fetch_once(
-        self,
+        &self,
         message: wire::FetchRequest,
     ) -> Result<Vec<wire::FetchReply>, ClientError> {
-        let attempts = self.0.attempts("fetch", Effect::None);
+        let attempts = self.attempts("fetch", Effect::None);
         let call = |link: Arc<Link>, request| async move {
             let mut stream = link.stream().fetch(request).await?.into_inner();
             let mut replies = Vec::new();
@@ -110,7 +105,7 @@ impl Latest<'_> {
             }
             Ok(Response::new(replies))
         };
-        self.0.shared.call(attempts, wire::FetchRequest { follow: false, ..message }, call).await
+        self.shared.call(attempts, wire::FetchRequest { follow: false, ..message }, call).await
     }
 
     /// Converts the error of one item of a reply.
