@@ -38,7 +38,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: restore
-          image: prkdb:0.1.9
+          image: prkdb:0.2.0
           # Add --at=TIME for an earlier point, and --cluster=ID if the URL has several clusters.
           args: [archive, restore, "s3://BUCKET/PREFIX", --data-dir=/data/node, --node-id=1, --offset-gap]
           envFrom:

@@ -29,7 +29,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: restore
-          image: prkdb:0.1.9
+          image: prkdb:0.2.0
           args: [backup, restore, /backups/prkdb.backup, --data-dir=/data/node, --node-id=1, --offset-gap]
           securityContext:
             allowPrivilegeEscalation: false

@@ -3,7 +3,7 @@
 # automatically. It does not schedule backups. alerts.yml is a link, so copy the chart with `helm package` or `cp -rL`.
 
 # An image that you have built from docker/Dockerfile. PrkDB publishes none.
-image: prkdb:0.1.9
+image: prkdb:0.2.0
 imagePullSecrets: []
 
 # Name of a Secret with the entry cluster.key, from `prkdb auth init`. Required.
