@@ -8,7 +8,7 @@ use prkdb_documents::{
     failure::{Failure, Result},
 };
 
-use crate::{help, support::session::Session, tree::cli, version};
+use crate::{help, overview::global_names, support::session::Session, tree::cli, version};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -72,14 +72,21 @@ pub fn pages() -> std::io::Result<Vec<Page>> {
     let mut root = cli();
     root.build();
     let mut pages = Vec::new();
-    add_pages(&root, &mut pages)?;
+    add_pages(&root, None, &mut pages)?;
     Ok(pages)
 }
 
-fn add_pages(command: &clap::Command, pages: &mut Vec<Page>) -> std::io::Result<()> {
+/// Adds the page of a command, and those of its subcommands. A page with `global`, the names of the global options, does not describe them.
+fn add_pages(
+    command: &clap::Command,
+    global: Option<&str>,
+    pages: &mut Vec<Page>,
+) -> std::io::Result<()> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name()).to_owned();
     let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let man = Man::new(command.clone())
+    let hide =
+        |arg: clap::Arg| if global.is_some() && arg.is_global_set() { arg.hide(true) } else { arg };
+    let man = Man::new(command.clone().mut_args(hide))
         .title(name.to_uppercase())
         .section("1")
         .date("")
@@ -94,6 +101,11 @@ fn add_pages(command: &clap::Command, pages: &mut Vec<Page>) -> std::io::Result<
     if command.has_subcommands() {
         man.render_subcommands_section(&mut text)?;
     }
+    if let Some(names) = global {
+        text.extend(
+            paragraphs("GLOBAL OPTIONS", &format!("prkdb(1) describes {names}.")).into_bytes(),
+        );
+    }
     text.extend(section("EXIT STATUS", &exit_status()).into_bytes());
     text.extend(section("ENVIRONMENT", &variables()).into_bytes());
     let (examples, notes) = examples.split_once("\n\n").unwrap_or((&examples, ""));
@@ -101,8 +113,9 @@ fn add_pages(command: &clap::Command, pages: &mut Vec<Page>) -> std::io::Result<
     text.extend(paragraphs("NOTES", notes).into_bytes());
     text.extend(see_also(&name).into_bytes());
     pages.push(Page { file: format!("{name}.1"), text });
+    let global = global.map_or_else(|| global_names(command), str::to_owned);
     for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
-        add_pages(sub, pages)?;
+        add_pages(sub, Some(&global), pages)?;
     }
     Ok(())
 }

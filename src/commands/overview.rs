@@ -33,14 +33,20 @@ pub(crate) fn with_grouped_commands(root: clap::Command) -> clap::Command {
     root.help_template(template)
 }
 
-/// Shortens the long help of every subcommand: it lists only the names of the global options, after its examples. Manual pages
-/// and completions use the tree without this change.
+/// Shortens the long help of every subcommand: it lists only the names of the global options, after its examples. Completions
+/// use the tree without this change.
 pub(crate) fn with_short_global_options(mut root: clap::Command) -> clap::Command {
     root.build();
+    let paragraph =
+        format!("Global options, which prkdb --help describes: {}", global_names(&root));
+    root.mut_subcommands(|command| shorten(command, &paragraph))
+}
+
+/// Returns the names of the global options, separated by commas.
+pub(crate) fn global_names(root: &clap::Command) -> String {
     let listed = root.get_arguments().filter(|it| it.is_global_set() && !it.is_hide_set());
     let names: Vec<_> = listed.filter_map(|it| Some(format!("--{}", it.get_long()?))).collect();
-    let paragraph = format!("Global options, which prkdb --help describes: {}", names.join(", "));
-    root.mut_subcommands(|command| shorten(command, &paragraph))
+    names.join(", ")
 }
 
 fn shorten(command: clap::Command, paragraph: &str) -> clap::Command {
