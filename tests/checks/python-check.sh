@@ -5,9 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 source tests/checks/install.sh
 need python
-older='batches_check|cleaning_figures|power_cuts|prkdb_log|programs_check'
-older="$older|startup_figures|stream_check"
-older="^((tests/checks|benches/figures)/($older)|benches/figures/rebuild_figures)\.py$"
+older='^tests/checks/(batches_check|power_cuts|prkdb_log|programs_check|stream_check)\.py$'
 untyped='^tests/(http|kafka)/'
 files() { git ls-files --cached --others --exclude-standard '*.py' | grep -Ev "$older"; }
 mapfile -t typed < <(files | grep -Ev "$untyped")
