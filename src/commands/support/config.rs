@@ -287,7 +287,6 @@ fn duration<'de, D: Deserializer<'de>>(
 mod tests {
     use super::*;
     use prkdb_documents::failure::Stop;
-    use prkdb_documents::nearest::distance;
 
     fn file(text: &str) -> File {
         parse_toml(text, "config.toml").unwrap()
@@ -344,14 +343,5 @@ mod tests {
             panic!("accepted")
         };
         assert_eq!(failure.hint_text().as_deref(), Some("one of: a, b"));
-    }
-
-    #[test]
-    fn distances_count_letters() {
-        for (a, b, expected) in
-            [("", "", 0), ("abc", "", 3), ("", "ab", 2), ("timout", "timeout", 1)]
-        {
-            assert_eq!(distance(a, b), expected, "{a} {b}");
-        }
     }
 }

@@ -54,58 +54,9 @@ fn is_zone(path: &Path) -> bool {
 
 /// Returns whether a text is a POSIX rule, such as `CET-1CEST,M3.5.0,M10.5.0/3` or `<+05>-5`.
 fn is_rule(text: &str) -> bool {
-    let mut parts = text.trim().split(',');
-    let zones = parts.next().unwrap_or_default();
-    let Some(rest) = after_name(zones).and_then(|rest| after_time(rest, 24)) else {
-        return false;
-    };
-    let days: Vec<&str> = parts.collect();
-    if rest.is_empty() {
-        return days.is_empty();
-    }
-    let is_summer =
-        after_name(rest).is_some_and(|rest| rest.is_empty() || after_time(rest, 24) == Some(""));
-    is_summer && days.len() == 2 && days.into_iter().all(is_day)
-}
-
-fn after_name(text: &str) -> Option<&str> {
-    if let Some(quoted) = text.strip_prefix('<') {
-        let (name, rest) = quoted.split_once('>')?;
-        let is_name =
-            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c));
-        return is_name.then_some(rest);
-    }
-    let end = text.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(text.len());
-    (end >= 3).then(|| text.get(end..))?
-}
-
-/// Returns the text after a time: hours, or hours, minutes and seconds.
-fn after_time(text: &str, hours_max: u32) -> Option<&str> {
-    let text = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != ':').unwrap_or(text.len());
-    let (time, rest) = text.split_at_checked(end)?;
-    let numbers: Vec<u32> = time.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
-    let (hours, smaller) = numbers.split_first()?;
-    let is_time =
-        *hours <= hours_max && smaller.len() <= 2 && smaller.iter().all(|part| *part < 60);
-    is_time.then_some(rest)
-}
-
-/// Returns whether a text is a day, with an optional time, at which the clock changes.
-fn is_day(text: &str) -> bool {
-    let (day, time) = text.split_once('/').unwrap_or((text, "2"));
-    let within = |text: &str, from: u32, to: u32| {
-        text.parse::<u32>().is_ok_and(|number| (from..=to).contains(&number))
-    };
-    let is_day = match day.split_at_checked(1) {
-        Some(("M", rest)) => match rest.split('.').collect::<Vec<_>>().as_slice() {
-            [month, week, day] => within(month, 1, 12) && within(week, 1, 5) && within(day, 0, 6),
-            _ => false,
-        },
-        Some(("J", rest)) => within(rest, 1, 365),
-        _ => within(day, 0, 365),
-    };
-    is_day && after_time(time, 24) == Some("")
+    // Without directories, the library reads no file of that name.
+    let settings = tz::TimeZoneSettings::new(&[], |_| Err("no files".into()));
+    settings.parse_posix_tz(text).is_ok()
 }
 
 #[cfg(test)]
