@@ -265,8 +265,13 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             .destructive(&format!("permanently make collection '{}' movable", args.name))?;
     }
     let client = session.client().await?;
-    let mut changes =
-        CollectionChanges { partitions: args.partitions, ttl: args.ttl, ..Default::default() };
+    let mut changes = CollectionChanges {
+        partitions: args.partitions,
+        ttl: args.ttl,
+        cleanup: args.cleanup.map(Into::into),
+        client_partitioner: args.partitioner.is_some(),
+        ..Default::default()
+    };
     for retention in &args.retention {
         match *retention {
             RetentionArg::None => {
@@ -289,19 +294,11 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     let client = client.with_deadline(session.deadline());
     let altered = if args.colocate {
         session.writing(client.colocate(&args.name)).await
-    } else if args.partitioner.is_some() {
-        session.writing(client.use_client_partitioner(&args.name)).await
     } else if args.movable {
         session.writing(client.make_movable(&args.name)).await
     } else {
-        let cleanup = args.cleanup.map_or(wire::Cleanup::Unspecified, Into::into);
         session
-            .writing(client.alter_collection_with(
-                &args.name,
-                changes,
-                cleanup,
-                args.compaction.given(),
-            ))
+            .writing(client.alter_collection_with(&args.name, changes, args.compaction.given()))
             .await
     };
     let reply = altered?;

@@ -122,7 +122,7 @@ async fn ask(
     options: &ClientOptions,
     args: &Args,
 ) -> std::result::Result<Answer, ClientError> {
-    let probe = Client::connect(options.clone().for_probes()).await?;
+    let probe = Client::connect(ClientOptions { is_probe: true, ..options.clone() }).await?;
     probe.health("").await?;
     // A node that starts answers "not serving", and must not be killed for it.
     if args.live {

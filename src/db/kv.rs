@@ -43,6 +43,7 @@ pub struct Kv {
 
 /// The value of a key, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Value {
     /// Its bytes.
     pub value: Bytes,
@@ -58,6 +59,7 @@ pub struct Value {
 
 /// A write that is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Written {
     /// The number of the partition.
     pub partition: u32,

@@ -53,6 +53,7 @@ impl Event {
 
 /// Records that were read, and where to continue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Events {
     /// Offset and record, in order.
     pub events: Vec<(u64, Event)>,

@@ -113,34 +113,6 @@ impl PrkDb {
         }
     }
 
-    /// Like [`PrkDb::run_transaction`], with a borrowed transaction. If `run` borrows anything, the future cannot be
-    /// spawned.
-    ///
-    /// # Errors
-    /// The error of `run` or of the commit.
-    pub async fn transact<T, F>(
-        &self,
-        isolation: Isolation,
-        mut run: F,
-    ) -> Result<(T, u64), DbError>
-    where
-        F: AsyncFnMut(&mut Transaction) -> Result<T, DbError>,
-    {
-        let mut left = RUNS_MAX;
-        loop {
-            left -= 1;
-            let mut tx = self.begin_with(with(isolation));
-            let outcome = match run(&mut tx).await {
-                Ok(value) => tx.commit().await.map(|revision| (value, revision)),
-                Err(error) => Err(error),
-            };
-            match outcome {
-                Err(error) if error.is_conflict() && left > 0 => {}
-                outcome => return outcome,
-            }
-        }
-    }
-
     /// Like [`PrkDb::run_transaction`], but blocks this thread.
     ///
     /// # Errors

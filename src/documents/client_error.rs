@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 
-use prkdb_client::{Attempt, ClientError, ErrorCode};
+use prkdb_client::{ClientError, ErrorCode};
 
 use super::failure::{Failure, Outcome, Stop};
 
@@ -63,7 +63,7 @@ pub fn code_of(code: tonic::Code) -> ErrorCode {
 
 pub fn hint(error: &ClientError) -> Option<String> {
     match error {
-        ClientError::Unreachable { attempts } if attempts.iter().any(Attempt::was_accepted) => {
+        ClientError::Unreachable { attempts } if attempts.iter().any(|it| it.was_accepted) => {
             Some("check that the address has the node's gRPC port (serve --listen), and not its HTTP or Kafka port".to_owned())
         }
         ClientError::Unreachable { .. } => {

@@ -66,8 +66,12 @@ impl Clients {
         let connect = async || {
             let credentials =
                 keys.map(|keys| Credentials::forwarded(keys.connector.clone(), caller.forwarded()));
-            let options = ClientOptions::at(&self.grpc.to_string())?.for_http_api();
-            let options = options.with_credentials(credentials).with_window(WINDOW_BYTES);
+            let options = ClientOptions {
+                credentials,
+                window_bytes: Some(WINDOW_BYTES),
+                is_for_http_api: true,
+                ..ClientOptions::at(&self.grpc.to_string())?
+            };
             let client = Client::connect(options.clone()).await.map_err(not_connected)?;
             client.write_as_one_writer();
             Result::Ok(Arc::new(Connected { client, options, writers: Writers::default() }))

@@ -79,7 +79,7 @@ pub(super) async fn put(call: Call) -> Result {
     let key = key(&call)?;
     let mut put = Put::new(&call.name, key.clone(), call.body.clone());
     if let Some(ttl) = call.query.read("ttl", values::ttl)? {
-        put = put.with_ttl(call.warnings.accept(&ttl));
+        put = put.ttl(call.warnings.accept(&ttl));
     }
     let write = |expected| {
         call.client().put(match expected {

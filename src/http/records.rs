@@ -92,18 +92,20 @@ impl Position {
     }
 
     async fn open(&self, call: &Call, until: BTreeMap<u32, u64>) -> Result<Consumer> {
-        let partitions =
-            self.0.iter().map(|(partition, offset)| (*partition, StartAt::Offset(*offset)));
-        let options =
-            ConsumerOptions { partitions: partitions.collect(), until, ..Default::default() };
-        Ok(Consumer::open(call.client(), &call.name, options).await?)
+        self.open_with(call, ConsumerOptions { until, ..Default::default() }).await
     }
 
     /// Opens a consumer without an end, which also reads new partitions unless the request selects one.
     async fn follow(&self, call: &Call) -> Result<Consumer> {
-        let consumer = self.open(call, BTreeMap::new()).await?;
-        let reads_all = call.query.bytes("partition").is_none();
-        Ok(if reads_all { consumer.with_added_partitions() } else { consumer })
+        let reads_added_partitions = call.query.bytes("partition").is_none();
+        self.open_with(call, ConsumerOptions { reads_added_partitions, ..Default::default() }).await
+    }
+
+    async fn open_with(&self, call: &Call, options: ConsumerOptions) -> Result<Consumer> {
+        let partitions =
+            self.0.iter().map(|(partition, offset)| (*partition, StartAt::Offset(*offset)));
+        let options = ConsumerOptions { partitions: partitions.collect(), ..options };
+        Ok(Consumer::open(call.client(), &call.name, options).await?)
     }
 }
 

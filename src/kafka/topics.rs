@@ -199,7 +199,7 @@ pub(super) async fn add_partitions(
             let changes =
                 CollectionChanges { partitions: Some(count), ..CollectionChanges::default() };
             definition.settings =
-                catalog::altered(&definition.settings, &definition.properties, changes, None)
+                catalog::altered(&definition.settings, &definition.properties, changes)
                     .map_err(invalid_partitions)?;
             Ok(())
         });

@@ -63,10 +63,10 @@ fn review_records<T: Collection>(
     view: &dyn View,
     indexes: &ActiveIndexes,
 ) -> Result<BTreeSet<u16>, DbError> {
-    let fields = &indexes.key_fields;
+    let fields = &indexes.schema.key_fields;
     let has_other_key = !fields.is_empty() && !T::KEY_FIELDS.is_empty() && fields != T::KEY_FIELDS;
     // Releases before 0.1.6 indexed the caller's values, which serde may have stored differently.
-    let may_be_wrong = !T::HAS_EXACT_FIELDS && !indexes.is_reviewed;
+    let may_be_wrong = !T::HAS_EXACT_FIELDS && !indexes.schema.is_reviewed;
     // After a rollback, a key may have a variant that the type does not have.
     let misses_variants = !T::DESCRIPTOR.key_kind.reads(&indexes.schema.key_kind);
     let reads_all = has_other_key

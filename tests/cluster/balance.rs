@@ -105,7 +105,7 @@ async fn transactions_work_through_any_node() {
         let client = client_of(&[*address], Transport::Stream, u32::MAX).await;
         // One key for each shard.
         for key in ["a", "b", "c", "d", "e", "f"] {
-            let added = client.transact(Isolation::Serializable, async |tx| {
+            let added = client.run_transaction(Isolation::Serializable, async |mut tx| {
                 let mut value = tx.get("default", key).await?.unwrap_or_default().to_vec();
                 value.push(b'x');
                 tx.put("default", key, value)
@@ -133,7 +133,9 @@ async fn forwarded_writes_wait_for_an_election_and_rebalance_returns_the_shard()
         let mut loading =
             cluster.client(witness, &load).args(["--timeout", "60s"]).spawn().unwrap();
         let transactions = keys.map(|key| {
-            client.transact(Isolation::Serializable, async move |tx| tx.get("default", key).await)
+            client.run_transaction(Isolation::Serializable, move |mut tx| async move {
+                tx.get("default", key).await
+            })
         });
         let read = timeout(TIME_LIMIT, futures_util::future::try_join_all(transactions)).await;
         assert!(loading.wait().unwrap().success());

@@ -54,7 +54,9 @@ async fn work(servers: &str) {
     let mut input = member.session_timeout(Duration::from_secs(2)).join(&client).await.unwrap();
     loop {
         let Ok(Some(batch)) = input.next_batch().await else { continue };
-        let done = client.transact(Isolation::Serializable, async |tx| transfer(tx, &batch).await);
+        let done = client.run_transaction(Isolation::Serializable, async |mut tx| {
+            transfer(&mut tx, &batch).await
+        });
         match done.await {
             Ok(((), committed)) if committed.duplicate => say("answer lost"),
             Ok(_) => {}

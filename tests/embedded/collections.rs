@@ -55,6 +55,13 @@ fn a_collection_is_changed_and_stays_so_after_a_restart() {
     clock.advance(12 * SECOND);
     wait_until("what is older than its retention is gone", || kv.count() == 1);
     assert_eq!(kv.get("last").wait().unwrap().unwrap().value, "4");
+
+    let changes = CollectionChanges { cleanup: Some(Cleanup::Compact), ..Default::default() };
+    let free = CollectionChanges { client_partitioner: true, ..changes };
+    let refusal = db.alter_collection("sessions", free).wait().unwrap_err();
+    assert_eq!(refusal.code(), ErrorCode::InvalidArgument);
+    let altered = db.alter_collection("sessions", changes).wait().unwrap();
+    assert_eq!(altered.settings().cleanup, Cleanup::Compact);
 }
 
 #[test]

@@ -102,7 +102,7 @@ async fn the_same_calls_are_awaited() {
     let orders = db.create_collection("orders", CollectionSettings::default()).await.unwrap();
     assert_eq!(orders.partitions(), 3);
     let (sum, revision) = db
-        .transact(prkdb_types::Isolation::Serializable, async |tx| {
+        .run_transaction(prkdb_types::Isolation::Serializable, async |mut tx| {
             tx.put_in(&orders, "k", "v")?;
             Ok(tx.get([7])?.map_or(0, |value| value.len()))
         })

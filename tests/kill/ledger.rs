@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_client::{Client, Scan, Written};
+use prkdb_client::{Client, Scan};
 use tokio::sync::watch;
 
 /// The collection of all writes.
@@ -80,11 +80,16 @@ impl Ledger {
     }
 
     /// Notes the answer to a write.
-    pub(crate) fn answered(&self, keys: &[Bytes], first: &Written) {
+    pub(crate) fn answered(
+        &self,
+        keys: &[Bytes],
+        (partition, first): (u32, u64),
+        is_duplicate: bool,
+    ) {
         self.with(|state| {
             state.open -= 1;
-            state.repeats += usize::from(first.duplicate);
-            let places = (first.offset..).map(|offset| (first.partition, offset));
+            state.repeats += usize::from(is_duplicate);
+            let places = (first..).map(|offset| (partition, offset));
             state.acked.extend(keys.iter().cloned().zip(places));
         });
         self.answers.send_modify(|answers| *answers += 1);

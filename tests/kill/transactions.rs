@@ -130,7 +130,7 @@ async fn counters_that_many_clients_add_to_lose_nothing() {
             let mut added = 0;
             while added < 20 {
                 let sum = client
-                    .transact(isolation, async |tx| {
+                    .run_transaction(isolation, async |mut tx| {
                         let next = number(tx.get(COLLECTION, "sum").await?) + 1;
                         tx.put(COLLECTION, "sum", next.to_be_bytes().to_vec())
                     })
@@ -275,7 +275,7 @@ async fn kills_lose_no_transaction_and_leave_none_in_part() {
         for next in 1..=60u64 {
             loop {
                 let written = writer
-                    .transact(Isolation::Serializable, async |tx| {
+                    .run_transaction(Isolation::Serializable, async |mut tx| {
                         let before = number(tx.get(COLLECTION, "one").await?);
                         // An attempt of which nobody knows may have been applied.
                         assert!([next - 1, next].contains(&before), "{before}, told {}", next - 1);

@@ -10,9 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_client::{
-    BatchAnswer, BatchWriter, Client, ClientError, Put, Transport, WriterOptions, Written,
-};
+use prkdb_client::{BatchAnswer, BatchWriter, Client, ClientError, Put, Transport, WriterOptions};
 use prkdb_types::{BatchBuilder, Compression, PartitionTable, Partitioner};
 use tokio::task::JoinSet;
 
@@ -96,7 +94,7 @@ async fn put(caller: String, client: Client, ledger: Arc<Ledger>, stop: Arc<Atom
         let key = Bytes::from(format!("{caller}-{number}"));
         ledger.sending(std::slice::from_ref(&key)).await;
         let written = client.put(Put::new(COLLECTION, key.clone(), value_of(&key))).await.unwrap();
-        ledger.answered(&[key], &written);
+        ledger.answered(&[key], (written.partition, written.offset), written.duplicate);
     }
 }
 
@@ -179,16 +177,7 @@ impl Writer {
         let place = self.waiting.iter().position(mine).unwrap();
         let (_, keys) = self.waiting.remove(place).unwrap();
         assert_eq!(usize::try_from(acked.records).unwrap(), keys.len());
-        let first = Written {
-            partition: acked.partition,
-            offset: acked.base_offset,
-            revision: acked.revision,
-            append_time_ms: acked.append_time_ms,
-            existed: false,
-            previous: None,
-            duplicate: acked.duplicate,
-        };
-        self.ledger.answered(&keys, &first);
+        self.ledger.answered(&keys, (acked.partition, acked.base_offset), acked.duplicate);
     }
 }
 

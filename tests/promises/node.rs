@@ -211,7 +211,7 @@ impl Node {
             clock: self.stamps.clone(),
             ..ClientOptions::at(&self.grpc.to_string()).unwrap()
         };
-        Client::connect(options.with_window(64 << 10)).await.unwrap()
+        Client::connect(ClientOptions { window_bytes: Some(64 << 10), ..options }).await.unwrap()
     }
 }
 

@@ -104,13 +104,14 @@ impl Run {
                     reader.offsets.get(&it).map_or(StartAt::Earliest, |at| StartAt::Offset(*at))
                 };
                 let partitions = all.into_keys().map(|it| (it, start(it))).collect();
-                let options = ConsumerOptions { partitions, until, ..ConsumerOptions::default() };
+                let options = ConsumerOptions {
+                    partitions,
+                    until,
+                    reads_added_partitions: follows,
+                    ..ConsumerOptions::default()
+                };
                 let consumer = Consumer::open(&client, name, options).await?.skip_trimmed();
-                Link::Consumer(Box::new(if follows {
-                    consumer.with_added_partitions()
-                } else {
-                    consumer
-                }))
+                Link::Consumer(Box::new(consumer))
             }
             Kind::Watch => {
                 let watch = reader.token.iter().fold(Watch::new(name, ""), Watch::after);
@@ -279,7 +280,7 @@ async fn process(
     batch: &FetchedBatch,
     inputs: &[Seen],
 ) -> Result<(), ClientError> {
-    let committed = client.transact(Isolation::Serializable, async |tx| {
+    let committed = client.run_transaction(Isolation::Serializable, async |mut tx| {
         tx.consumed(batch)?;
         let mut outputs = inputs.iter().map(|input| format!("{:?}", input.id));
         outputs.try_for_each(|output| tx.append(OUTPUT, Record::new(output.as_bytes())))

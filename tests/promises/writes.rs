@@ -228,7 +228,7 @@ impl Run {
         let (stamp, name) = (self.node.stamps.next(), self.expected.name.clone());
         let names: Vec<_> = (keys.first..).take(keys.count).map(|it| self.draw_key(it)).collect();
         let records: Vec<_> = names.into_iter().map(|key| self.record(keys, stamp, key)).collect();
-        let committed = self.client.transact(Isolation::Serializable, async |tx| {
+        let committed = self.client.run_transaction(Isolation::Serializable, async |mut tx| {
             let mut written = Vec::new();
             for record in &records {
                 let key = key_bytes(&record.id.1);

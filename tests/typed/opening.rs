@@ -214,7 +214,7 @@ fn a_later_version_is_found_by_its_own_values() {
     drop(db);
 
     let builder = PrkDb::builder().with_data_dir(dir.path().join("data"));
-    let db = builder.register_versioned::<Later>().build().unwrap();
+    let db = builder.register_collection::<Later>().build().unwrap();
     assert!(db.query_by::<Later>("role", "admin").wait().unwrap().is_empty());
     assert_eq!(db.query_by::<Later>("role", "ADMIN").wait().unwrap().len(), 1);
     assert_clean(&db);

@@ -227,7 +227,7 @@ async fn transactions_follow_the_leader(run: &Run) {
     let client = &start(run).await;
     Transfers::create(client).await;
     let commit = async |client: &Client, reads: bool| {
-        let committed = client.transact(Isolation::Serializable, async |tx| {
+        let committed = client.run_transaction(Isolation::Serializable, async |mut tx| {
             if reads {
                 tx.get("accounts", "key").await?;
             }

@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::BTreeMap, ops::Bound, time::Duration};
 use futures_util::future::join_all;
 use prkdb_client::{
     Client, ClientError, FetchedBatch, GroupConsumer, Isolation, Order, Producer, ProducerOptions,
-    Record, Transaction, wire,
+    Record, Transaction, TransactionHandle, wire,
 };
 use tokio::time::{sleep, timeout};
 
@@ -56,8 +56,8 @@ async fn carry_out(tx: &mut Transaction, batch: &FetchedBatch) -> Result<(), Cli
 /// Reads all keys in one snapshot, and checks their sum.
 pub(crate) async fn audit(client: &Client) -> Result<BTreeMap<String, i64>, ClientError> {
     let all = (Bound::Unbounded, Bound::Unbounded);
-    let scan = async |tx: &mut Transaction| tx.scan(ACCOUNTS, all, Order::Forward, 100).await;
-    let rows = client.transact(Isolation::Snapshot, scan).await?.0;
+    let scan = async |mut tx: TransactionHandle| tx.scan(ACCOUNTS, all, Order::Forward, 100).await;
+    let rows = client.run_transaction(Isolation::Snapshot, scan).await?.0;
     let named =
         rows.iter().map(|(key, value)| (String::from_utf8_lossy(key).into(), number(value)));
     let found: BTreeMap<String, i64> = named.collect();
@@ -87,7 +87,9 @@ async fn work(run: &Run, client: &Client, member: &mut GroupConsumer) {
                     sleep(MEMBER_TIMEOUT * 2).await;
                 }
                 let isolation = chance::one_of(&[Isolation::Snapshot, Isolation::Serializable]);
-                let done = client.transact(isolation, async |tx| carry_out(tx, &batch).await).await;
+                let done = client
+                    .run_transaction(isolation, async |mut tx| carry_out(&mut tx, &batch).await)
+                    .await;
                 run.count_up("transfers", done.inspect_err(refuse_internal).is_ok().into());
             }
             Err(error) => {

@@ -11,8 +11,6 @@ use std::{
     str::FromStr,
 };
 
-use prkdb_tls::Connector;
-
 use crate::{credentials::Credentials, error::ClientError};
 
 /// The port of a server whose address names none.
@@ -34,13 +32,6 @@ pub struct Endpoint {
     host: String,
     port: u16,
     scheme: Option<Scheme>,
-    credentials: Option<Credentials>,
-    /// The HTTP/2 window of a stream, if it is not the usual one.
-    pub(crate) window_bytes: Option<u32>,
-    /// Connections are greeted with a health check, which needs no credentials.
-    pub(crate) is_probed: bool,
-    /// The HTTP API of a node connects, in the name of one of its callers.
-    pub(crate) is_for_http_api: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,15 +65,7 @@ impl Endpoint {
             None => DEFAULT_PORT,
             Some(digits) => parse_port(digits).map_err(refuse)?,
         };
-        Ok(Self {
-            host: host.to_owned(),
-            port,
-            scheme,
-            credentials: None,
-            window_bytes: None,
-            is_probed: false,
-            is_for_http_api: false,
-        })
+        Ok(Self { host: host.to_owned(), port, scheme })
     }
 
     /// Returns the host without brackets.
@@ -100,18 +83,9 @@ impl Endpoint {
         format!("http://{self}")
     }
 
-    pub(crate) fn credentials(&self) -> Option<&Credentials> {
-        self.credentials.as_ref()
-    }
-
-    pub(crate) fn with_credentials(self, credentials: Option<Credentials>) -> Self {
-        Self { credentials, ..self }
-    }
-
-    /// Returns the TLS connector for the server; `None` if connections are unencrypted.
-    pub(crate) fn connector(&self) -> Option<&Connector> {
-        let is_plain = self.scheme == Some(Scheme::Http) && self.is_loopback();
-        self.credentials().filter(|_| !is_plain).map(Credentials::connector)
+    /// Returns whether connections stay unencrypted although the client has credentials.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.scheme == Some(Scheme::Http) && self.is_loopback()
     }
 
     fn is_loopback(&self) -> bool {
@@ -130,8 +104,8 @@ impl Endpoint {
 
     /// Refuses a scheme that contradicts the credentials.
     #[doc(hidden)]
-    pub fn check_scheme(&self) -> Result<(), ClientError> {
-        let (scheme, reason) = match (self.scheme, &self.credentials) {
+    pub fn check_scheme(&self, credentials: Option<&Credentials>) -> Result<(), ClientError> {
+        let (scheme, reason) = match (self.scheme, credentials) {
             (Some(Scheme::Https), None) => (
                 "https",
                 "TLS requires a token or a certificate, which identifies the cluster to trust",
@@ -178,15 +152,7 @@ impl Hash for Endpoint {
 impl Default for Endpoint {
     /// The server of this machine, `127.0.0.1:9090`.
     fn default() -> Self {
-        Self {
-            host: "127.0.0.1".to_owned(),
-            port: DEFAULT_PORT,
-            scheme: None,
-            credentials: None,
-            window_bytes: None,
-            is_probed: false,
-            is_for_http_api: false,
-        }
+        Self { host: "127.0.0.1".to_owned(), port: DEFAULT_PORT, scheme: None }
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use hyper_util::rt::TokioIo;
 use prkdb_proto::CLUSTER_HEADER;
-use prkdb_tls::ConnectError;
+use prkdb_tls::{ConnectError, Connector};
 use prkdb_types::ErrorCode;
 use tonic::{
     body::Body,
@@ -29,7 +29,27 @@ use crate::{
     attempts::Fault,
     credentials::Credentials,
     error::{Attempt, ClientError},
+    options::ClientOptions,
 };
+
+/// A server, and the options with which the client connects to it.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) options: Arc<ClientOptions>,
+}
+
+impl Target {
+    /// Returns the credentials as their files have them now.
+    fn credentials(&self) -> Option<Credentials> {
+        self.options.credentials.as_ref().map(|it| it.replaced().unwrap_or_else(|| it.clone()))
+    }
+
+    /// Returns the TLS connector of the credentials; `None` if connections to this server are unencrypted.
+    fn connector<'a>(&self, credentials: Option<&'a Credentials>) -> Option<&'a Connector> {
+        credentials.filter(|_| !self.endpoint.is_plain()).map(Credentials::connector)
+    }
+}
 
 /// The cluster that has answered a client first. The client uses no other one.
 pub(crate) type OwnCluster = Arc<OnceLock<HeaderValue>>;
@@ -81,16 +101,14 @@ pub(crate) struct Channel {
 impl Channel {
     pub(crate) async fn open(
         settings: &transport::Endpoint,
-        endpoint: &Endpoint,
+        target: &Target,
         cluster: &OwnCluster,
     ) -> Result<Self, NotOpened> {
-        let credentials =
-            endpoint.credentials().map(|it| it.replaced().unwrap_or_else(|| it.clone()));
-        let endpoint = &endpoint.clone().with_credentials(credentials.clone());
-        let inner = match endpoint.connector().cloned() {
+        let credentials = target.credentials();
+        let inner = match target.connector(credentials.as_ref()).cloned() {
             None => settings.connect().await,
             Some(connector) => {
-                let address = endpoint.to_string();
+                let address = target.endpoint.to_string();
                 let connect = tower::service_fn(move |_| {
                     let (connector, address) = (connector.clone(), address.clone());
                     async move { connector.connect(&address).await.map(TokioIo::new) }
@@ -100,7 +118,7 @@ impl Channel {
         };
         let belonging = Arc::new(Belonging { own: Arc::clone(cluster), is_foreign: false.into() });
         Ok(Self {
-            inner: inner.map_err(|error| NotOpened::of(endpoint, &error))?,
+            inner: inner.map_err(|error| NotOpened::of(target, &error))?,
             credentials,
             belonging,
         })
@@ -148,7 +166,7 @@ pub(crate) struct NotOpened {
 impl NotOpened {
     pub(crate) fn new(endpoint: &Endpoint, reason: String) -> Self {
         Self {
-            attempt: Attempt { address: endpoint.to_string(), reason },
+            attempt: Attempt::new(endpoint, reason),
             mismatch: None,
             is_foreign: false,
             is_early: false,
@@ -175,22 +193,22 @@ impl NotOpened {
     }
 
     /// Takes the reason from the innermost cause, which has the message of the system.
-    pub(crate) fn of(endpoint: &Endpoint, error: &(dyn Error + 'static)) -> Self {
+    pub(crate) fn of(target: &Target, error: &(dyn Error + 'static)) -> Self {
         let mut cause = error;
         while let Some(source) = cause.source() {
             cause = source;
         }
-        let mismatch = cause.downcast_ref().and_then(|error| mismatch(endpoint, error));
+        let mismatch = cause.downcast_ref().and_then(|error| mismatch(target, error));
         let is_early = cause.is::<ConnectError>();
-        Self { mismatch, is_early, ..Self::new(endpoint, cause.to_string()) }
+        Self { mismatch, is_early, ..Self::new(&target.endpoint, cause.to_string()) }
     }
 
     /// Names the reason if the server has closed the connection because of the client's certificate.
-    pub(crate) async fn explained(self, endpoint: &Endpoint) -> Self {
-        let shown = endpoint.credentials().filter(|it| !it.is_token() && !self.is_early);
-        let Some(shown) = shown.filter(|_| endpoint.connector().is_some()) else { return self };
-        let shown = shown.replaced().unwrap_or_else(|| shown.clone());
-        let Some(why) = shown.connector().refusal(&endpoint.to_string()).await else { return self };
+    pub(crate) async fn explained(self, target: &Target) -> Self {
+        let shown = target.credentials().filter(|it| !it.is_token() && !self.is_early);
+        let Some(connector) = target.connector(shown.as_ref()) else { return self };
+        let endpoint = &target.endpoint;
+        let Some(why) = connector.refusal(&endpoint.to_string()).await else { return self };
         let reason = format!("refuses the client's certificate: {why}");
         let message = format!("{endpoint} {reason}");
         let mismatch = Some(ClientError::Request { code: ErrorCode::Unauthenticated, message });
@@ -210,8 +228,9 @@ impl Fault {
     }
 }
 
-fn mismatch(endpoint: &Endpoint, error: &ConnectError) -> Option<ClientError> {
-    let kind = if endpoint.credentials()?.is_token() { "token" } else { "key or certificate" };
+fn mismatch(Target { endpoint, options }: &Target, error: &ConnectError) -> Option<ClientError> {
+    let kind =
+        if options.credentials.as_ref()?.is_token() { "token" } else { "key or certificate" };
     let (code, message) = match error {
         ConnectError::OtherAuthority => (
             ErrorCode::Unauthenticated,

@@ -2,7 +2,6 @@
 
 use std::{
     env, fmt,
-    panic::AssertUnwindSafe,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -29,8 +28,7 @@ const TOKEN_FILE_VARIABLE: &str = "PRKDB_TOKEN_FILE";
 pub struct Credentials(Arc<Inner>);
 
 struct Inner {
-    /// Never changed, so `Endpoint` stays unwind safe.
-    connector: AssertUnwindSafe<Connector>,
+    connector: Connector,
     authorization: Option<HeaderValue>,
     token: Option<Token>,
     /// The files that the credentials were read from, and the text of the first one.
@@ -143,12 +141,7 @@ impl Credentials {
     }
 
     fn new(connector: Connector, authorization: Option<HeaderValue>, token: Option<Token>) -> Self {
-        Self(Arc::new(Inner {
-            connector: AssertUnwindSafe(connector),
-            authorization,
-            token,
-            origin: None,
-        }))
+        Self(Arc::new(Inner { connector, authorization, token, origin: None }))
     }
 
     pub(crate) fn connector(&self) -> &Connector {

@@ -35,30 +35,25 @@ impl Outcome {
 
 /// One address that could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Attempt {
     /// The address, as `host:port`.
     pub address: String,
     /// Why, in the words of the system.
     pub reason: String,
+    /// Whether something accepted the connection, although it did not respond with gRPC.
+    pub was_accepted: bool,
 }
 
 impl Attempt {
-    /// The mark is part of the reason, because a new field would break programs that build this type.
-    const ACCEPTED: &str = "it accepted the connection, but did not respond with gRPC";
-
-    pub(crate) fn mark_accepted(&mut self) {
-        self.reason = format!("{}: {}", Self::ACCEPTED, self.reason);
-    }
-
-    /// Returns whether something listens at the address.
-    #[doc(hidden)]
-    pub fn was_accepted(&self) -> bool {
-        self.reason.starts_with(Self::ACCEPTED)
+    pub(crate) fn new(address: impl std::fmt::Display, reason: String) -> Self {
+        Self { address: address.to_string(), reason, was_accepted: false }
     }
 }
 
 /// A server's refusal of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Refusal {
     /// The code of the table.
     pub code: ErrorCode,
@@ -80,6 +75,7 @@ pub struct Refusal {
 
 /// The key on which a transaction failed: another write of it came first.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConflictKey {
     /// Its collection.
     pub collection: String,
@@ -212,9 +208,8 @@ impl ClientError {
             Self::UnknownOutcome { .. } => ErrorCode::UnknownOutcome,
             Self::Corrupt { .. } => ErrorCode::Corrupt,
             Self::Runtime { .. } => ErrorCode::Io,
-            Self::Halted { .. } | Self::Closed | Self::Random { .. } | Self::Protocol { .. } => {
-                ErrorCode::Internal
-            }
+            Self::Halted { .. } => ErrorCode::Halted,
+            Self::Closed | Self::Random { .. } | Self::Protocol { .. } => ErrorCode::Internal,
         }
     }
 

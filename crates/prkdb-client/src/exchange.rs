@@ -34,7 +34,7 @@ use tonic::{Status, Streaming};
 pub(crate) use self::requests::{Requests, RunLimits};
 use crate::channel::Channel;
 use crate::{
-    address::Endpoint,
+    channel::Target,
     detail,
     failing::FailingServers,
     lanes::PartitionKey,
@@ -152,7 +152,7 @@ impl Exchange {
         mut self,
         mut client: KvClient<Channel>,
         queue: Requests,
-        (failing, server): (Arc<FailingServers>, Endpoint),
+        (failing, server): (Arc<FailingServers>, Target),
     ) -> Result<Self, Status> {
         let (headers, replies, _) = client.exchange(queue).await?.into_parts();
         let accepts_get_runs = headers.contains_key(prkdb_proto::GET_RUNS_HEADER);
@@ -272,7 +272,7 @@ async fn read(
     mut replies: Streaming<ExchangeReply>,
     waiting: Arc<Waiting>,
     failing: Arc<FailingServers>,
-    server: Endpoint,
+    server: Target,
 ) {
     let is_owed = || !waiting.table().answers.is_empty();
     let ended = || Status::unavailable("the server ended the stream");

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::{address::Endpoint, link::Link};
+use crate::{address::Endpoint, channel::Target, link::Link};
 
 /// If a server owes an answer and sends nothing for this long, the client checks whether it still accepts connections.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
@@ -110,7 +110,7 @@ impl FailingServers {
     /// Cancel safety: that of `answer`.
     pub(crate) async fn watch<T>(
         &self,
-        server: &Endpoint,
+        server: &Target,
         mut answer: Pin<&mut impl Future<Output = T>>,
         is_owed: impl Fn() -> bool,
     ) -> Option<T> {
@@ -126,7 +126,7 @@ impl FailingServers {
             tokio::select! {
                 answer = &mut answer => return Some(answer),
                 is_there = probe => if !is_there {
-                    self.silent(server);
+                    self.silent(&server.endpoint);
                     return None;
                 }
             }

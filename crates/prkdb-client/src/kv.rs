@@ -48,19 +48,12 @@ impl Put {
         Self { request, timestamp_ms: None }
     }
 
-    /// Sets the time to live, counted by the shard's time from the append; at most 100 years are used.
+    /// Sets the time to live, counted by the shard's time from the append; at most 100 years are used. Pass a [`Duration`], or
+    /// [`Ttl::Never`], which overrides the default of the collection.
     #[must_use]
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.request.ttl_ms = ttl_ms(Ttl::of(ttl));
-        self
-    }
-
-    /// Sets the time to live. [`Ttl::Never`] overrides the default of the collection; nodes before version 0.1.6
-    /// refuse such a put.
-    #[must_use]
-    pub fn with_ttl(mut self, ttl: Ttl) -> Self {
+    pub fn ttl(mut self, ttl: impl Into<Ttl>) -> Self {
         // The protocol reserves the largest number for "never".
-        self.request.ttl_ms = Some(ttl_ms(ttl).unwrap_or(u64::MAX));
+        self.request.ttl_ms = Some(ttl_ms(ttl.into()).unwrap_or(u64::MAX));
         self
     }
 
@@ -159,6 +152,7 @@ impl Expire {
 
 /// The result of changing a key's time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Renewed {
     /// Whether the key had a value; nothing was changed if it had none.
     pub existed: bool,
@@ -237,6 +231,7 @@ impl Delete {
 
 /// A write that is durable and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Written {
     /// The number of the partition in its collection.
     pub partition: u32,
@@ -335,6 +330,7 @@ impl MultiGet {
 
 /// The value of a key, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Value {
     /// Its bytes.
     pub value: Bytes,
@@ -350,6 +346,7 @@ pub struct Value {
 
 /// When a value ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Expiry {
     /// The shard's time then, in milliseconds since 1970.
     pub at_ms: i64,
@@ -374,6 +371,7 @@ impl From<v1::Value> for Value {
 
 /// The answer to a read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Read {
     /// The key's value; `None` if it has none.
     pub value: Option<Value>,

@@ -27,6 +27,8 @@ pub enum Transport {
 pub struct ClientOptions {
     /// Addresses of cluster nodes, tried in order; one is enough. Default: `127.0.0.1:9090`.
     pub servers: Vec<Endpoint>,
+    /// The token or certificate for all servers. With credentials, connections are encrypted. Default: none.
+    pub credentials: Option<Credentials>,
     /// How long one operation may take, with its retries; `None` = no limit. Default 10 s.
     pub timeout: Option<Duration>,
     /// How long one address may take to be reached. Default 2 s.
@@ -40,6 +42,15 @@ pub struct ClientOptions {
     pub transport: Transport,
     /// Stamps records whose caller gives no time. Default: the machine's clock.
     pub clock: Arc<dyn Clock>,
+    /// How far a server sends ahead of the reader of a stream, if that is not the usual HTTP/2 window.
+    #[doc(hidden)]
+    pub window_bytes: Option<u32>,
+    /// Connections begin with a health check, which a secured node does not refuse, instead of the greeting.
+    #[doc(hidden)]
+    pub is_probe: bool,
+    /// The HTTP API of a node connects, in the name of one of its callers.
+    #[doc(hidden)]
+    pub is_for_http_api: bool,
 }
 
 impl ClientOptions {
@@ -74,51 +85,27 @@ impl ClientOptions {
             .with_credentials(Credentials::from_env()?))
     }
 
-    /// Sets the credentials. The items of `servers` carry them, so set `servers` first.
+    /// Sets the credentials.
     #[must_use]
     pub fn with_credentials(self, credentials: impl Into<Option<Credentials>>) -> Self {
-        let credentials = credentials.into();
-        let carry = |server: Endpoint| server.with_credentials(credentials.clone());
-        Self { servers: self.servers.into_iter().map(carry).collect(), ..self }
+        Self { credentials: credentials.into(), ..self }
     }
 
-    /// Limits how far a server sends ahead of the reader of a stream. Set `servers` first.
+    /// Refuses an address whose scheme contradicts the credentials.
     #[doc(hidden)]
-    #[must_use]
-    pub fn with_window(mut self, bytes: u32) -> Self {
-        self.servers.iter_mut().for_each(|server| server.window_bytes = Some(bytes));
-        self
-    }
-
-    /// Marks the calls as those of a node's HTTP API. Set `servers` first.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_http_api(mut self) -> Self {
-        self.servers.iter_mut().for_each(|server| server.is_for_http_api = true);
-        self
-    }
-
-    /// Returns the same settings for a client that only checks health. A secured node has nothing to refuse it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_probes(mut self) -> Self {
-        self.servers.iter_mut().for_each(|server| server.is_probed = true);
-        self
+    pub fn check_schemes(&self) -> Result<(), ClientError> {
+        self.servers.iter().try_for_each(|server| server.check_scheme(self.credentials.as_ref()))
     }
 
     /// Returns the same settings and credentials for one node of the cluster.
     #[must_use]
     pub fn for_server(&self, server: &Endpoint) -> Self {
-        Self { servers: vec![self.complete(server)], ..self.clone() }
+        Self { servers: vec![self.with_scheme(server)], ..self.clone() }
     }
 
-    /// Adds the credentials and the window to an address that a server has named.
-    pub(crate) fn complete(&self, server: &Endpoint) -> Endpoint {
-        let named = self.servers.iter().find(|named| *named == server).unwrap_or(server);
-        let mut named = named.clone();
-        named.window_bytes = self.servers.iter().find_map(|server| server.window_bytes);
-        named.is_for_http_api = self.servers.iter().any(|server| server.is_for_http_api);
-        named.with_credentials(self.servers.iter().find_map(Endpoint::credentials).cloned())
+    /// Returns an address that a server has reported, with the scheme that it has in `servers`.
+    pub(crate) fn with_scheme(&self, server: &Endpoint) -> Endpoint {
+        self.servers.iter().find(|given| *given == server).unwrap_or(server).clone()
     }
 
     fn at_variable(servers: Option<OsString>) -> Result<Self, ClientError> {
@@ -136,12 +123,16 @@ impl Default for ClientOptions {
     fn default() -> Self {
         Self {
             servers: vec![Endpoint::default()],
+            credentials: None,
             timeout: Some(Duration::from_secs(10)),
             connect_timeout: Duration::from_secs(2),
             retries: 3,
             connections: 1,
             transport: Transport::Stream,
             clock: Arc::new(SystemClock),
+            window_bytes: None,
+            is_probe: false,
+            is_for_http_api: false,
         }
     }
 }

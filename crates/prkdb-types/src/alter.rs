@@ -15,6 +15,11 @@ pub struct CollectionChanges {
     pub retention_ms: Option<u64>,
     /// How many bytes of a partition are kept; 0 = all.
     pub retention_bytes: Option<u64>,
+    /// Which records are removed. Without it, the retention decides between `Keep` and `Expire`.
+    pub cleanup: Option<Cleanup>,
+    /// Allows producers to choose the partition of each key, as Kafka clients expect. It cannot be undone, and an embedded
+    /// database refuses it.
+    pub client_partitioner: bool,
 }
 
 /// Why a collection is not changed.
@@ -62,19 +67,6 @@ impl CollectionChanges {
     /// # Errors
     /// [`AlterError`].
     pub fn of(self, known: &CollectionSettings) -> Result<CollectionSettings, AlterError> {
-        self.with_cleanup(None, known)
-    }
-
-    /// Returns the settings after the change, with another cleanup policy. For `None`, the retention determines the
-    /// policy.
-    ///
-    /// # Errors
-    /// [`AlterError`].
-    pub fn with_cleanup(
-        self,
-        cleanup: Option<Cleanup>,
-        known: &CollectionSettings,
-    ) -> Result<CollectionSettings, AlterError> {
         let changed = |to: Option<u64>, from: Option<u64>| match to {
             Some(to) => (to > 0).then_some(to),
             None => from,
@@ -90,7 +82,7 @@ impl CollectionChanges {
                 Some(Ttl::Never) => None,
                 None => known.ttl_ms,
             },
-            cleanup: match (cleanup, known.cleanup) {
+            cleanup: match (self.cleanup, known.cleanup) {
                 (Some(cleanup), _) => cleanup,
                 (None, Cleanup::Keep) if !retention.is_none() => Cleanup::Expire,
                 (None, Cleanup::Expire) if retention.is_none() => Cleanup::Keep,
@@ -134,13 +126,15 @@ mod tests {
     #[test]
     fn a_cleanup_is_changed_by_its_name() {
         let known = CollectionSettings::default();
-        let compacted = CollectionChanges::default().with_cleanup(Some(Cleanup::Compact), &known);
+        let compacted =
+            CollectionChanges { cleanup: Some(Cleanup::Compact), ..Default::default() }.of(&known);
         let compacted = compacted.unwrap();
         assert_eq!(compacted, CollectionSettings { cleanup: Cleanup::Compact, ..known });
         let week = CollectionChanges { retention_ms: Some(604_800_000), ..Default::default() };
         let both = week.of(&compacted).unwrap();
         assert_eq!((both.cleanup, both.retention.ms), (Cleanup::Compact, Some(604_800_000)));
-        let expiring = week.with_cleanup(Some(Cleanup::Expire), &compacted).unwrap();
+        let expiring =
+            CollectionChanges { cleanup: Some(Cleanup::Expire), ..week }.of(&compacted).unwrap();
         assert_eq!((expiring.cleanup, expiring.retention.is_none()), (Cleanup::Expire, false));
     }
 

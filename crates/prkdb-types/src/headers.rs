@@ -58,6 +58,12 @@ impl Ttl {
     }
 }
 
+impl From<Duration> for Ttl {
+    fn from(duration: Duration) -> Self {
+        Self::of(duration)
+    }
+}
+
 const NEVER: &[u8] = b"never";
 
 /// A header with a time to live that cannot be read.

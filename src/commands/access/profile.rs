@@ -249,10 +249,7 @@ fn check_tls(session: &mut Session, token: Option<&Token>) -> Result {
     if session.options.servers.iter().any(|server| !server.scheme_prefix().is_empty()) {
         session.read_credentials()?;
     }
-    for server in &session.options.servers {
-        server.check_scheme()?;
-    }
-    Ok(())
+    Ok(session.options.check_schemes()?)
 }
 
 /// Waits for the lock of a configuration file. The file itself cannot be locked, because a change replaces it.

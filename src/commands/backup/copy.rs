@@ -59,7 +59,9 @@ pub(super) async fn copy(from: Place<'_>, to: Place<'_>, clock: &dyn Clock) -> R
     let ((backup, name), (cluster, target)) = (from, to);
     let partitions = backup.partitions(name).await?;
     if partitions.has_client_partitioner() {
-        cluster.use_client_partitioner(target).await?;
+        let changes =
+            prkdb_client::CollectionChanges { client_partitioner: true, ..Default::default() };
+        cluster.alter_collection(target, changes).await?;
     }
     // The node ends the Kafka transactions of the backup by itself. Until then, partitions end at their first records.
     while !backup.list_transactions().await?.is_empty() {

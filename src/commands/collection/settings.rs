@@ -113,6 +113,16 @@ impl CompactionArgs {
     }
 }
 
+impl From<CleanupArg> for prkdb_types::Cleanup {
+    fn from(cleanup: CleanupArg) -> Self {
+        match cleanup {
+            CleanupArg::Keep => Self::Keep,
+            CleanupArg::Compact => Self::Compact,
+            CleanupArg::Expire => Self::Expire,
+        }
+    }
+}
+
 impl From<CleanupArg> for wire::Cleanup {
     fn from(cleanup: CleanupArg) -> Self {
         match cleanup {

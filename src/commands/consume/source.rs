@@ -44,7 +44,10 @@ pub(super) async fn open(
         }
         partitions = group::starts(&client, args, name, from).await?;
     }
-    let options = ConsumerOptions { start, partitions, until: until.clone() };
+    // With `--partition`, only those partitions are wanted.
+    let reads_added_partitions = args.partitions.is_empty();
+    let options =
+        ConsumerOptions { start, partitions, reads_added_partitions, until: until.clone() };
     let unlimited = client.with_deadline(None);
     let opening = Consumer::open(&unlimited, &args.collection, options);
     let opened = match session.timeout {
@@ -54,10 +57,6 @@ pub(super) async fn open(
             .map_err(|_| session.deadline_passed("consume"))?,
     };
     let mut consumer = opened?;
-    if args.partitions.is_empty() {
-        // With `--partition`, only those partitions are wanted.
-        consumer = consumer.with_added_partitions();
-    }
     if args.skip_trimmed {
         consumer = consumer.skip_trimmed();
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use prkdb_client::{Acked, BatchAnswer, BatchFailed, Client, Partitions, Put, Ttl};
+use prkdb_client::{BatchAnswer, Client, Partitions, Put, Ttl};
 use prkdb_documents::failure::Result;
 use prkdb_types::{headers::TTL_MS, murmur2};
 
@@ -80,30 +80,11 @@ impl Puts {
             .timestamp_ms(self.stamps.now_ms())
             .if_absent();
         if let Some(ttl) = ttl(&entry.record) {
-            put = put.with_ttl(ttl);
+            put = put.ttl(ttl);
         }
         let client = self.client.clone();
-        self.running.push(Box::pin(async move {
-            match client.put(put).await {
-                Ok(written) => BatchAnswer::Acked(Acked {
-                    token: 0,
-                    partition: lane,
-                    base_sequence: 0,
-                    records: 1,
-                    base_offset: written.offset,
-                    revision: written.revision,
-                    append_time_ms: written.append_time_ms,
-                    duplicate: written.duplicate,
-                }),
-                Err(error) => BatchAnswer::Failed(BatchFailed {
-                    token: 0,
-                    partition: lane,
-                    base_sequence: 0,
-                    records: 1,
-                    error,
-                }),
-            }
-        }));
+        self.running
+            .push(Box::pin(async move { BatchAnswer::of_put(lane, client.put(put).await) }));
     }
 
     /// Waits for the next answer; forever if no put is in progress.

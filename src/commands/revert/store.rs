@@ -131,7 +131,7 @@ impl Store for Remote<'_> {
                     put = put.only_if(condition);
                 }
                 if let Some(ttl) = change.ttl {
-                    put = put.with_ttl(ttl);
+                    put = put.ttl(ttl);
                 }
                 Box::pin(self.client.put(put)).await.map(|_| true)
             }

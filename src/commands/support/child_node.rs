@@ -119,13 +119,14 @@ impl Node {
     /// Exit 4 if it does not answer.
     pub(crate) async fn connect(&self, session: &Session) -> Result<Client> {
         let server = Endpoint::parse(&self.address)?;
-        let mut options = ClientOptions { servers: vec![server], ..session.options.clone() };
+        let mut options = ClientOptions {
+            servers: vec![server],
+            credentials: self.credentials.clone(),
+            ..session.options.clone()
+        };
         // There is no other server to try, so a node on a busy machine gets the whole timeout.
         options.connect_timeout =
             options.connect_timeout.max(options.timeout.unwrap_or(CONNECT_TIME_MAX));
-        if let Some(credentials) = &self.credentials {
-            options = options.with_credentials(credentials.clone());
-        }
         Ok(Client::connect(options).await?)
     }
 

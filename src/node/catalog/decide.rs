@@ -61,16 +61,16 @@ fn decide_for_any(node: &Node, name: &CollectionName, change: Change) -> Result<
             create(node, name, settings, properties, layout)
         }
         Change::MarkMovable => Ok(mark_movable(&route?.collection)),
-        Change::Alter { changes, cleanup, client_partitioner, properties: set } => {
+        Change::Alter { changes, properties: set } => {
             let route = route?;
             let known = &route.collection;
             let mut properties = route.properties.clone();
-            if client_partitioner && route.is_keyed() {
+            if changes.client_partitioner && route.is_keyed() {
                 check_one_shard(&route)?;
                 properties = Definition::of(&route).with_client_partitioner().properties;
             }
             properties.extend(set);
-            let settings = altered(&known.settings, &properties, changes, cleanup)
+            let settings = altered(&known.settings, &properties, changes)
                 .map_err(|error| not_altered(name, error))?;
             let properties =
                 (properties != route.properties).then(|| with_own(properties, Some(&route)));
@@ -191,21 +191,20 @@ fn mark_movable(known: &CollectionEntry) -> Decision {
 /// be added in spite of a key index.
 ///
 /// # Errors
-/// As [`CollectionChanges::with_cleanup`].
+/// As [`CollectionChanges::of`].
 pub fn altered(
     known: &CollectionSettings,
     properties: &Properties,
     mut changes: CollectionChanges,
-    cleanup: Option<Cleanup>,
 ) -> Result<CollectionSettings, AlterError> {
     let is_free = properties.contains_key(CLIENT_PARTITIONER.0);
     let Some(partitions) = changes.partitions.take_if(|_| is_free) else {
-        return changes.with_cleanup(cleanup, known);
+        return changes.of(known);
     };
     if partitions < known.partitions {
         return Err(AlterError::Fewer { partitions: known.partitions });
     }
-    changes.with_cleanup(cleanup, &CollectionSettings { partitions, ..*known })
+    changes.of(&CollectionSettings { partitions, ..*known })
 }
 
 fn drop_row(

@@ -85,7 +85,7 @@ pub(super) fn alter(node: &Node, route: &Route, wanted: Declaration) -> Result<D
 
     let partitions = if known.has_ranges() { known.settings } else { wanted.settings }.partitions;
     let growth = CollectionChanges { partitions: Some(partitions), ..CollectionChanges::default() };
-    altered(&known.settings, &properties, growth, None)
+    altered(&known.settings, &properties, growth)
         .map_err(|error| not_altered(&known.name, error))?;
 
     let settings = CollectionSettings { partitions, ..wanted.settings };

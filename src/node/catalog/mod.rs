@@ -32,7 +32,7 @@ pub(crate) use partitions::{ShardChoice, check_split_key, next_partition, refuse
 use prkdb_storage::kv::{
     catalog::CollectionEntry, compaction::Properties, layout::Layout, mirror::Mirror,
 };
-use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings};
+use prkdb_types::{CollectionChanges, CollectionName, CollectionSettings};
 pub(crate) use shards::Confirmed;
 pub(crate) use shards::write_commands;
 pub(crate) use turn::Turn;
@@ -56,9 +56,6 @@ pub enum Change {
     /// Changes some settings.
     Alter {
         changes: CollectionChanges,
-        cleanup: Option<Cleanup>,
-        /// Lets producers choose the partition of a key.
-        client_partitioner: bool,
         /// Properties to set; the others stay.
         properties: Properties,
     },

@@ -56,18 +56,7 @@ fn a_write_by_an_old_name_is_refused_and_one_with_old_settings_is_not() {
         let old = node.route("a").unwrap();
         let changes =
             CollectionChanges { retention_ms: Some(3_600_000), ..CollectionChanges::default() };
-        change(
-            node,
-            name("a"),
-            Change::Alter {
-                changes,
-                cleanup: None,
-                client_partitioner: false,
-                properties: [].into(),
-            },
-        )
-        .await
-        .unwrap();
+        change(node, name("a"), Change::Alter { changes, properties: [].into() }).await.unwrap();
         assert_eq!(put(node, &old).await, Ok(()));
         change(node, name("a"), Change::Rename(name("b"))).await.unwrap();
         assert_eq!(put(node, &old).await, Err(ErrorCode::NoLeader));

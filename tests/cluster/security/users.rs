@@ -51,7 +51,7 @@ async fn rights_hold_where_a_node_forwards_to_other_leaders() {
     for (token, expected) in [(&writer, None), (&reader, Some(ErrorCode::PermissionDenied))] {
         let client = cluster.connect(Some(token)).await;
         for key in ["a", "b", "c", "d", "e", "f"] {
-            let written = client.transact(Isolation::Serializable, async |tx| {
+            let written = client.run_transaction(Isolation::Serializable, async |mut tx| {
                 assert!(tx.get("default", key).await.unwrap().is_some());
                 tx.put("default", key, "2")
             });

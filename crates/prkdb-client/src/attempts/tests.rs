@@ -26,7 +26,7 @@ async fn a_deadline_while_connecting_again_keeps_the_reason() {
     for (sent, code) in [(false, "unreachable"), (true, "unknown_outcome")] {
         let deadline = Instant::now() + Duration::from_secs(1);
         let mut attempts = Attempts::new("put", Effect::Sequenced, Some(deadline), 3);
-        let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
+        let refused = Attempt::new("a:1", "refused".into());
         attempts.next(Fault::Unreachable(vec![refused])).await.unwrap();
         let error = attempts.next(Fault::Expired { sent }).await.unwrap_err();
         assert_eq!(error.code().name(), code);
@@ -38,7 +38,7 @@ async fn no_attempt_begins_so_late_that_it_would_lose_the_reason() {
     let began = Instant::now();
     let mut attempts = Attempts::new("get", Effect::None, Some(began + Duration::from_secs(1)), 3);
     sleep_until(began + Duration::from_millis(800)).await;
-    let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
+    let refused = Attempt::new("a:1", "refused".into());
     let error = attempts.next(Fault::Unreachable(vec![refused])).await.unwrap_err();
     assert_eq!(error.code().name(), "unreachable");
 }
@@ -50,7 +50,7 @@ async fn write_without_a_deadline_waits_for_a_single_node_until_the_timeout() {
         let mut attempts = Attempts::new("put", Effect::Sequenced, None, retries)
             .outlasting_restart(Some(Duration::from_secs(timeout_secs)));
         let error = loop {
-            let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
+            let refused = Attempt::new("a:1", "refused".into());
             if let Err(error) = attempts.next(Fault::Unreachable(vec![refused])).await {
                 break error;
             }

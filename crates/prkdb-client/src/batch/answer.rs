@@ -7,6 +7,7 @@ use crate::error::ClientError;
 
 /// A batch that is durable and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Acked {
     /// As given to [`crate::Slot::send`].
     pub token: u64,
@@ -28,6 +29,7 @@ pub struct Acked {
 
 /// A batch that failed; [`ClientError::outcome`] says whether it may be applied.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct BatchFailed {
     /// As given to [`crate::Slot::send`].
     pub token: u64,
@@ -43,6 +45,7 @@ pub struct BatchFailed {
 
 /// A batch that was not applied because one before it in its partition failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct BatchNotApplied {
     /// As given to [`crate::Slot::send`].
     pub token: u64,
@@ -83,5 +86,30 @@ impl BatchAnswers {
     /// Cancel safety: dropping the future loses no answer.
     pub async fn next_ack(&mut self) -> Option<BatchAnswer> {
         self.answers.recv().await
+    }
+}
+
+impl BatchAnswer {
+    /// Returns the result of a put as that of a batch with one record. It is not part of the stable API.
+    #[doc(hidden)]
+    pub fn of_put(partition: u32, result: Result<crate::Written, ClientError>) -> Self {
+        let (token, base_sequence, records) = (0, 0, 1);
+        match result {
+            Ok(crate::Written { offset, revision, append_time_ms, duplicate, .. }) => {
+                Self::Acked(Acked {
+                    token,
+                    partition,
+                    base_sequence,
+                    records,
+                    base_offset: offset,
+                    revision,
+                    append_time_ms,
+                    duplicate,
+                })
+            }
+            Err(error) => {
+                Self::Failed(BatchFailed { token, partition, base_sequence, records, error })
+            }
+        }
     }
 }

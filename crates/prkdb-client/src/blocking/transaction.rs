@@ -28,7 +28,7 @@ impl Client {
     /// Runs a transaction and commits it; runs it again if it conflicts.
     ///
     /// # Errors
-    /// As [`crate::Client::transact`].
+    /// As [`crate::Client::run_transaction`].
     pub fn transact<T>(
         &self,
         isolation: Isolation,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
+use prkdb_types::{Cleanup, CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
 
 use super::{Client, Listing, incomplete};
 use crate::{attempts::Effect, error::ClientError, link::Link, wire};
@@ -79,42 +79,13 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if the collection does not exist; `Conflict` for fewer partitions, or for another number of them if
-    /// it has a key index; `Invalid` for a time to live of 0.
+    /// it has a key index; `Invalid` for a time to live of 0, or a cleanup that contradicts the retention.
     pub async fn alter_collection(
         &self,
         name: &str,
         changes: CollectionChanges,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        self.alter_collection_with(name, changes, wire::Cleanup::Unspecified, None).await
-    }
-
-    /// Changes which records of a collection are removed, together with other settings such as the retention.
-    ///
-    /// # Errors
-    /// As [`Self::alter_collection`]; `Invalid` if the cleanup and the retention contradict each other.
-    pub async fn set_cleanup(
-        &self,
-        name: &str,
-        cleanup: wire::Cleanup,
-        others: CollectionChanges,
-    ) -> Result<wire::AlterCollectionReply, ClientError> {
-        self.alter_collection_with(name, others, cleanup, None).await
-    }
-
-    /// Lets producers choose the partition of each key, as Kafka clients expect. It cannot be undone.
-    ///
-    /// # Errors
-    /// As [`Self::alter_collection`]; `AlterRefused` if the collection is spread over several shards.
-    pub async fn use_client_partitioner(
-        &self,
-        name: &str,
-    ) -> Result<wire::AlterCollectionReply, ClientError> {
-        let message = wire::AlterCollectionRequest {
-            name: name.to_owned(),
-            client_partitioner: true,
-            ..Default::default()
-        };
-        self.send_alter(name, message).await
+        self.alter_collection_with(name, changes, None).await
     }
 
     /// Looks up the offsets of positions in partitions, in the order of the request. Without items, it returns the
@@ -245,7 +216,7 @@ impl Client {
         self.send_alter(name, message).await
     }
 
-    /// Changes settings, the cleanup unless that is unspecified, and the times of compaction.
+    /// As [`Self::alter_collection`], and sets the times of compaction.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -253,10 +224,15 @@ impl Client {
         &self,
         name: &str,
         changes: CollectionChanges,
-        cleanup: wire::Cleanup,
         compaction: Option<wire::Compaction>,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        let CollectionChanges { partitions, ttl, retention_ms, retention_bytes } = changes;
+        let CollectionChanges { partitions, ttl, retention_ms, retention_bytes, .. } = changes;
+        let cleanup = match changes.cleanup {
+            None => wire::Cleanup::Unspecified,
+            Some(Cleanup::Keep) => wire::Cleanup::Keep,
+            Some(Cleanup::Expire) => wire::Cleanup::Expire,
+            Some(Cleanup::Compact) => wire::Cleanup::Compact,
+        };
         let ttl_ms = match ttl {
             // In the protocol, 0 means no time to live.
             Some(Ttl::Ms(0)) => {
@@ -274,7 +250,7 @@ impl Client {
             retention_ms,
             retention_bytes,
             cleanup: cleanup.into(),
-            client_partitioner: false,
+            client_partitioner: changes.client_partitioner,
             colocate: false,
             movable: false,
             compaction,

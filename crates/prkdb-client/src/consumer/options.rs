@@ -41,6 +41,9 @@ pub struct ConsumerOptions {
     /// Those that exist when the consumer is opened are read from `start`, and those that are added later from their
     /// first record.
     pub partitions: BTreeMap<u32, StartAt>,
+    /// Whether partitions that are added later are read too, from their first record, although `partitions` is not empty.
+    /// Default: false.
+    pub reads_added_partitions: bool,
     /// Offset before which to stop in a partition. Other partitions are followed without an end; partitions that are
     /// not read are ignored. Default: empty.
     pub until: BTreeMap<u32, u64>,

@@ -13,6 +13,7 @@ use crate::error::ClientError;
 
 /// A record that is durable and applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Delivered {
     /// The number of the partition in its collection.
     pub partition: u32,

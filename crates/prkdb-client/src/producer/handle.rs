@@ -60,6 +60,7 @@ pub struct Producer {
 
 /// The statistics of a producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ProducerCounts {
     /// Records that are acknowledged.
     pub records: u64,

@@ -52,6 +52,7 @@ impl Default for TransactionOptions {
 
 /// A transaction that is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Committed {
     /// The entry that contains all its writes. Without writes, the revision of its snapshot; 0 if it read nothing
     /// either.

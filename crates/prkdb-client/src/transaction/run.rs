@@ -85,33 +85,6 @@ impl Client {
             }
         }
     }
-
-    /// Like [`Client::run_transaction`], with a borrowed transaction. If `run` borrows anything, the future cannot be
-    /// spawned.
-    ///
-    /// # Errors
-    /// The error of `run`, or of the commit.
-    pub async fn transact<T, F>(
-        &self,
-        isolation: Isolation,
-        mut run: F,
-    ) -> Result<(T, Committed), ClientError>
-    where
-        F: AsyncFnMut(&mut Transaction) -> Result<T, ClientError>,
-    {
-        let mut pauses = Pauses::default();
-        loop {
-            let mut tx = self.begin_with(with(isolation));
-            let outcome = match run(&mut tx).await {
-                Ok(value) => tx.commit().await.map(|committed| (value, committed)),
-                Err(error) => Err(error),
-            };
-            match outcome {
-                Err(error) if error.is_conflict() => pauses.rest(error).await?,
-                outcome => return outcome,
-            }
-        }
-    }
 }
 
 fn still_used() -> ClientError {

@@ -33,7 +33,7 @@ async fn every_address_is_named_with_its_reason() {
     assert_eq!(addresses, given);
     assert!(attempts[0].reason.contains("refused"), "{}", attempts[0].reason);
     assert_eq!(attempts[1].reason, "no response within 200ms");
-    for Attempt { address, reason } in attempts {
+    for Attempt { address, reason, .. } in attempts {
         assert!(error.to_string().contains(&format!("{address}: {reason}")), "{error}");
     }
 }

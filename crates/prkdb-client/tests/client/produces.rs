@@ -72,7 +72,7 @@ async fn every_record_is_applied_once_and_learns_where() {
         (0..3).map(|partition| numbers(&fake, partition)).collect()
     };
     for (number, delivery) in sent {
-        let Delivered { partition, offset, append_time_ms } = delivery.await.unwrap();
+        let Delivered { partition, offset, append_time_ms, .. } = delivery.await.unwrap();
         let log = &logs[usize::try_from(partition).unwrap()];
         assert_eq!(log[usize::try_from(offset).unwrap()], number);
         assert_eq!(append_time_ms, 1_000);
@@ -266,7 +266,7 @@ async fn a_failure_halts_its_partition_until_the_caller_resumes_it() {
     }
     let not_applied = Some(Outcome::NotApplied);
     assert_eq!(told[..2], [Ok(0), Err((not_applied, ErrorCode::BatchInvalid))]);
-    assert_eq!(told[2..], [Err((not_applied, ErrorCode::Internal)); 4]);
+    assert_eq!(told[2..], [Err((not_applied, ErrorCode::Halted)); 4]);
     assert_eq!(producer.failure(0).unwrap().code(), ErrorCode::BatchInvalid);
     let refused = producer.send(Record::new(b"1234").partition(0)).await.unwrap_err();
     assert!(matches!(refused, ClientError::Halted { partition: 0 }), "{refused}");
@@ -352,14 +352,18 @@ async fn what_the_server_would_refuse_is_refused_alone() {
     }
     producer.send(Record::tombstone(b"key").headers(&[("h", b"x")])).await.unwrap();
     producer.close().await.unwrap();
-    assert_eq!(producer.counts(), ProducerCounts { bytes: 75, ..counts(1, 1) });
+    let mut expected = counts(1, 1);
+    expected.bytes = 75;
+    assert_eq!(producer.counts(), expected);
     let record = log(&fake, table.partition(b"key")).remove(0);
     assert_eq!((record.key.as_deref(), record.value), (Some(&b"key"[..]), None));
     assert!(record.headers.iter().eq([("h", Some(&b"x"[..]))]));
 }
 
 fn counts(records: u64, batches: u64) -> ProducerCounts {
-    ProducerCounts { records, batches, ..ProducerCounts::default() }
+    let mut counts = ProducerCounts::default();
+    (counts.records, counts.batches) = (records, batches);
+    counts
 }
 
 #[tokio::test]

@@ -29,14 +29,12 @@ pub struct StoredSchema {
     /// The version of the type that made the indexes. A later one may find other values in the same records.
     #[prost(uint32, tag = "5")]
     pub version: u32,
-}
-
-/// The key of a typed collection. It is a part of the same message as [`StoredSchema`], and follows its fields.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct StoredKey {
-    /// The fields, as the struct names them. Collections of the first release do not have them.
+    /// The fields of the key, as the struct names them. Collections of the first release do not have them.
     #[prost(string, repeated, tag = "6")]
-    pub fields: Vec<String>,
+    pub key_fields: Vec<String>,
+    /// Whether all records were compared with the indexes. It is set only for types that serde may read back with other values.
+    #[prost(bool, tag = "7")]
+    pub is_reviewed: bool,
 }
 
 /// An index of a typed collection.
@@ -90,28 +88,10 @@ impl SchemaError {
     }
 }
 
-impl StoredKey {
-    /// Reads the key from the stored form of a schema.
-    ///
-    /// # Errors
-    /// [`SchemaError::Damaged`].
-    pub fn from_bytes(stored: &[u8]) -> Result<Self, SchemaError> {
-        Ok(Self::decode(stored)?)
-    }
-}
-
 impl StoredSchema {
-    /// Returns the stored form, without a key.
+    /// Returns the stored form.
     pub fn to_bytes(&self) -> Bytes {
         self.encode_to_vec().into()
-    }
-
-    /// Returns the stored form, with the fields of the key.
-    pub fn with_key(&self, fields: &[&str]) -> Bytes {
-        let mut out = self.encode_to_vec();
-        let fields = fields.iter().map(|field| (*field).to_owned()).collect();
-        out.extend(StoredKey { fields }.encode_to_vec());
-        out.into()
     }
 
     /// Reads the stored form.

@@ -239,7 +239,7 @@ proptest! {
             let is_https = ["b", "user-tls", "other-tls"].contains(&server.host());
             let wants_tls = is_https || words.iter().any(|word| word.starts_with("--tls-ca"));
             let uses_tls = has_credentials && server.host() != "localhost";
-            let is_refused = settings.check_tls_ca().is_err() || server.check_scheme().is_err();
+            let is_refused = settings.check_tls_ca().is_err() || server.check_scheme(None).is_err();
             prop_assert!(!wants_tls || uses_tls || is_refused, "{server}");
         }
     }
