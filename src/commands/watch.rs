@@ -63,7 +63,7 @@ pub struct Args {
     #[arg(long, value_name = "TOKEN", value_parser = NonEmptyStringValueParser::new())]
     from: Option<String>,
     /// Print the value that each change replaced
-    #[arg(long, alias = "prev")]
+    #[arg(long)]
     prev_value: bool,
     /// Event types to print; a progress event provides a new token after each idle second
     #[arg(long, value_name = "TYPES", value_delimiter = ',', default_value = "put,delete,expired")]
@@ -72,7 +72,7 @@ pub struct Args {
     #[arg(short, long, value_name = "FORMAT", value_parser = Template::of_changes, conflicts_with = "prev_value")]
     format: Option<Template>,
     /// Stop after N events
-    #[arg(short = 'n', long, alias = "max-events", value_name = "N", value_parser = values::limit)]
+    #[arg(short = 'n', long, value_name = "N", value_parser = values::limit)]
     count: Option<u64>,
     /// Stop after this time
     #[arg(long = "for", value_name = "DUR", value_parser = Warned(values::duration))]

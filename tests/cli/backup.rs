@@ -296,7 +296,7 @@ fn what_is_there_is_not_written_over() {
         assert_eq!(path(&home, "piped").exists(), code == 0);
     }
     fs::create_dir(path(&home, "empty")).unwrap();
-    ok(&home.run("backup restore b.prkdb --data-dir empty --node-id 3 --new-cluster-id"));
+    ok(&home.run("backup restore b.prkdb --data-dir empty --node-id 3"));
     // A node takes the id of its directory.
     assert!(fs::read_to_string(path(&home, "empty/IDENTITY")).unwrap().contains("\"node_id\":3"));
     let said = home.run("backup verify missing.prkdb");

@@ -179,7 +179,7 @@ fn a_group_with_members_is_left_alone_unless_they_are_put_out() {
         assert_eq!(listed, found, "{filter}");
     }
     // Under its other name.
-    node.done("consumer reset-offset g --topic t --to-latest");
+    node.done("reset-offset g --topic t --to-latest");
     assert_eq!(node.done("consumer lag g --no-headers --columns lag"), "0\n0\n");
     assert_eq!(node.done("consumer delete-offsets g --topic t:1 --yes"), "deleted 1\n");
     node.done("consumer delete g --yes");

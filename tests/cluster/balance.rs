@@ -152,7 +152,7 @@ fn the_list_of_groups_names_the_coordinator_of_each() {
     let cluster = spread();
     for number in 0..12 {
         let group = format!("readers-{number}");
-        let commit = ["consumer", "reset-offset", &group, "--topic", "default", "--to-earliest"];
+        let commit = ["reset-offset", &group, "--topic", "default", "--to-earliest"];
         let committed = cluster.prkdb(0, &[&commit[..], &["--allow-new", "--yes"]].concat());
         assert!(committed.status.success(), "{committed:?}");
     }

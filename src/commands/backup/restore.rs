@@ -52,7 +52,7 @@ pub(super) struct RestoreArgs {
     )]
     data_dir: Option<PathBuf>,
     /// Restore only this collection, into the running cluster at --server. The target collection must not exist
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["node_id", "new_cluster_id", "dry_run"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["node_id", "dry_run"])]
     collection: Option<String>,
     /// Name of the restored collection [default: its original name]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
@@ -63,9 +63,6 @@ pub(super) struct RestoreArgs {
     /// ID of the node that will use the directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
-    /// Has no effect, because a restored directory always gets a new cluster ID
-    #[arg(long)]
-    new_cluster_id: bool,
     /// Run all checks without writing anything
     #[arg(long)]
     dry_run: bool,

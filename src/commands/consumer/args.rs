@@ -2,10 +2,7 @@
 
 use prkdb_client::wire::plan_offset_reset_request::Scope;
 
-use crate::{
-    reset_offset::{self, scope},
-    support::complete,
-};
+use crate::{reset_offset::scope, support::complete};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,9 +38,6 @@ pub(super) enum Command {
     DeleteOffsets(DeleteOffsetsArgs),
     /// List the recent offset resets of a group
     History(HistoryArgs),
-    /// The same as `prkdb reset-offset`
-    #[command(hide = true)]
-    ResetOffset(Box<reset_offset::Args>),
 }
 
 #[derive(Debug, clap::Args)]

@@ -8,8 +8,8 @@ use prkdb_storage::kv::{
     layout::Layout,
 };
 use prkdb_types::{
-    AlterError, CollectionChanges, CollectionName, CollectionSettings, ErrorCode,
-    KeyIndex, Placement, command::PartitionPlace,
+    AlterError, CollectionChanges, CollectionName, CollectionSettings, ErrorCode, KeyIndex,
+    Placement, command::PartitionPlace,
 };
 
 use super::{

@@ -137,8 +137,7 @@ impl Client {
         &self,
         request: wire::BackupRequest,
     ) -> Result<BackupStream, ClientError> {
-        BackupStream::open(self.shared(), self.attempts("backup", Effect::None), request)
-            .await
+        BackupStream::open(self.shared(), self.attempts("backup", Effect::None), request).await
     }
 
     /// Returns the rates and latencies of the server that are younger than an age.
