@@ -9,6 +9,8 @@
 pub enum Bug {
     /// A learner is promoted to voter before it has caught up.
     LearnerPromotedEarly,
+    /// The response to a heartbeat is dropped after one heartbeat interval, as in version 0.1.9.
+    HeartbeatTimesOutEarly,
     /// A recovery continues from the survivor with the highest ID, whichever log is the newest.
     HighestIdWins,
     /// `diff` stops when the shorter collection ends.

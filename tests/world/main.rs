@@ -17,6 +17,7 @@ mod chance;
 mod deadlines;
 mod disaster;
 mod disks;
+mod distant;
 mod expiry;
 mod faults;
 mod groups;
@@ -98,10 +99,12 @@ const RUNBOOKS: &str = "runbooks-";
 const SWITCHES: &str = "switches-";
 /// One disk, link or process that half works for a minute.
 const HALF: &str = "half-";
+/// Long round trips, and links that a load saturates.
+const DISTANT: &str = "distant-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 16] = [
+    const KINDS: [&str; 17] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -118,8 +121,9 @@ fn kind_of(seed: u64) -> &'static str {
         RUNBOOKS,
         SWITCHES,
         HALF,
+        DISTANT,
     ];
-    KINDS[usize::try_from(seed % 16).unwrap()]
+    KINDS[usize::try_from(seed).unwrap() % KINDS.len()]
 }
 
 fn print(text: &str) {
@@ -160,6 +164,7 @@ fn one_seed() {
         RUNBOOKS => Story::Runbooks,
         SWITCHES => Story::Switches,
         HALF => Story::Half,
+        DISTANT => Story::Distant,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -209,6 +214,11 @@ fn interrupted_switches_to_a_standby_lose_nothing_and_can_be_finished() {
 #[test]
 fn clients_continue_and_status_names_the_cause_during_half_failures() {
     assert_seeds_pass(HALF, prkdb_testkit::sweep(half::SEEDS_FOR_ALL_FAULTS));
+}
+
+#[test]
+fn distant_and_saturated_links_cause_no_election() {
+    assert_seeds_pass(DISTANT, 6).assert_counted(DISTANT, &distant::SITUATIONS);
 }
 
 #[test]

@@ -77,6 +77,22 @@ pub(crate) enum Partial {
     Bandwidth,
 }
 
+/// The link of a host to the other nodes, which all its connections share.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Uplink {
+    /// Added in each direction, so the round trip between two hosts is twice the sum of their delays.
+    pub(crate) delay: Duration,
+    pub(crate) limit: Option<RateLimit>,
+}
+
+/// Limits what a host sends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RateLimit {
+    pub(crate) bytes_per_ms: u64,
+    /// The longest wait in the link's queue. Connections with more to send keep the queue full, as TCP does.
+    pub(crate) queue: Duration,
+}
+
 const PACKET_BYTES: usize = 1400;
 const SLOW_BYTES_PER_MS: u64 = 120;
 
@@ -87,6 +103,7 @@ struct Faults {
     cut: BTreeSet<(u8, u8)>,
     /// What the first host of a pair sends to the second takes this much longer.
     slow: BTreeMap<(u8, u8), Duration>,
+    uplinks: BTreeMap<u8, Uplink>,
     lag_odds: Option<LagOdds>,
     /// The connections of a host to nodes lag by so much, if it sends on them during this time.
     aimed: BTreeMap<u8, (Range<Instant>, Duration)>,
@@ -134,6 +151,26 @@ impl Faults {
         self.passes(link.0, link.1) && !is_blocked && !is_too_large
     }
 
+    /// Returns the time that the distance between two nodes adds to each direction.
+    fn distance(&self, (from, to): (u8, u8)) -> Duration {
+        let delay = |host| self.uplinks.get(&host).map_or(Duration::ZERO, |it| it.delay);
+        if from == 0 || to == 0 { Duration::ZERO } else { delay(from) + delay(to) }
+    }
+
+    /// Queues some bytes at the uplink of their sender. Returns when they leave it, and when their connection may send more.
+    fn enqueue(&self, (from, to): (u8, u8), bytes: usize) -> (Instant, Instant) {
+        let now = Instant::now();
+        let limit = self.uplinks.get(&from).filter(|_| to != 0).and_then(|it| it.limit);
+        let Some(RateLimit { bytes_per_ms, queue }) = limit else { return (now, now) };
+        let mut sockets = sockets();
+        let end = sockets.busy_until.entry(from).or_insert(now);
+        *end = now.max(*end) + Duration::from_micros(bytes as u64 * 1000 / bytes_per_ms);
+        // The large pieces that do not fit into the queue are still with their senders, so a single packet passes them.
+        let leaves = if bytes > PACKET_BYTES { *end } else { (now + queue).min(*end) };
+        sockets.longest_wait = sockets.longest_wait.max((leaves - now).min(queue));
+        (leaves, now + (leaves - now).saturating_sub(queue))
+    }
+
     fn passes(&self, from: u8, to: u8) -> bool {
         !self.cut.contains(&(from, to)) && !self.off.contains(&from) && !self.off.contains(&to)
     }
@@ -159,6 +196,9 @@ struct Sockets {
     late: Vec<LateRequests>,
     /// When the last bytes arrive that have lagged between two nodes.
     lag_end: Duration,
+    /// When each limited uplink has sent what it has been given.
+    busy_until: BTreeMap<u8, Instant>,
+    longest_wait: Duration,
     /// Has all bytes that were sent, with their times.
     trace: DefaultHasher,
 }
@@ -197,6 +237,7 @@ pub(crate) fn is_healthy() -> bool {
     let faults = FAULTS.borrow();
     faults.cut.is_empty()
         && faults.slow.is_empty()
+        && faults.uplinks.is_empty()
         && faults.hidden.is_none()
         && faults.partial.is_none()
         && faults.held.is_none()
@@ -213,6 +254,17 @@ pub(crate) fn cut(links: impl IntoIterator<Item = (u8, u8)>) {
 pub(crate) fn slow_down(links: impl IntoIterator<Item = ((u8, u8), Duration)>) {
     deadlines::note_fault();
     FAULTS.send_modify(|faults| faults.slow = links.into_iter().collect());
+}
+
+/// Makes the links of some hosts distant or limited. All other links are near and fast.
+pub(crate) fn set_uplinks(uplinks: impl IntoIterator<Item = (u8, Uplink)>) {
+    deadlines::note_fault();
+    FAULTS.send_modify(|faults| faults.uplinks = uplinks.into_iter().collect());
+}
+
+/// Returns the longest time that bytes have waited in the queue of an uplink.
+pub(crate) fn longest_wait() -> Duration {
+    sockets().longest_wait
 }
 
 /// Lets single connections lag, by chance. `None` ends that.
@@ -363,6 +415,10 @@ pub(crate) fn connect(fd: RawFd, to: SocketAddrV4) -> bool {
     drop(sockets);
     CARRIER.get().unwrap().spawn(async move {
         drop(FAULTS.subscribe().wait_for(passes).await);
+        let handshake = 2 * FAULTS.borrow().distance((caller.host, host));
+        if !handshake.is_zero() {
+            tokio::time::sleep(handshake).await;
+        }
         if let Some((far, callee)) = knock(from, to) {
             join([(near, caller), (far, callee)], from.port()).await;
         }
@@ -441,10 +497,16 @@ async fn carry(
     // Pieces with the times at which they arrive. An empty one is the end.
     let mut underway = VecDeque::<(Instant, Vec<u8>)>::new();
     let (mut lag, mut lags_until) = (Duration::ZERO, Instant::now());
+    let mut queue_has_room_at = Instant::now();
     loop {
-        // A connection that lags goes on taking bytes, so that they arrive at the intervals at which they were sent.
-        let takes =
-            underway.back().is_none_or(|(_, last)| !last.is_empty() && Instant::now() < lags_until);
+        // A connection that lags goes on taking bytes, so that they arrive at the intervals at which they were sent. So does one
+        // between uplinks, as long as the queue has room.
+        let has_uplink = link.0 != 0 && link.1 != 0 && !faults.borrow().uplinks.is_empty();
+        let is_held_back = Instant::now() < queue_has_room_at;
+        let takes = !is_held_back
+            && underway.back().is_none_or(|(_, last)| {
+                !last.is_empty() && (has_uplink || Instant::now() < lags_until)
+            });
         let due = underway.front().map(|(due, _)| *due);
         tokio::select! {
             biased;
@@ -456,6 +518,7 @@ async fn carry(
                 }
                 to.write_all(&piece).await?;
             }
+            () = sleep_until(queue_has_room_at), if is_held_back => {}
             read = from.read(&mut bytes), if takes => {
                 let (piece, now) = (bytes[..read.unwrap_or(0)].to_vec(), Instant::now());
                 (scheduler::now(), link, &piece).hash(&mut sockets().trace);
@@ -480,7 +543,9 @@ async fn carry(
                     deadlines::note_delay(lag + slow);
                 }
                 let jitter = chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 });
-                underway.push_back((now + lag + slow + jitter, piece));
+                let leaves;
+                (leaves, queue_has_room_at) = faults.enqueue(link, piece.len());
+                underway.push_back((leaves + faults.distance(link) + lag + slow + jitter, piece));
             }
         }
     }

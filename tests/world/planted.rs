@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE,
+    ARCHIVE, DISTANT, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE,
     print, run, second_failure,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
@@ -194,6 +194,8 @@ planted! {
     planted_leader_that_ignores_bad_links_is_caught: HALF, "BadLinksIgnored", "", ["no write has succeeded"];
     planted_status_from_one_view_is_caught: HALF, "ViewsIgnored", "", ["treats a working node as lost"];
     planted_recovery_that_trusts_one_node_is_caught: HALF, "LostNodesNotAsked", "", ["declares working nodes lost"];
+    planted_short_heartbeat_timeout_is_caught_by_the_voters: DISTANT, "HeartbeatTimesOutEarly", "", ["causes an election"];
+    planted_short_heartbeat_timeout_is_caught_by_the_members: DISTANT, "HeartbeatTimesOutEarly", "", ["counts as unreachable"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     archive::{self, Archived},
     bursts::Bursts,
-    chance, disaster, disks, faults, half,
+    chance, disaster, disks, distant, faults, half,
     hosts::{self, Hosts},
     keys::Keys,
     log, membership, mirrors, mistakes, network,
@@ -60,6 +60,8 @@ pub(crate) enum Story {
     Switches,
     /// One disk, link or process that half works.
     Half,
+    /// Long round trips, and saturated links.
+    Distant,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -137,6 +139,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Rewinds | Story::Mirrors => rewinds::sizes(seed),
             Story::Runbooks => &[3],
             Story::Half => half::sizes(seed),
+            Story::Distant => distant::sizes(seed),
             Story::Switches => roles::switches::sizes(seed),
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes | Story::Resets => &[1, 1, 3],
@@ -155,6 +158,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Runbooks => runbooks::live(&run).boxed_local(),
             Story::Switches => roles::switches::live(&run).boxed_local(),
             Story::Half => half::live(&run, seed).boxed_local(),
+            Story::Distant => distant::live(&run, seed).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),

@@ -33,6 +33,8 @@ impl Confirming {
 impl Group {
     /// Returns this leader's term and its read index, after a quorum has confirmed the term. `None` means that Raft must
     /// decide: the term has only begun, the members are changing, another round is running, or this round has failed.
+    ///
+    /// It has no timeout of its own. Cancel safety: the next round ignores the responses to this one.
     pub(super) async fn confirm_leadership(&self) -> Option<(u64, u64)> {
         let Leadership::Leading(term) = self.leadership() else { return None };
         let published = &self.links.published;
@@ -54,14 +56,19 @@ impl Group {
             });
             ((term, version), Confirmers::new(followers))
         });
-        let round = tokio::time::timeout(self.options.heartbeat_timeout(), confirmers.round());
-        if round.await != Ok(true) {
-            // The streams may belong to connections that have been given up.
+        if !confirmers.round().await {
             *open = None;
             return None;
         }
         // The leader is a part of the quorum.
         published.confirms(term).then_some((term, index))
+    }
+
+    /// Makes the next round open new streams, because these may belong to connections that have been given up.
+    pub(super) fn forget_confirmers(&self) {
+        if let Ok(mut open) = self.confirming.open.try_lock() {
+            *open = None;
+        }
     }
 
     /// Responds to a leader's requests for confirmations. A refusal ends the stream.

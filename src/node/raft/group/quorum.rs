@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ServerState;
 use openraft_rt::{Instant as _, WatchReceiver as _};
 
-use super::{Group, Leadership};
+use super::Group;
 use crate::raft::connections::Purpose;
 
 impl Group {
@@ -25,17 +25,6 @@ impl Group {
         is_leader
             && !self.is_alone()
             && acked.is_none_or(|acked| acked.elapsed() > self.options.silence_max())
-    }
-
-    /// Sends heartbeats at the configured interval, if that is shorter than their timeout. Other nodes may have a
-    /// shorter election timeout than this node.
-    pub(super) async fn send_heartbeats(&self) {
-        while self.options.heartbeat < self.options.heartbeat_timeout() {
-            tokio::time::sleep(self.options.heartbeat).await;
-            if matches!(self.leadership(), Leadership::Leading(_)) && !self.is_alone() {
-                let _stopped = self.raft.trigger().heartbeat().await;
-            }
-        }
     }
 
     /// Stops the heartbeats whenever this leader lacks a quorum, until a majority answers a probe.

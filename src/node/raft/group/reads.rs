@@ -1,8 +1,11 @@
 //! Linearizable reads: waits until this replica has every write acknowledged before the read.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use openraft::ReadPolicy;
@@ -172,10 +175,27 @@ impl Group {
         read.index.max(self.shard.revision())
     }
 
+    /// Confirms this leader outside Raft. If that fails or takes longer than a heartbeat interval, Raft is used too, and the first
+    /// result counts: the followers may only be distant, or only the connections of the confirmations may be broken.
     async fn own_read_index(&self) -> Result<ReadIndex, String> {
-        if let Some((term, index)) = self.confirm_leadership().await {
-            return Ok(ReadIndex { index, own_term: Some(term) });
-        }
+        let own = |(term, index)| ReadIndex { index, own_term: Some(term) };
+        let read = {
+            let mut confirming = pin!(self.confirm_leadership());
+            match tokio::time::timeout(self.options.heartbeat, confirming.as_mut()).await {
+                Ok(Some(confirmed)) => return Ok(own(confirmed)),
+                Ok(None) => return self.read_index_of_raft().await,
+                Err(_slow) => tokio::select! {
+                    biased;
+                    Some(confirmed) = confirming => return Ok(own(confirmed)),
+                    read = Box::pin(self.read_index_of_raft()) => read,
+                },
+            }
+        };
+        self.forget_confirmers();
+        read
+    }
+
+    async fn read_index_of_raft(&self) -> Result<ReadIndex, String> {
         let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
         let (id, _) = read.map_err(|error| match error.api_error() {
             // Its own text lists the whole membership.

@@ -26,6 +26,7 @@ use crate::raft::{
     Group,
     confirmers::{ConfirmationNetwork, Confirmations},
     damage::Damage,
+    heartbeat_timeout,
     membership::Member,
     messages,
     network::unreachable,
@@ -139,7 +140,8 @@ impl RaftNetworkV2<TypeConfig> for Wire {
                 group.raft.append_entries(request).await.map_err(|error| error.to_string())
             })
         };
-        let answer = self.ask(Arc::new(ask)).await?;
+        let answer = heartbeat_timeout::response(ANSWER_TIME_MAX, self.ask(Arc::new(ask))).await;
+        let answer = answer.map_err(unreachable)??;
         if answer == AppendEntriesResponse::Success {
             let matched = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
             self.ends.damage.check_stream(matched.as_ref())?;
