@@ -7,6 +7,7 @@ mod half;
 mod half_reports;
 mod limits;
 mod members;
+mod overload;
 mod reads;
 mod retries;
 
@@ -131,6 +132,8 @@ scenarios! {
     bad_link_that_a_survey_finds_in_an_idle_cluster_is_reported: 146, 3, half_reports::idle_link;
     status_suggests_a_drain_for_a_leader_that_only_clients_cannot_reach: 147, 3, half_reports::leader_without_clients;
     status_does_not_suggest_replacing_a_follower_behind_a_firewall: 149, 3, half_reports::follower_behind_a_firewall;
+    client_and_status_pass_over_a_node_at_its_connection_limit: 201, 3, overload::full_follower;
+    recovery_does_not_declare_nodes_lost_that_are_at_their_connection_limit: 202, 3, overload::full_quorum;
     forwarded_batch_does_not_wait_for_a_replaced_leader: 150, 3, forwarding::unreachable_leader;
     rebalance_does_not_let_a_drained_node_lead: 148, 3, half_reports::rebalance_beside_a_drained_node;
     rebalance_does_not_let_a_node_lead_that_has_stepped_aside: 171, 3, half_reports::rebalance_after_a_stall;

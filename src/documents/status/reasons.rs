@@ -31,7 +31,7 @@ impl<'a> LostMajority<'a> {
         let voters =
             asked.iter().filter(|it| roles.is_none_or(|roles| roles.voters.contains(&it.id)));
         let (up, down): (Vec<_>, Vec<_>) =
-            voters.partition(|it| it.answer.is_ok() || it.reached.is_some());
+            voters.partition(|it| it.answer.is_ok() || it.reached.is_some() || it.is_overloaded());
         let all = up.len() + down.len();
         let kind = if all == asked.len() { "nodes" } else { "voters" };
         let share = format!("{} of {all} {kind}", up.len());
@@ -63,12 +63,16 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
     }
 }
 
-/// Returns what to do about a node that only other nodes reach.
+/// Returns what to do about a node that runs, but does not serve this client.
 fn remedy_for_clients(node: &Asked) -> String {
-    let remedy = format!(
-        "make {} reachable for clients: check firewalls, the MTU and serve --advertise",
-        node.address
-    );
+    let remedy = if node.is_overloaded() {
+        "find the application that holds the connections with prkdb client list, or raise serve --max-connections".to_owned()
+    } else {
+        format!(
+            "make {} reachable for clients: check firewalls, the MTU and serve --advertise",
+            node.address
+        )
+    };
     match node.reached {
         Some(reached) if reached.leads => {
             format!(
@@ -84,6 +88,8 @@ fn remedy_for_clients(node: &Asked) -> String {
 fn node_down(node: &Asked, failure: &crate::failure::Failure, asked: &[Asked]) -> wire::Reason {
     let (state, hint) = if node.is_starting() {
         ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
+    } else if node.is_overloaded() {
+        ("is running, but refuses this client", remedy_for_clients(node))
     } else if node.is_working() {
         ("is running, but does not respond to this client", remedy_for_clients(node))
     } else {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use prkdb_client::{ClientOptions, ErrorCode, wire};
+use prkdb_client::{ClientError, ClientOptions, ErrorCode, wire};
 
-use super::{Asked, ask_with, check_sender, node_list, says_no_leader};
+use super::{Asked, ask_with, check_sender, connect, node_list, says_no_leader};
 use crate::failure::Failure;
 
 /// How long `recover` waits for a node that is said to be lost.
@@ -20,6 +20,11 @@ impl Asked {
         self.answer.as_ref().is_err_and(|failure| failure.code() == ErrorCode::Replaying.name())
     }
 
+    /// Returns whether the node has responded, but has no capacity for this client.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.answer.as_ref().is_err_and(|failure| failure.code() == ErrorCode::Overloaded.name())
+    }
+
     /// Returns the working nodes that this one cannot reach.
     fn unreached(&self, asked: &[Self]) -> Vec<u64> {
         let is_missed = |id| self.view().is_some_and(|view| view.unreached.contains(id));
@@ -29,6 +34,7 @@ impl Asked {
     /// Returns whether the node runs with its data, even if only other nodes reach it.
     pub(super) fn is_working(&self) -> bool {
         self.reached.is_some()
+            || self.is_overloaded()
             || self.starting.as_ref().is_some_and(|view| view.has_data)
             || self.answer.as_ref().is_ok_and(has_data)
     }
@@ -182,21 +188,21 @@ pub(super) fn of_fenced(replies: &[&wire::StatusReply]) -> Vec<wire::Reason> {
     reasons.collect()
 }
 
-/// Refuses to declare a node lost that responds to this client as that member, with its data. The remaining nodes cannot
-/// decide this, because they may be the ones that are partitioned.
+/// Refuses to declare a node lost that responds to this client, unless its response shows that it does not have the member's
+/// data. The remaining nodes cannot decide this, because they may be the ones that are partitioned.
 ///
 /// # Errors
-/// `member_refused`.
+/// `member_refused`, or the failure of `survivor`.
 pub async fn check_lost(
     options: &ClientOptions,
     survivor: &str,
     lost: &[u64],
 ) -> Result<(), Failure> {
-    let request = wire::StatusRequest { probe: Vec::new(), even_if_starting: true };
-    // A node before version 0.1.9 refuses while it is starting.
-    let Ok((_, survivor)) = ask_with(options, survivor, request.clone()).await else {
+    if lost.is_empty() {
         return Ok(());
-    };
+    }
+    let request = wire::StatusRequest { probe: Vec::new(), even_if_starting: true };
+    let (_, survivor) = ask_with(options, survivor, request.clone()).await?;
     let members =
         survivor.nodes.iter().filter(|it| lost.contains(&it.id)).map(|it| it.address.clone());
     let addresses = members.chain(options.servers.iter().map(ToString::to_string));
@@ -206,16 +212,41 @@ pub async fn check_lost(
         ..options.clone()
     };
     let asking = addresses.map(async |address| {
-        let (_, reply) = ask_with(&impatient, &address, request.clone()).await.ok()?;
-        Some((still_running(&reply, &survivor, lost)?, address))
+        let client = connect(&impatient, &address).await.ok()?;
+        objection(&client.status_with(request.clone()).await, &address, &survivor, lost)
     });
-    let Some((id, address)) = join_all(asking).await.into_iter().flatten().next() else {
-        return Ok(());
+    join_all(asking).await.into_iter().flatten().next().map_or(Ok(()), Err)
+}
+
+/// Returns why the response at an address forbids a recovery without the lost nodes.
+fn objection(
+    response: &Result<wire::StatusReply, ClientError>,
+    address: &str,
+    survivor: &wire::StatusReply,
+    lost: &[u64],
+) -> Option<Failure> {
+    let member = survivor.nodes.iter().find(|it| it.address == address).map(|it| it.id);
+    let (message, hint) = match (response, member) {
+        (Ok(reply), _) => {
+            let id = still_running(reply, survivor, lost)?;
+            (
+                format!("node {id} ({address}) responds and has its data, so it is not lost"),
+                format!(
+                    "repair the link to node {id}; to continue without its writes, stop that node first"
+                ),
+            )
+        }
+        (Err(ClientError::Refused(refusal)), Some(id)) if lost.contains(&id) => (
+            format!("node {id} ({address}) responds, so it is not lost: {}", refusal.message),
+            format!("fix that problem; to continue without the writes of node {id}, stop it first"),
+        ),
+        (Err(ClientError::Refused(refusal)), None) => (
+            format!("the node at {address} responds, and may be one of --lost: {}", refusal.message),
+            "fix that problem, or stop that node first".to_owned(),
+        ),
+        (Err(_), _) => return None,
     };
-    let message = format!("node {id} ({address}) responds and has its data, so it is not lost");
-    Err(Failure::of(ErrorCode::MemberRefused, message).hint(format!(
-        "repair the link to node {id}; to continue without its writes, stop that node first"
-    )))
+    Some(Failure::of(ErrorCode::MemberRefused, message).hint(hint))
 }
 
 /// Returns the ID of a responding node if it is one of the lost members.

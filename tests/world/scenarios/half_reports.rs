@@ -151,7 +151,7 @@ pub(super) async fn idle_link(run: &Run) {
 }
 
 /// Returns the problems that `prkdb status` reports if it begins at this node.
-async fn status_from(host: u8) -> Vec<wire::Reason> {
+pub(super) async fn status_from(host: u8) -> Vec<wire::Reason> {
     let client = client_of(host).await;
     let options = ClientOptions::at(&client.server()).unwrap();
     let options = ClientOptions { timeout: Some(Duration::from_secs(3)), ..options };
