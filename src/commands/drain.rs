@@ -66,8 +66,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.done(&document, &text)
 }
 
-/// Returns a client of another member that reaches the node, and can forward a drain. An older release would drain itself
-/// instead, but does not report which nodes it reaches.
+/// Returns a client of another member that reaches the node, and can forward a drain.
 async fn forwarder(session: &Session, members: &[Node], node: u64) -> Option<Client> {
     let request = StatusRequest { probe: vec![node], even_if_starting: false };
     for other in members.iter().filter(|it| it.id != node) {

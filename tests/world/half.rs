@@ -164,7 +164,6 @@ async fn reasons(run: &Run) -> Vec<wire::Reason> {
     let Ok(first) = client.status().await else { return Vec::new() };
     let mut asked = status::ask_others(&options, &client, first).await;
     if is_planted(VIEWS_IGNORED) {
-        // Without any view, `status` would treat the nodes as an older release, and still compare their roles.
         for view in asked.iter_mut().flat_map(|it| &mut it.answer).flat_map(|it| &mut it.view) {
             view.led_shards.clear();
             view.unreached.clear();

@@ -12,17 +12,6 @@ fn doubt(reasons: &[wire::Reason]) -> Option<&wire::Reason> {
     reasons.iter().find(|reason| DOUBTS.contains(&reason.code.as_str()))
 }
 
-/// Marks the voters that report a stalled disk. A leader before version 0.1.9 does not know of those.
-fn with_stalled(shard: &wire::ShardVoters, reasons: &[wire::Reason]) -> wire::ShardVoters {
-    let mut shard = shard.clone();
-    for voter in shard.voters.iter_mut().filter(|it| it.fault.is_empty()) {
-        if reasons.iter().any(|it| it.code == "disk_stalled" && it.node == Some(voter.node)) {
-            voter.fault.push_str("has a stalled disk");
-        }
-    }
-    shard
-}
-
 /// Asks a node for the voters of all shards, if its status shows that it leads shard 0.
 pub(super) async fn ask_leader(
     options: &ClientOptions,
@@ -36,7 +25,6 @@ pub(super) async fn ask_leader(
 /// Returns how many more nodes may fail, or `None` if no leader has reported the voters.
 pub fn failure_tolerance(asked: &[Asked], reasons: &[wire::Reason]) -> Option<u64> {
     let shards = asked.iter().filter_map(|node| node.shard_voters.as_ref()).flatten();
-    let shards = shards.map(|shard| with_stalled(shard, reasons));
     let lowest =
         shards.map(|shard| shard.tally(shard.voters.len(), |_| true).spare().unwrap_or(0)).min()?;
     Some(if doubt(reasons).is_some() { 0 } else { lowest as u64 })
@@ -58,7 +46,7 @@ pub fn check_safe_to_stop(
     nodes: &[u64],
 ) -> Result<(), Failure> {
     let refused = |message| Failure::of(ErrorCode::MemberRefused, message);
-    for shard in shards.iter().map(|shard| with_stalled(shard, reasons)) {
+    for shard in shards {
         let (stopped, others): (Vec<_>, Vec<_>) =
             shard.voters.iter().partition(|voter| nodes.contains(&voter.node));
         let needed: Vec<u64> = stopped.iter().map(|voter| voter.node).collect();
@@ -143,15 +131,6 @@ mod tests {
             let hint = check(u64::MAX).unwrap_err().hint_text().unwrap();
             assert_eq!(hint.contains("prkdb status"), check(0).is_ok(), "{stopped} of {voters}");
         }
-    }
-
-    #[test]
-    fn voter_with_a_stalled_disk_is_unavailable_even_if_the_leader_counts_it() {
-        let code = "disk_stalled".to_owned();
-        let reasons = [wire::Reason { code, node: Some(1), ..Default::default() }];
-        assert_eq!(tolerance(&[shard(3, 0)], &reasons), Some(0));
-        assert!(check_safe_to_stop(&[shard(3, 0)], &reasons, &[2]).is_err());
-        assert!(check_safe_to_stop(&[shard(3, 0)], &reasons, &[1]).is_ok());
     }
 
     #[test]

@@ -39,22 +39,14 @@ impl Asked {
             || self.answer.as_ref().is_ok_and(has_data)
     }
 
-    /// Returns whether the node knows that a shard has a leader with a quorum. A node before version 0.1.9 does not list its
-    /// shards, so it must lead shard 0 and miss no leader.
+    /// Returns whether the node leads a shard with a quorum.
     fn vouches_for(&self, shard: u32) -> bool {
-        let is_content_leader = |reply: &wire::StatusReply| {
-            reply.node.as_ref().is_some_and(|it| it.role() == wire::Role::Leader)
-                && !reply.reasons.iter().any(says_no_leader)
-        };
-        self.view().map_or_else(
-            || self.answer.as_ref().is_ok_and(is_content_leader),
-            |view| view.led_shards.contains(&shard),
-        )
+        self.view().is_some_and(|view| view.led_shards.contains(&shard))
     }
 }
 
 fn has_data(reply: &wire::StatusReply) -> bool {
-    reply.view.as_ref().map_or(!reply.voters.is_empty(), |view| view.has_data)
+    reply.view.as_ref().is_some_and(|view| view.has_data)
 }
 
 /// Asks the nodes that are starting for their views.
@@ -322,21 +314,6 @@ mod tests {
     }
 
     #[test]
-    fn leader_of_an_older_release_shows_that_a_link_is_broken() {
-        let codes = |of_leader: &[&str]| -> Vec<String> {
-            let older =
-                |id, codes| wire::StatusReply { view: None, ..reply(id, view(&[], &[]), codes) };
-            let mut leader = older(1, of_leader);
-            leader.node.as_mut().unwrap().set_role(wire::Role::Leader);
-            let asked = [(1, leader), (2, older(2, &["no_quorum"]))];
-            let asked = asked.map(|(id, reply)| Asked::new(id, String::new(), Ok(reply)));
-            reasons(&asked).into_iter().map(|it| it.code).collect()
-        };
-        assert_eq!(codes(&[]), ["link_down"]);
-        assert_eq!(codes(&["no_quorum"]), ["no_quorum"; 2]);
-    }
-
-    #[test]
     fn start_that_waits_for_working_nodes_does_not_call_them_lost() {
         let hints = |unreached: &[u64]| {
             let waiting = Failure::of(ErrorCode::Replaying, "run: prkdb recover --lost 1");
@@ -397,8 +374,6 @@ mod tests {
         assert_eq!(still_running(&running, &survivor, &[3]), None);
         assert_eq!(still_running(&running, &reply(1, recovered(&[1]), &[]), &[2]), None);
         assert_eq!(still_running(&reply(2, wire::NodeView::default(), &[]), &survivor, &[2]), None);
-        let older = wire::StatusReply { view: None, ..running.clone() };
-        assert_eq!(still_running(&older, &survivor, &[2]), Some(2));
         let foreign = wire::StatusReply { cluster_id: vec![1].into(), ..running };
         assert_eq!(still_running(&foreign, &survivor, &[2]), None);
     }

@@ -56,8 +56,7 @@ impl Report {
     }
 }
 
-/// Returns the id of the replica that serves a shard on a node. Before level 2, a node reports none, and all its
-/// replicas have one id.
+/// Returns the id of the replica that serves a shard on a node.
 pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64> {
     replicas.iter().find(|replica| replica.shard == shard).map(|replica| replica.replica)
 }
@@ -178,9 +177,7 @@ impl Cluster<'_> {
         let up = reports.iter().filter(|peer| !self.node.peers().is_down(peer.node_id));
         let replicas = up.flat_map(|peer| &peer.replicas);
         let leading = replicas.filter(|replica| replica.shard == shard && replica.log_bytes > 0);
-        let bytes = leading.max_by_key(|replica| replica.last_term).map(|it| it.log_bytes);
-        // An older release reports only the shards that are on some nodes.
-        bytes.or_else(|| self.reported_shard(shard, |_, led| led.log_bytes))
+        leading.max_by_key(|replica| replica.last_term).map(|it| it.log_bytes)
     }
 
     /// Returns the other node that leads a shard, by the reports.
@@ -290,7 +287,7 @@ mod tests {
             [0, 1].map(|shard| Report { replicas: replicas.to_vec(), is_ready }.fitness(shard))
         };
         let sound = replica(0, false, false);
-        assert_eq!(fitness(&[], false), [Fitness::Sound; 2], "an older release");
+        assert_eq!(fitness(&[], false), [Fitness::Sound; 2], "a node that is starting");
         let beside = [sound, replica(1, true, false), replica(1, false, true)];
         assert_eq!(fitness(&beside, true), [Fitness::Repairing, Fitness::Damaged]);
         assert_eq!(fitness(&[sound, replica(1, false, true)], false), [Fitness::Rebuilding; 2]);

@@ -163,10 +163,6 @@ impl Votes {
 /// Returns what is wrong with a voter, by the answer of its node. An id of 0 stands for any replica.
 fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64) -> Option<Fault> {
     let Some(node) = answer else { return Some(Fault::Silent) };
-    if node.replicas.is_empty() {
-        // Before level 2, all replicas of a node have one id.
-        return (node.replica != id).then_some(Fault::Empty);
-    }
     let mut own = node.replicas.iter().filter(|replica| replica.shard == view.shard);
     match own.find(|own| own.replica == id || (id == 0 && has_log(node, own))) {
         None => Some(Fault::Empty),
@@ -174,9 +170,7 @@ fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64)
         Some(_) if is_full(node) => Some(Fault::Full),
         Some(_) if node.health.is_some_and(|it| it.is_aside) => Some(Fault::Stalled),
         Some(_) if node.is_drained => Some(Fault::Drained),
-        // Older releases report no index.
-        Some(own) => (own.last_index > 0 && own.last_index + BEHIND_ENTRIES_MAX < view.committed)
-            .then_some(Fault::Behind),
+        Some(own) => (own.last_index + BEHIND_ENTRIES_MAX < view.committed).then_some(Fault::Behind),
     }
 }
 

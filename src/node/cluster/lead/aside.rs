@@ -100,7 +100,7 @@ impl Watch {
         }
         // When shared storage recovers, the nodes stop being stalled at slightly different times.
         let is_acute = ailment != Some(Ailment::Disk) || disk.is_hanging || is_leader_overtaken;
-        let election = Speed::Election { timeout: self.election_timeout.0, is_leader_overtaken };
+        let election = Speed::Election { timeout: self.election_timeout.0 };
         let facts = Facts {
             ailment,
             may_begin: is_acute && !better_majority(node, &metadata, election).is_empty(),

@@ -101,9 +101,8 @@ pub(in crate::cluster) fn has_responded(node: &Node, follower: &Replica) -> bool
 pub(super) enum Speed {
     /// The majority leads already.
     Any,
-    /// It must win an election, which takes two syncs within `timeout`. An older release does not report its syncs, so it counts
-    /// only if the followers have stored entries that this leader has not.
-    Election { timeout: Duration, is_leader_overtaken: bool },
+    /// It must win an election, which takes two syncs within `timeout`.
+    Election { timeout: Duration },
 }
 
 /// Returns the other voters of a shard that could lead it, and reach a quorum of healthy voters without this node.
@@ -134,9 +133,9 @@ fn possible_leaders(
 ) -> Vec<u64> {
     let is_fast = |report: &v1::Introduction| match speed {
         Speed::Any => true,
-        Speed::Election { timeout, is_leader_overtaken } => report
-            .health
-            .map_or(is_leader_overtaken, |it| Duration::from_millis(it.sync_ms) < timeout / 2),
+        Speed::Election { timeout } => {
+            report.health.is_some_and(|it| Duration::from_millis(it.sync_ms) < timeout / 2)
+        }
     };
     let reaches = |from: &v1::Introduction, to: &v1::Introduction| {
         from.links
@@ -288,15 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn election_needs_fast_syncs_or_an_older_release_that_is_ahead_of_the_leader() {
-        let is_better = |sync_ms: Option<u64>, is_leader_overtaken| {
-            let speed =
-                Speed::Election { timeout: Duration::from_millis(500), is_leader_overtaken };
-            let health = sync_ms.map(|sync_ms| v1::NodeHealth { sync_ms, ..Default::default() });
+    fn election_needs_fast_syncs() {
+        let is_better = |sync_ms| {
+            let speed = Speed::Election { timeout: Duration::from_millis(500) };
+            let health = Some(v1::NodeHealth { sync_ms, ..Default::default() });
             !leaders(3, speed, |it| it.health = health).is_empty()
         };
-        assert!(is_better(Some(249), false) && !is_better(Some(250), true));
-        assert!(is_better(None, true) && !is_better(None, false));
+        assert!(is_better(249) && !is_better(250));
     }
 
     #[test]

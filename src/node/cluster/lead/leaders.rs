@@ -347,15 +347,7 @@ impl Cluster<'_> {
             let message = format!("node {} cannot reach node {id}: {reason}", self.node.node_id());
             Failure::new(ErrorCode::NodeUnreachable, message).with_hint("prkdb status")
         };
-        let report =
-            self.introduce_to_member(&member).await.map_err(|it| unreachable(&it.to_string()))?;
-        if report.health.is_none() {
-            let message = format!(
-                "node {id} runs an older release, which cannot be drained through another node"
-            );
-            return Err(Failure::new(ErrorCode::Unsupported, message)
-                .with_hint("run the command on a machine that reaches the node"));
-        }
+        self.introduce_to_member(&member).await.map_err(|it| unreachable(&it.to_string()))?;
         let channel = forward::connect(self.node, &self.node.leader_at(replica, member))?;
         let request = forward::in_cluster(self.node.cluster_id(), tonic::Request::new(request));
         let drained = of_peer(channel).forward_drain(request).await;

@@ -91,11 +91,7 @@ impl Cluster<'_> {
         let Some(reply) = stop.run_until_cancelled(asking).await.flatten() else {
             return Some("no leader confirms that the other voters are healthy".to_owned());
         };
-        match reply.state() {
-            State::Removed => None,
-            State::Blocked => Some(reply.reason),
-            _ => Some("the leader runs an older release".to_owned()),
-        }
+        (reply.state() != State::Removed).then_some(reply.reason)
     }
 }
 
