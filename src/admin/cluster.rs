@@ -45,6 +45,7 @@ fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
             is_leader,
             disk_is_full: node.cluster().has_full_disk(id),
             disk_is_stalled: node.cluster().has_stalled_disk(id),
+            fault: node.cluster().fault_of_member(id).unwrap_or_default().to_owned(),
             is_unavailable: !node.cluster().is_up(id),
             lacks_room: node.cluster().lacks_room(id),
             lag: match replica.matched {

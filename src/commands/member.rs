@@ -5,6 +5,7 @@ mod switch;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use prkdb_proto::tally::quorum_of;
 use prkdb_client::{
     Client, Endpoint, ErrorCode,
     wire::{AddMemberRequest, ClusterShard, Voters},
@@ -211,7 +212,7 @@ fn print(session: &mut Session, change: &Change, dry_run: bool, text: &str) -> R
 fn print_voters(session: &mut Session, voters: &Voters) -> Result {
     let shown = |ids: &[u64]| {
         let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
-        format!("nodes {} vote, {} must agree", ids.join(", "), ids.len() / 2 + 1)
+        format!("nodes {} vote, {} must agree", ids.join(", "), quorum_of(ids.len()))
     };
     session.output.line(&format!("now:   {}", shown(&voters.before)))?;
     session.output.line(&format!("after: {}", shown(&voters.after)))
@@ -382,7 +383,8 @@ async fn list(session: &mut Session) -> Result {
             Cell::from(match (member.is_leaving, member.is_unavailable) {
                 (true, _) => "leaving",
                 (false, true) => "unavailable",
-                (false, false) => "active",
+                (false, false) if member.fault.is_empty() => "active",
+                (false, false) => member.fault.as_str(),
             }),
         ]
     });

@@ -263,7 +263,7 @@ async fn standbys(client: &Client) -> Result<Vec<(ClusterMember, Option<u64>)>> 
         .collect())
 }
 
-fn state(member: &ClusterMember) -> &'static str {
+fn state(member: &ClusterMember) -> &str {
     match member.silent_ms {
         // After a recovery, a standby can lead until a voter has caught up.
         _ if member.is_leader => "leading",
@@ -273,6 +273,7 @@ fn state(member: &ClusterMember) -> &'static str {
         None => "connecting",
         Some(silent_ms) if silent_ms > SILENCE_MAX_MS => "unreachable",
         Some(_) if member.disk_is_full => "disk_full",
+        Some(_) if ["link_down", "stepped_aside"].contains(&member.fault.as_str()) => &member.fault,
         Some(_) => "streaming",
     }
 }
@@ -282,11 +283,11 @@ async fn list(session: &mut Session) -> Result {
     let client = session.client().await?;
     let standbys = standbys(&client).await?;
     let rows = standbys.into_iter().map(|(member, lag)| {
-        let state = state(&member);
+        let state = Cell::from(state(&member));
         vec![
             Cell::Number(member.node),
             Cell::Text(member.address),
-            Cell::from(state),
+            state,
             lag.map_or(Cell::Absent, Cell::Number),
             member.silent_ms.map_or(Cell::Absent, Cell::Duration),
         ]

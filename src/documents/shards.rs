@@ -20,6 +20,7 @@ pub const SHARDS: Listing = Listing {
         Column::new("SIZE", "size", Kind::Size),
         Column::new("NODES", "nodes", Kind::Text),
         Column::new("STATE", "state", Kind::Text),
+        Column::new("FAULTS", "faults", Kind::Text).minor(),
     ],
     empty: "(no shards)",
 };
@@ -44,5 +45,6 @@ pub fn row(shard: &ClusterShard) -> Vec<Cell> {
         Cell::Size(shard.log_bytes),
         Cell::Numbers(voters(shard)),
         if shard.state.is_empty() { Cell::Absent } else { Cell::from(shard.state.as_str()) },
+        Cell::List(shard.faults.clone()),
     ]
 }

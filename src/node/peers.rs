@@ -15,13 +15,10 @@ use prkdb_driver::signal::lock;
 use prkdb_proto::v1::{Introduction, ReplicaReport};
 use tokio::time::Instant;
 
-use crate::wake::Wake;
+use crate::{health::LINK_BROKEN_AFTER, wake::Wake};
 
 /// A node's announced address is dropped if the table has this many other nodes.
 const ANNOUNCED_MAX: usize = 1024;
-/// A link counts as broken when another node has reached its far end for this long. Nodes notice at different times
-/// that a member has died.
-const BROKEN_AFTER: Duration = Duration::from_secs(5);
 /// A node that is silent for this long is no longer advertised to Kafka clients.
 const BROKER_SILENCE_MAX: Duration = Duration::from_secs(5);
 
@@ -261,7 +258,7 @@ impl Peers {
         voters.difference(down).find_map(|node| {
             let peer = peers.get(node)?;
             let only_there: Vec<u64> = down.difference(peer.misses.as_ref()?).copied().collect();
-            let has_lasted = peer.better_since?.elapsed() >= BROKEN_AFTER;
+            let has_lasted = peer.better_since?.elapsed() >= LINK_BROKEN_AFTER;
             (has_lasted && !only_there.is_empty()).then_some((*node, only_there))
         })
     }

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -199,7 +200,7 @@ impl Node {
         working.retain(|shard| {
             let voters = self.voters_of_shard(*shard);
             let up = voters.iter().filter(|node| self.cluster().is_up(**node)).count();
-            self.leader_of_shard(*shard).is_some() && up > voters.len() / 2
+            self.leader_of_shard(*shard).is_some() && is_quorum(up, voters.len())
         });
         // A shard is needed in any case: the write to it then says what is wrong.
         if working.is_empty() { begun } else { working }

@@ -17,17 +17,17 @@ pub(crate) use self::outage::of_leaderless_start;
 pub use super::security::MaySee;
 use super::{
     Node,
-    cluster::Repair,
+    cluster::{
+        Repair,
+        voters::{faults_of, matters},
+    },
     condition::lacks_room,
     shards::{Cause, ShardHandle},
 };
-use crate::timeouts::PeerTimeout;
+use crate::health::DOWN_AFTER;
 
 /// `status` reports a clock that is ahead of a shard's time by more than this.
 const CLOCK_SKEW_MS: i64 = 1000;
-
-/// A follower that has not answered for this long counts as down.
-const DOWN_AFTER: PeerTimeout = PeerTimeout::from_secs(5);
 
 /// The reasons that only a client can find.
 pub(super) const FOUND_BY_CLIENTS: [&str; 2] = ["leader_unreachable", "kafka_missing"];
@@ -324,6 +324,16 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
                     "start it, or choose another node: prkdb shard move {shard} --from {down} --to NODE"
                 );
                 report(Degraded, "move_stuck", message, &hint);
+            }
+            for arriving in row.nodes.difference(&voters).filter(|it| cluster.is_up(**it)) {
+                if let Some(fault) = faults_of(node, *arriving, *shard).first(matters::TO_RECEIVE) {
+                    let fault = fault.predicate();
+                    let message = format!("shard {shard} is scheduled to move to node {arriving}, which {fault}");
+                    let hint = format!(
+                        "fix that, or choose another node: prkdb shard move {shard} --from {arriving} --to NODE"
+                    );
+                    report(Degraded, "move_stuck", message, &hint);
+                }
             }
             if up < wanted && row.founder.is_none() {
                 let message = format!("shard {shard} has {up} of its {wanted} replicas");

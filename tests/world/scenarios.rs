@@ -8,6 +8,7 @@ mod half_reports;
 mod limits;
 mod members;
 mod overload;
+mod quorum;
 mod reads;
 mod retries;
 
@@ -21,8 +22,9 @@ use tokio::time::{sleep, timeout};
 use crate::{
     backups::Backups,
     faults, groups,
+    half::faults::Fault,
     hosts::{self, Hosts},
-    kafka_groups, log, network, operator,
+    kafka_groups, log, network::{self, Partial}, operator,
     run::Run,
     second_failure,
     seeds::simulate_named,
@@ -134,6 +136,16 @@ scenarios! {
     status_does_not_suggest_replacing_a_follower_behind_a_firewall: 149, 3, half_reports::follower_behind_a_firewall;
     client_and_status_pass_over_a_node_at_its_connection_limit: 201, 3, overload::full_follower;
     recovery_does_not_declare_nodes_lost_that_are_at_their_connection_limit: 202, 3, overload::full_quorum;
+    commands_agree_about_a_voter_with_a_hanging_disk: 203, 3, quorum::faulty_voter, (Fault::HangingSyncs, "disk_stalled");
+    commands_agree_about_a_voter_that_loses_large_packets: 204, 3, quorum::faulty_voter, (Fault::Link(Partial::LargePackets), "stepped_aside");
+    commands_agree_about_a_voter_behind_a_firewall: 205, 3, quorum::faulty_voter, (Fault::Link(Partial::Port), "unavailable");
+    commands_refuse_only_the_voter_that_reaches_both_others: 206, 3, quorum::only_connected_voter;
+    bad_link_of_a_standby_is_listed_and_does_not_prevent_a_stop: 207, 3, quorum::standby_with_a_bad_link;
+    status_reports_a_voter_that_lags_behind_a_slow_link: 208, 3, quorum::lagging_voter;
+    replicas_are_not_placed_on_a_hanging_disk: 209, 3, quorum::rebalance_beside_a_hanging_disk;
+    status_does_not_suggest_stopping_a_needed_leader: 210, 3, quorum::needed_leader_without_clients;
+    status_does_not_call_voters_with_hanging_disks_silent: 211, 3, quorum::hanging_majority;
+    status_of_a_partitioned_starting_node_asks_the_other_members: 212, 3, quorum::partitioned_start;
     forwarded_batch_does_not_wait_for_a_replaced_leader: 150, 3, forwarding::unreachable_leader;
     rebalance_does_not_let_a_drained_node_lead: 148, 3, half_reports::rebalance_beside_a_drained_node;
     rebalance_does_not_let_a_node_lead_that_has_stepped_aside: 171, 3, half_reports::rebalance_after_a_stall;

@@ -1,8 +1,9 @@
 //! Problems of a cluster: those that its nodes report, and those that only appear when all nodes are asked.
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_client::wire;
 
-use super::{Asked, State, views};
+use super::{Asked, State, tolerance, views};
 
 /// Code of the problem that too few nodes run.
 pub(super) const NO_QUORUM: &str = "no_quorum";
@@ -35,7 +36,7 @@ impl<'a> LostMajority<'a> {
         let all = up.len() + down.len();
         let kind = if all == asked.len() { "nodes" } else { "voters" };
         let share = format!("{} of {all} {kind}", up.len());
-        (!down.is_empty() && up.len() <= down.len()).then_some(Self { down, share })
+        (!down.is_empty() && !is_quorum(up.len(), all)).then_some(Self { down, share })
     }
 }
 
@@ -169,6 +170,7 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
             );
         }
     }
+    all.extend(tolerance::of_lagging_voters(asked, &all));
     all.extend(without_kafka(asked));
     all.sort_by_key(|reason| {
         let is_symptom = SYMPTOMS.contains(&reason.code.as_str());

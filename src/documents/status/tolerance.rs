@@ -1,15 +1,42 @@
 //! How many nodes may fail, and whether some nodes may stop. Both follow from the available voters of each shard.
 
 use prkdb_client::{ClientOptions, ErrorCode, wire};
+use prkdb_proto::tally::is_quorum;
 
 use super::{Asked, connect};
 use crate::failure::Failure;
 
-/// During these problems, a voter that responds to the leader of shard 0 may still be useless for a quorum.
-const DOUBTS: [&str; 2] = ["link_down", "another_cluster"];
+/// The faults that only the survey of the leader finds, so that no node reports them as a problem.
+const SURVEYED_FAULTS: [&str; 2] = ["lagging", "not_replicating"];
 
-fn doubt(reasons: &[wire::Reason]) -> Option<&wire::Reason> {
-    reasons.iter().find(|reason| DOUBTS.contains(&reason.code.as_str()))
+/// Returns a problem during which a voter may be useless for a quorum, although the leader of shard 0 counts it. During an upgrade
+/// from version 0.1.9, the leader does not count the broken links.
+fn doubt<'a>(shard: &wire::ShardVoters, reasons: &'a [wire::Reason]) -> Option<&'a wire::Reason> {
+    reasons.iter().find(|it| it.code == "another_cluster" || (it.code == "link_down" && !shard.has_links))
+}
+
+/// Returns the voters of all shards, if the leader of shard 0 has listed them.
+pub(super) fn shards(asked: &[Asked]) -> impl Iterator<Item = &wire::ShardVoters> {
+    asked.iter().filter_map(|node| node.shard_voters.as_ref()).flatten()
+}
+
+/// Returns a problem for each voter that does not keep up with its leader, unless a known problem of that node explains it.
+pub(super) fn of_lagging_voters(asked: &[Asked], known: &[wire::Reason]) -> Vec<wire::Reason> {
+    let voters = shards(asked).flat_map(|shard| shard.voters.iter().map(|it| (shard.shard, it)));
+    let lagging = voters.filter(|(_, voter)| {
+        voter.faults.iter().any(|it| SURVEYED_FAULTS.contains(&it.as_str()))
+            && known.iter().all(|it| it.node != Some(voter.node))
+    });
+    let reasons = lagging.map(|(shard, wire::ShardVoter { node, fault, .. })| wire::Reason {
+        severity: wire::Severity::Degraded.into(),
+        code: "under_replicated".to_owned(),
+        node: Some(*node),
+        shard: Some(shard),
+        message: format!("node {node} {fault}, so it does not count towards the quorum of shard {shard}"),
+        hint: format!("if this lasts, check the bandwidth of the links and the disk of node {node}; prkdb member list shows its lag"),
+        ..Default::default()
+    });
+    reasons.collect()
 }
 
 /// Asks a node for the voters of all shards, if its status shows that it leads shard 0.
@@ -24,10 +51,8 @@ pub(super) async fn ask_leader(
 
 /// Returns how many more nodes may fail, or `None` if no leader has reported the voters.
 pub fn failure_tolerance(asked: &[Asked], reasons: &[wire::Reason]) -> Option<u64> {
-    let shards = asked.iter().filter_map(|node| node.shard_voters.as_ref()).flatten();
-    let lowest =
-        shards.map(|shard| shard.tally(shard.voters.len(), |_| true).spare().unwrap_or(0)).min()?;
-    Some(if doubt(reasons).is_some() { 0 } else { lowest as u64 })
+    let tolerance = |shard: &wire::ShardVoters| if doubt(shard, reasons).is_some() { 0 } else { shard.tolerance() as u64 };
+    shards(asked).map(tolerance).min()
 }
 
 /// Returns "node 2" or "nodes 2, 3".
@@ -51,7 +76,7 @@ pub fn check_safe_to_stop(
             shard.voters.iter().partition(|voter| nodes.contains(&voter.node));
         let needed: Vec<u64> = stopped.iter().map(|voter| voter.node).collect();
         let (number, names) = (shard.shard, node_list(&needed));
-        if let Some(reason) = doubt(reasons).filter(|_| !needed.is_empty()) {
+        if let Some(reason) = doubt(shard, reasons).filter(|_| !needed.is_empty()) {
             let message = format!("shard {number} may need {names}: {}", reason.message);
             return Err(refused(message).hint("fix that problem first: prkdb status"));
         }
@@ -70,7 +95,7 @@ pub fn check_safe_to_stop(
             _ => format!("shard {number} needs {names}: without them,"),
         };
         let failure = refused(format!("{subject} {shortfall}"));
-        return Err(failure.hint(if others.len() > all / 2 {
+        return Err(failure.hint(if is_quorum(others.len(), all) {
             "fix the unavailable voters first: prkdb status"
         } else if needed.len() > 1 && all > 2 {
             "stop fewer nodes at a time"
@@ -90,11 +115,12 @@ mod tests {
         let voter = |node: u64| wire::ShardVoter {
             node,
             fault: if down >> (node - 1) & 1 == 1 { "does not respond" } else { "" }.to_owned(),
+            ..Default::default()
         };
         wire::ShardVoters {
             shard: 1,
             voters: (1..=voters).map(voter).collect(),
-            is_changing: false,
+            ..Default::default()
         }
     }
 
@@ -134,6 +160,33 @@ mod tests {
     }
 
     #[test]
+    fn broken_link_makes_only_the_voters_unsafe_that_the_rest_needs() {
+        let reasons = [wire::Reason { code: "link_down".to_owned(), ..Default::default() }];
+        let broken = |voters, other| {
+            let mut shard = wire::ShardVoters { has_links: true, ..shard(voters, 0) };
+            shard.voters[1].unlinked = vec![other];
+            [shard]
+        };
+        let are_safe = |shards: &[_]| [1, 2, 3].map(|it| check_safe_to_stop(shards, &reasons, &[it]).is_ok());
+        assert_eq!(are_safe(&broken(3, 3)), [false, true, true]);
+        assert_eq!(are_safe(&broken(3, 101)), [true; 3], "a standby does not vote");
+        assert_eq!(tolerance(&broken(3, 3), &reasons), Some(0));
+        assert_eq!(tolerance(&broken(5, 3), &reasons), Some(2), "a third voter reaches both");
+    }
+
+    #[test]
+    fn lagging_voter_is_a_problem_unless_its_node_has_another_one() {
+        let mut shard = shard(3, 0b100);
+        shard.voters[2].faults = vec!["lagging".to_owned()];
+        let leader = Asked::new(1, String::new(), Ok(wire::StatusReply::default()));
+        let asked = [Asked { shard_voters: Some(vec![shard]), ..leader }];
+        let found = super::super::reasons(&asked);
+        let places: Vec<_> = found.iter().map(|it| (it.code.as_str(), it.node, it.shard)).collect();
+        assert_eq!(places, [("under_replicated", Some(3), Some(1))]);
+        assert_eq!(of_lagging_voters(&asked, &found), []);
+    }
+
+    #[test]
     fn no_voter_is_safe_to_stop_while_the_voters_change() {
         let shards = [wire::ShardVoters { is_changing: true, ..shard(4, 0) }];
         assert!(check_safe_to_stop(&shards, &[], &[4]).is_err());
@@ -141,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn no_voter_is_safe_to_stop_while_a_link_is_down() {
+    fn no_voter_is_safe_to_stop_while_a_link_is_down_during_an_upgrade() {
         let reasons = [wire::Reason { code: "link_down".to_owned(), ..Default::default() }];
         let shards = [shard(5, 0)];
         assert_eq!(tolerance(&shards, &reasons), Some(0));

@@ -89,6 +89,7 @@ pub(super) fn of_cut_off_start(node: &Asked, asked: &[Asked]) -> Option<wire::Re
             node_list(&unreached)
         ),
         hint: format!("if this lasts, {}", check_links(id, &unreached)),
+        ..Default::default()
     })
 }
 
@@ -142,6 +143,7 @@ pub(super) fn correct(
                 shard: None,
                 message: format!("node {id} has no contact with {}, although the cluster has a quorum without it", node_list(&others)),
                 hint: format!("if this lasts, {}", check_links(id, &others)),
+                ..Default::default()
             })
         }
         None if unreached.is_empty() => Some(reason),

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use prkdb_proto::tally::is_quorum;
 use futures_util::future::join_all;
 use prkdb_proto::v1;
 use tokio::time::{Instant, timeout};
@@ -88,7 +89,7 @@ async fn probe_all(node: &Node, silent_since: &mut BTreeMap<u64, Instant>) -> St
     brokers.insert(node.node_id());
     // A node that is cut off still names the others: its clients may reach them. Only these answers tell in time.
     let voters = node.voters_of_shard(0);
-    if voters.intersection(&brokers).count() > voters.len() / 2 {
+    if is_quorum(voters.intersection(&brokers).count(), voters.len()) {
         node.peers().expire_brokers(&brokers);
     }
     let pause = if is_broker { PAUSE_OF_BROKERS } else { PAUSE };

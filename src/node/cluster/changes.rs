@@ -26,6 +26,7 @@ use super::{
     lead::leaders::leave,
     next_change::of_node,
     spare::Absence,
+    voters::{Fault, faults_of, matters},
 };
 use crate::{
     outcome::Failure,
@@ -520,15 +521,15 @@ impl<'a> Cluster<'a> {
                     .with_hint("start the node, and then promote it"));
             }
         }
-        if self.has_full_disk(node_id) {
-            return Err(refused(format!("node {node_id} cannot become a voter: its disk is full"))
-                .with_hint("free disk space on that node, and then promote it"));
-        }
-        if self.has_stalled_disk(node_id) {
-            return Err(refused(format!(
-                "node {node_id} cannot become a voter: its disk is stalled"
-            ))
-            .with_hint("check the disk of that node, and then promote it"));
+        // The node has just responded, so its last probe does not matter.
+        let faults = faults_of(self.node, node_id, 0).with(Fault::Silent, false);
+        if let Some(fault) = faults.first(matters::TO_RECEIVE) {
+            let hint = match fault {
+                Fault::Full => "free disk space on that node, and then promote it",
+                _ => "check the disk and the links of that node, and then promote it",
+            };
+            let message = format!("node {node_id} cannot become a voter: {}", fault.clause());
+            return Err(refused(message).with_hint(hint));
         }
         // Only a shard's leader knows how far a replica is.
         let everywhere = self.node.shards().everywhere()?.into_iter();

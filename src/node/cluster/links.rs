@@ -26,20 +26,13 @@ use super::{Cluster, lead::eligibility::has_responded};
 use crate::{
     Node,
     core::Phase,
-    health::STALL_LIMIT,
+    health::{LINK_FAILING_TIME, LINK_SILENCE_MAX, LINK_TEST_TIME_MAX, STALL_LIMIT},
     raft::{Member, Purpose},
     tasks::{Next, Task, Tasks},
-    timeouts::PeerTimeout,
 };
 
 /// The size of a test message, which exceeds a jumbo frame.
 static PADDING: [u8; 16 << 10] = [0; 16 << 10];
-/// The time limit of a test, including its new connection.
-const TEST_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
-/// A link loses large messages if its tests have failed for this long.
-const FAILING_TIME: PeerTimeout = PeerTimeout::from_secs(4);
-/// A node that has been silent for longer is down, and not behind a bad link. It is shorter than [`FAILING_TIME`].
-const SILENCE_MAX: PeerTimeout = PeerTimeout::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A link is tested when its follower has been missing the same entry for so many checks.
 const LAGGING_CHECKS: u32 = 4;
@@ -110,7 +103,7 @@ impl TestedLink {
 impl Tests {
     fn step(&mut self, node: &Arc<Node>) -> Next {
         while let Some(Ok((id, began, has_succeeded))) = self.running.try_join_next() {
-            let failing_time = node.timeouts().of(FAILING_TIME);
+            let failing_time = node.timeouts().of(LINK_FAILING_TIME);
             self.links.entry(id).or_default().note_result(began, has_succeeded, failing_time);
         }
         let (responding, peers) = (self.check_followers(node), node.peers());
@@ -124,7 +117,7 @@ impl Tests {
             let is_suspected = (link.running.is_none() && peers.replace_suspicion(id, false))
                 || self.lags.iter().any(is_lagging);
             if !responding.contains(&id)
-                && !peers.is_heard_within(id, node.timeouts().of(SILENCE_MAX))
+                && !peers.is_heard_within(id, node.timeouts().of(LINK_SILENCE_MAX))
             {
                 (link.failing_since, link.loses_large) = (None, false);
             } else if let Some(connection) = link.due_test(is_suspected, voters.contains(&id)) {
@@ -195,7 +188,7 @@ impl Cluster<'_> {
         let Ok(mut peer) = peer else { return false };
         let request =
             v1::IntroduceRequest { padding: Bytes::from_static(&PADDING), ..Default::default() };
-        let sent = timeout(self.node.timeouts().of(TEST_TIME_MAX), peer.introduce(request)).await;
+        let sent = timeout(self.node.timeouts().of(LINK_TEST_TIME_MAX), peer.introduce(request)).await;
         matches!(sent, Ok(Ok(_)))
     }
 

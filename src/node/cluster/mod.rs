@@ -5,8 +5,9 @@
 //! which nodes store a shard, and `lead` which node leads it.
 //!
 //! Each node finds out who and where the others are (`introduction`, `addresses`), and what they store (`reports`). A node with
-//! a damaged or lost replica starts a new one (`repair`), which the shard's leader puts in the old one's place (`replacing`). No
-//! command takes a node that a shard needs (`spare`). After the loss of a majority, an operator lets the rest continue (`recovery`).
+//! a damaged or lost replica starts a new one (`repair`), which the shard's leader puts in the old one's place (`replacing`). One function
+//! decides the faults of a voter (`voters`), and no command takes a node that a shard needs (`spare`).
+//! After the loss of a majority, an operator lets the rest continue (`recovery`).
 //!
 //! Does not know: the requests of clients.
 
@@ -32,6 +33,7 @@ mod spare;
 mod survey;
 mod switch;
 mod view;
+pub(crate) mod voters;
 
 pub(super) use addresses::probe_members;
 pub use changes::{Added, Removal, Voters};

@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_storage::bug::bug;
 
 use super::VOTERS_MAX;
@@ -198,7 +199,7 @@ impl Situation {
         let leaving = self.voters().filter(|it| self.loses_vote(it.node));
         let old = leaving.min_by_key(|it| (it.id == self.own, it.responds))?;
         let rest = self.voters().filter(|it| it.id != old.id);
-        (rest.clone().filter(|it| it.responds).count() > rest.count() / 2).then_some(old)
+        is_quorum(rest.clone().filter(|it| it.responds).count(), rest.count()).then_some(old)
     }
 
     fn remove_learner(&self) -> Option<Change> {

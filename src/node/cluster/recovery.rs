@@ -169,7 +169,7 @@ impl Recovery<'_> {
         let (node, mut answers, mut silent) = (self.node, Vec::new(), BTreeMap::new());
         if self.lost.contains(&node.node_id()) {
             let id = node.node_id();
-            return Err(answers_still(id, node.cluster().has_hanging_disk(id)));
+            return Err(answers_still(id, has_hanging_disk(node, id)));
         }
         // This node's logs may be too old to name those that call it.
         let mut next = node.cluster().reporting_nodes();
@@ -247,12 +247,16 @@ impl Recovery<'_> {
         replies
             .iter()
             .find_map(|reply| reply.nodes.first())
-            .map_or(Ok(()), |id| Err(answers_still(*id, self.node.cluster().has_hanging_disk(*id))))
+            .map_or(Ok(()), |id| Err(answers_still(*id, has_hanging_disk(self.node, *id))))
     }
 }
 
 fn to_wire(Member { address, node_id, .. }: Member) -> v1::Member {
     v1::Member { address, node_id, ..v1::Member::default() }
+}
+
+fn has_hanging_disk(node: &Node, id: u64) -> bool {
+    super::voters::faults_of(node, id, 0).has(super::voters::Fault::DiskHanging)
 }
 
 fn answers_still(id: u64, has_hanging_disk: bool) -> Failure {

@@ -25,7 +25,7 @@ use super::{
     place::{founding, moving},
     reconciler::reconcile,
     replacing::STEP_TIME_MAX,
-    reports::Fitness,
+    voters::Fitness,
 };
 use crate::{
     Node, NodeError,

@@ -1,6 +1,6 @@
 //! The leader's side of a repair or a move: it checks the node that asks, and takes the next step in its shard.
 
-mod soundness;
+pub(super) mod soundness;
 
 use prkdb_proto::v1::{self, replace_reply::State};
 use tokio::time::timeout;

@@ -10,7 +10,8 @@ use tokio::task::JoinSet;
 use super::{
     Cluster,
     introduction::member_of,
-    lead::eligibility::{self, Ineligible},
+    lead::eligibility,
+    voters::{Fault, Fitness, faults_of},
 };
 use crate::{
     Node,
@@ -23,38 +24,6 @@ use crate::{
 
 /// Shortest time between two announcements.
 const PAUSE: Duration = Duration::from_millis(50);
-
-#[derive(Clone, Debug, Default)]
-struct Report {
-    replicas: Vec<v1::ReplicaReport>,
-    /// It serves, is not drained, and has room.
-    is_ready: bool,
-}
-
-/// How well a node can lead a shard, the worst first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fitness {
-    /// Its replica of this shard is damaged.
-    Damaged,
-    /// It is repairing a replica, and takes no requests until then.
-    Rebuilding,
-    /// It is repairing a replica of another shard, and sends reads of that one away.
-    Repairing,
-    Sound,
-}
-
-impl Report {
-    fn fitness(&self, shard: u32) -> Fitness {
-        let serving = self.replicas.iter().find(|replica| replica.shard == shard);
-        let repairs = self.replicas.iter().any(|replica| replica.is_damaged || replica.is_filling);
-        match (serving.is_some_and(|replica| replica.is_damaged), repairs, self.is_ready) {
-            (true, ..) => Fitness::Damaged,
-            (_, true, false) => Fitness::Rebuilding,
-            (_, true, true) => Fitness::Repairing,
-            _ => Fitness::Sound,
-        }
-    }
-}
 
 /// Returns the id of the replica that serves a shard on a node.
 pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64> {
@@ -219,7 +188,7 @@ impl Cluster<'_> {
 
     /// Returns whether a node has reported that a new copy of a shard does not fit on its disk.
     pub fn lacks_room(self, node_id: u64) -> bool {
-        self.report_of(node_id).replicas.iter().any(|replica| replica.lacks_room)
+        self.introduction_of(node_id).is_some_and(|it| it.replicas.iter().any(|it| it.lacks_room))
     }
 
     /// Returns whether a node is a member, and answers this one.
@@ -229,26 +198,9 @@ impl Cluster<'_> {
                 && self.members().iter().any(|member| member.node_id == node_id))
     }
 
-    fn report_of(self, node_id: u64) -> Report {
-        if node_id == self.node.node_id() {
-            return Report { replicas: self.own_reports(), is_ready: self.ready_ms() > 0 };
-        }
-        let report = |peer: Arc<v1::Introduction>| Report {
-            replicas: peer.replicas.clone(),
-            is_ready: peer.ready_ms > 0,
-        };
-        self.node.peers().report(node_id).map(report).unwrap_or_default()
-    }
-
-    /// Returns whether a node has reported that it repairs its replica of a shard.
-    pub(super) fn is_repairing(self, node_id: u64, shard: u32) -> bool {
-        let mut replicas = self.report_of(node_id).replicas.into_iter();
-        replicas.any(|it| it.shard == shard && (it.is_damaged || it.is_filling))
-    }
-
     /// Returns how well a node can lead a shard, as it has last reported.
     pub(super) fn fitness(self, node_id: u64, shard: u32) -> Fitness {
-        self.report_of(node_id).fitness(shard)
+        faults_of(self.node, node_id, shard).fitness()
     }
 
     /// Returns a voter on another node that is ready, and fitter to lead a shard than this node.
@@ -258,38 +210,13 @@ impl Cluster<'_> {
             return None;
         }
         let ranked = handle.replicas().into_iter().filter_map(|replica| {
-            let node = replica.member.node_id;
-            let report = self.report_of(node);
-            let fitness = report.fitness(handle.number);
+            let faults = faults_of(self.node, replica.member.node_id, handle.number);
+            let fitness = faults.fitness();
             let checked = eligibility::check(self.node, handle, &replica);
-            let can_lead = report.is_ready && matches!(checked, Ok(()) | Err(Ineligible::Behind));
+            let can_lead = !faults.has(Fault::NotReady) && matches!(checked, Ok(()) | Err(Fault::Behind));
             (can_lead && fitness > own)
                 .then_some(((handle.is_near(&replica), fitness, replica.matched), replica))
         });
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, replica)| replica)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn damage_in_one_shard_makes_a_node_less_fit_for_the_others() {
-        let replica = |shard, is_damaged, is_filling| v1::ReplicaReport {
-            shard,
-            replica: 9,
-            is_damaged,
-            is_filling,
-            ..Default::default()
-        };
-        let fitness = |replicas: &[v1::ReplicaReport], is_ready| {
-            [0, 1].map(|shard| Report { replicas: replicas.to_vec(), is_ready }.fitness(shard))
-        };
-        let sound = replica(0, false, false);
-        assert_eq!(fitness(&[], false), [Fitness::Sound; 2], "a node that is starting");
-        let beside = [sound, replica(1, true, false), replica(1, false, true)];
-        assert_eq!(fitness(&beside, true), [Fitness::Repairing, Fitness::Damaged]);
-        assert_eq!(fitness(&[sound, replica(1, false, true)], false), [Fitness::Rebuilding; 2]);
     }
 }

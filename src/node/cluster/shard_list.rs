@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prkdb_proto::v1;
 use prkdb_storage::kv::lineage::is_annex;
 
-use super::{Cluster, join::admission::node_of, survey::has_log};
+use super::{Cluster, join::admission::node_of, survey::has_log, voters::{Fault, faults_of, listed_fault, matters}};
 use crate::{layout::Row, outcome::Failure, peers::lacks_replica, shards::ShardHandle};
 
 /// The voters of a shard, by what their nodes have last reported.
@@ -100,6 +100,7 @@ impl Cluster<'_> {
             log_bytes: handle.shard.stats().log_bytes,
             replicas: replicas.collect(),
             state: if handle.group.is_changing() { "moving" } else { "" }.to_owned(),
+            ..Default::default()
         }
     }
 
@@ -149,18 +150,23 @@ impl Cluster<'_> {
     fn state_of(self, view: &v1::ClusterShard, row: Option<&Row>) -> &'static str {
         let voters = view.replicas.iter().filter(|replica| replica.is_voter);
         let wanted = row.map_or(voters.clone().count(), |row| row.nodes.len());
+        let has = |replica: &v1::ShardReplica, matters: &[Fault]| {
+            faults_of(self.node, replica.node, view.shard).first(matters).is_some()
+        };
         if row.is_some_and(|row| row.founder.is_some()) {
             "moving"
         } else if view.leader == 0 {
             "unavailable"
-        } else if voters.filter(|it| self.is_up(it.node)).count() < wanted {
+        } else if voters.clone().filter(|it| self.is_up(it.node)).count() < wanted {
             "under_replicated"
-        } else if view.replicas.iter().any(|it| self.is_repairing(it.node, view.shard)) {
+        } else if view.replicas.iter().any(|it| has(it, &[Fault::Damaged, Fault::Rebuilding])) {
             "repairing"
         } else if row.is_some_and(|row| {
             !Self::is_in_place(view, row) || view.replicas.len() != self.holders(row).len()
         }) {
             "moving"
+        } else if voters.clone().any(|it| has(it, matters::FOR_A_REMOVAL)) {
+            "degraded"
         } else {
             "ok"
         }
@@ -179,6 +185,12 @@ impl Cluster<'_> {
         let shards = self.node.shards().numbers().map(|shard| {
             let (mut view, row) = (self.shard_view(shard), layout.rows.get(&shard));
             view.state = self.state_of(&view, row).to_owned();
+            let voters = view.replicas.iter().filter(|it| it.is_voter);
+            let faults = voters.filter_map(|it| {
+                let fault = listed_fault(self.node, it.node, shard..shard + 1)?;
+                Some(format!("{}:{}", it.node, fault.name()))
+            });
+            view.faults = faults.collect();
             for node in row.map(|row| self.holders(row)).unwrap_or_default() {
                 if view.replicas.iter().all(|replica| replica.node != node) {
                     view.replicas.push(v1::ShardReplica { node, ..Default::default() });

@@ -6,20 +6,25 @@ use std::{
     time::Duration,
 };
 
-use prkdb_proto::v1;
+use prkdb_proto::{
+    tally::is_quorum,
+    v1::{self, members_client::MembersClient},
+};
 use prkdb_storage::bug::bug;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Cluster, Survey,
     changes::refused,
-    lead::eligibility::{is_full, is_stalled},
     survey::{Goal, has_log},
+    voters::{self, Evidence, Fault, Faults, awaited_disks, matters},
 };
-use crate::{outcome::Failure, timeouts::PeerTimeout};
+use crate::{
+    catalog::levels::LEVEL, forward, health::Standing, outcome::Failure, timeouts::PeerTimeout,
+};
 
-/// A voter that lacks more committed entries than this would hold up the writes of its shard.
-const BEHIND_ENTRIES_MAX: u64 = 1000;
+/// How long the leader of shard 0 may take to survey the voters for another node.
+const SURVEY_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(8);
 /// How long a voter that is not known to be down may take to answer, and the pause between two questions.
 const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -35,50 +40,28 @@ pub(super) enum Absence {
     Loss,
 }
 
-/// Why a voter does not count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
-    Silent,
-    Empty,
-    Full,
-    Behind,
-    DiskStalled,
-    /// It responds, but does not store entries.
-    Stalled,
-    /// It responds only to small messages, or only on existing connections.
-    Unlinked,
-    /// The node is about to be stopped.
-    Drained,
-}
-
-impl Fault {
-    fn words(self) -> &'static str {
-        match self {
-            Self::Silent => "does not respond",
-            Self::Empty => "has not rebuilt its replica",
-            Self::Full => "has a full disk",
-            Self::Behind => "is far behind",
-            Self::Stalled => "does not accept entries",
-            Self::DiskStalled => "has a stalled disk",
-            Self::Unlinked => "does not receive large messages on a new connection",
-            Self::Drained => "is drained",
-        }
-    }
-}
-
 /// The nodes that vote in one shard.
-#[derive(Debug)]
-struct Votes {
-    shard: u32,
+#[derive(Debug, Default)]
+pub(super) struct Votes {
+    pub(super) shard: u32,
     /// The shard is on some nodes only, so a removal from the cluster does not change its voters at once.
-    is_placed: bool,
-    committed: u64,
-    voters: BTreeMap<u64, Option<Fault>>,
+    pub(super) is_placed: bool,
+    pub(super) committed: u64,
+    pub(super) voters: BTreeMap<u64, Faults>,
+    /// By voter, the nodes to which its link is broken.
+    pub(super) unlinked: BTreeMap<u64, Vec<u64>>,
 }
 
 impl Votes {
+    /// Reads the voters that another node has listed. They are enough to decide a stop.
+    fn of_message(shard: v1::ShardVoters) -> Self {
+        let voters = shard.voters.iter().map(|it| (it.node, Faults::of_names(&it.faults))).collect();
+        let unlinked = shard.voters.into_iter().map(|it| (it.node, it.unlinked)).collect();
+        Self { shard: shard.shard, voters, unlinked, ..Self::default() }
+    }
+
     /// Returns why the shard cannot do without a node.
-    fn objection(&self, node: u64, absence: Absence) -> Option<String> {
+    pub(super) fn objection(&self, node: u64, absence: Absence) -> Option<String> {
         let all = self.voters.len();
         // One or two voters never survive a stop: that is no news to the operator.
         if !self.voters.contains_key(&node) || (absence == Absence::Stop && all < 3) {
@@ -86,18 +69,14 @@ impl Votes {
         }
         // A node that leaves takes part in the move of its replica.
         let moves = self.is_placed && absence == Absence::Removal;
-        let matters = |fault| match fault {
-            Fault::Silent
-            | Fault::Empty
-            | Fault::DiskStalled
-            | Fault::Stalled
-            | Fault::Unlinked => true,
+        let mut matters =
+            if absence == Absence::Stop { matters::FOR_A_STOP } else { matters::FOR_A_REMOVAL }.to_vec();
+        if absence == Absence::Removal && self.has(node, Fault::Full) {
             // Full voters still confirm a change of members, and the shard has no fewer voters with space afterwards.
-            Fault::Full => absence != Absence::Removal || !self.has(node, Fault::Full),
-            Fault::Behind | Fault::Drained => absence == Absence::Stop,
-        };
+            matters.retain(|fault| *fault != Fault::Full);
+        }
         let of = if self.is_placed || absence == Absence::Stop { all } else { all - 1 };
-        let tally = self.to_message(matters).tally(of, |voter| moves || voter != node);
+        let tally = self.to_message(&matters).tally(of, |voter| moves || voter != node);
         let (shard, shortfall) = (self.shard, tally.shortfall("are")?);
         Some(if moves {
             format!("shard {shard} cannot move from node {node}: {shortfall}")
@@ -106,32 +85,30 @@ impl Votes {
         })
     }
 
-    /// Lists the voters with those of their faults that matter.
-    fn to_message(&self, matters: impl Fn(Fault) -> bool) -> v1::ShardVoters {
-        let voters = self.voters.iter().map(|(node, fault)| v1::ShardVoter {
-            node: *node,
-            fault: fault.filter(|it| matters(*it)).map_or("", Fault::words).to_owned(),
+    /// Lists the voters for a caller to which some faults matter.
+    pub(super) fn to_message(&self, matters: &[Fault]) -> v1::ShardVoters {
+        let voters = self.voters.iter().map(|(node, faults)| {
+            let unlinked = self.unlinked.get(node).cloned().unwrap_or_default();
+            voters::counted(*node, *faults, matters, unlinked)
         });
-        v1::ShardVoters { shard: self.shard, voters: voters.collect(), is_changing: false }
+        v1::ShardVoters { shard: self.shard, voters: voters.collect(), ..Default::default() }
     }
 
     /// Returns what to do so that the shard can do without a node.
     fn hint(&self, node: u64) -> String {
-        let other = |fault| self.voters.keys().find(|it| **it != node && self.has(**it, fault));
-        let stalled = [Fault::DiskStalled, Fault::Stalled, Fault::Unlinked, Fault::Behind]
-            .into_iter()
-            .find_map(other);
-        if let Some(stalled) = stalled.filter(|_| other(Fault::Full).is_none()) {
-            return format!(
-                "check the disk, the links and the log of node {stalled}: prkdb status"
-            );
-        }
-        match (other(Fault::Full), other(Fault::Drained)) {
-            (Some(full), _) => format!("free disk space on node {full}: prkdb status"),
-            (None, Some(drained)) if other(Fault::Silent).is_none() => {
-                format!(
-                    "finish the maintenance of node {drained} first: prkdb drain {drained} --undo"
-                )
+        use Fault::{Aside, BadLink, Behind, DiskStalled, Drained, Full, Lagging, NoEntries, Silent};
+        let other = |fault| {
+            let mut others = self.voters.iter().filter(|(id, _)| **id != node);
+            others.find(|(_, it)| it.first(matters::FOR_A_STOP) == Some(fault)).map(|(id, _)| id)
+        };
+        let stalled = [DiskStalled, Aside, NoEntries, BadLink, Lagging, Behind].into_iter().find_map(other);
+        match (other(Full), stalled, other(Drained)) {
+            (Some(full), ..) => format!("free disk space on node {full}: prkdb status"),
+            (_, Some(stalled), _) => {
+                format!("check the disk, the links and the log of node {stalled}: prkdb status")
+            }
+            (.., Some(drained)) if other(Silent).is_none() => {
+                format!("finish the maintenance of node {drained} first: prkdb drain {drained} --undo")
             }
             _ => "start the nodes that are down, check the links of those that run, and wait for repairs: prkdb status".to_owned(),
         }
@@ -140,7 +117,7 @@ impl Votes {
     /// Returns whether a node may have a vote, but no replica, in a shard without a leader. The voters are then those
     /// that the layout wants: while one of them has no replica, any other node may still have its vote.
     fn may_count_on_empty(&self, node: u64) -> bool {
-        let is_empty = |fault: &Option<Fault>| *fault == Some(Fault::Empty);
+        let is_empty = |faults: &Faults| faults.has(Fault::Empty);
         self.voters.get(&node).map_or_else(|| self.voters.values().any(is_empty), is_empty)
     }
 
@@ -152,25 +129,11 @@ impl Votes {
             node.is_opening || replicas.any(|it| it.last_index > 0 || has_log(node, it))
         };
         let silent = self.voters.keys().filter(|voter| self.has(**voter, Fault::Silent));
-        silent.count() + answers.filter(|node| may_vote(node)).count() <= self.voters.len() / 2
+        !is_quorum(silent.count() + answers.filter(|node| may_vote(node)).count(), self.voters.len())
     }
 
     fn has(&self, node: u64, fault: Fault) -> bool {
-        self.voters.get(&node) == Some(&Some(fault))
-    }
-}
-
-/// Returns what is wrong with a voter, by the answer of its node. An id of 0 stands for any replica.
-fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64) -> Option<Fault> {
-    let Some(node) = answer else { return Some(Fault::Silent) };
-    let mut own = node.replicas.iter().filter(|replica| replica.shard == view.shard);
-    match own.find(|own| own.replica == id || (id == 0 && has_log(node, own))) {
-        None => Some(Fault::Empty),
-        Some(_) if is_stalled(node) => Some(Fault::DiskStalled),
-        Some(_) if is_full(node) => Some(Fault::Full),
-        Some(_) if node.health.is_some_and(|it| it.is_aside) => Some(Fault::Stalled),
-        Some(_) if node.is_drained => Some(Fault::Drained),
-        Some(own) => (own.last_index + BEHIND_ENTRIES_MAX < view.committed).then_some(Fault::Behind),
+        self.voters.get(&node).is_some_and(|faults| faults.has(fault))
     }
 }
 
@@ -181,7 +144,7 @@ impl<'a> Cluster<'a> {
         let shards = self.node.shards().numbers().filter(|_| absence == Absence::Stop);
         let goals = shards.filter_map(|shard| self.votes(&survey, shard)).flat_map(|votes| {
             let Votes { shard, committed: index, voters, .. } = votes;
-            let working = voters.into_iter().filter(|(_, fault)| fault.is_none());
+            let working = voters.into_iter().filter(|(_, it)| it.first(matters::FOR_A_STOP).is_none());
             working.map(move |(node, _)| Goal { node, shard, index })
         });
         let goals = goals.collect();
@@ -205,22 +168,34 @@ impl<'a> Cluster<'a> {
             Some(v1::ClusterShard { shard, replicas, ..Default::default() })
         })?;
         let voters = view.replicas.iter().filter(|replica| replica.is_voter);
+        let unlinked = voters.clone().map(|it| (it.node, survey.unlinked(it.node))).collect();
         let voters = voters.map(|it| {
-            let stalled = survey.is_stalled(shard, it.node).then_some(Fault::Stalled);
-            let stuck = stalled.or(survey.loses_large(it.node).then_some(Fault::Unlinked));
-            let slow = survey.has_missed_goal(shard, it.node).then_some(Fault::Behind);
-            let fault = match fault_of(survey.of(it.node), &view, it.replica).or(slow) {
-                mild @ (None | Some(Fault::Behind | Fault::Drained)) => stuck.or(mild),
-                severe => severe,
-            };
-            (it.node, fault)
+            let report = survey.of(it.node);
+            let observed = Faults::default()
+                .with(Fault::Silent, report.is_none())
+                .with(Fault::NoEntries, survey.is_stalled(shard, it.node))
+                .with(Fault::BadLink, self.may_have_bad_links(survey, it.node))
+                .with(Fault::Lagging, survey.has_missed_goal(shard, it.node));
+            let (replica, committed) = (Some(it.replica), view.committed);
+            let evidence = Evidence { shard, report, replica, committed, observed };
+            (it.node, evidence.faults(self.node.timeouts()))
         });
         Some(Votes {
             shard,
             is_placed: row.is_some(),
             committed: view.committed,
             voters: voters.collect(),
+            unlinked,
         })
+    }
+
+    /// Returns whether this node's large message has not reached a node, whose other links may be broken too. If that node
+    /// reports the link as well, the routine tests see the fault, and so only the reported links are broken. If this node has
+    /// stepped aside, the fault is its own. During an upgrade, clients of version 0.1.9 count only the faults of voters.
+    fn may_have_bad_links(self, survey: &Survey<'_>, node: u64) -> bool {
+        let is_located = survey.unlinked(node).contains(&self.node.node_id())
+            || self.node.health.standing() != Standing::Normal;
+        survey.loses_large(node) && !(is_located && self.has_level(LEVEL))
     }
 
     /// Lists the voters of all shards, and why each is unavailable.
@@ -242,32 +217,51 @@ impl<'a> Cluster<'a> {
             // After the voters: those of a change that is not applied yet must not look final.
             let is_changing = is_pending
                 || self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
-            Some(v1::ShardVoters { is_changing, ..votes.to_message(|_| true) })
+            let has_links = self.has_level(LEVEL);
+            Some(v1::ShardVoters { is_changing, has_links, ..votes.to_message(matters::FOR_A_STOP) })
         });
         shards.collect()
     }
 
     /// Refuses a command that would wait for a hanging disk: that of this leader, or of a voter that shard 0 needs.
     pub(super) fn check_disks(self) -> Result<(), Failure> {
-        let voters = self.node.voters_of_shard(0);
-        let working = voters.iter().filter(|id| self.is_up(**id) && !self.has_hanging_disk(**id));
-        let lacks_quorum = working.count() <= voters.len() / 2;
-        let is_needed = |id: &&u64| lacks_quorum || **id == self.node.node_id();
-        match voters.iter().filter(is_needed).find(|id| self.has_hanging_disk(**id)) {
+        match awaited_disks(self.node, 0).first() {
             None => Ok(()),
             Some(id) => Err(refused(format!("shard 0 needs node {id}, whose disk is stalled"))
                 .with_hint(format!("check the disk of node {id}: prkdb status"))),
         }
     }
 
+    /// Returns the voters of all shards as the leader of shard 0 finds them, so that `drain` agrees with `--safe-to-stop`. This node
+    /// alone could not tell whether the voters that it does not reach are a quorum.
+    async fn votes_of_leader(self) -> Option<Vec<Votes>> {
+        let leader = self.node.leader_elsewhere(0).filter(|_| self.has_level(LEVEL))?;
+        if self.node.peers().is_down(leader.node_id) || self.has_bad_link_to(leader.node_id) {
+            return None;
+        }
+        let mut members = MembersClient::new(forward::connect(self.node, &leader).ok()?);
+        let request = tonic::Request::new(v1::ListVotersRequest {});
+        let listing = members.list_voters(forward::in_cluster(self.node.cluster_id(), request));
+        let listed = timeout(self.node.timeouts().of(SURVEY_TIME_MAX), Box::pin(listing)).await;
+        Some(listed.ok()?.ok()?.into_inner().shards.into_iter().map(Votes::of_message).collect())
+    }
+
+    async fn all_votes(self, absence: Absence) -> Vec<Votes> {
+        if absence == Absence::Stop
+            && let Some(votes) = self.votes_of_leader().await
+        {
+            return votes;
+        }
+        let survey = self.survey_for(absence).await;
+        self.node.shards().numbers().filter_map(|shard| self.votes(&survey, shard)).collect()
+    }
+
     /// Refuses if some shard would have no majority without a node.
     pub(super) async fn check_spare(self, node: u64, absence: Absence) -> Result<(), Failure> {
         let until = Instant::now() + self.node.timeouts().of(ANSWER_TIME_MAX);
         loop {
-            let survey = self.survey_for(absence).await;
-            let asked =
-                self.node.shards().numbers().filter(|it| *it == 0 || !bug!(OnlyShardZeroAsked));
-            let mut shards = asked.filter_map(|it| self.votes(&survey, it));
+            let shards = Box::pin(self.all_votes(absence)).await.into_iter();
+            let mut shards = shards.filter(|it| it.shard == 0 || !bug!(OnlyShardZeroAsked));
             let Some((objection, votes)) =
                 shards.find_map(|votes| Some((votes.objection(node, absence)?, votes)))
             else {
@@ -313,16 +307,29 @@ impl<'a> Cluster<'a> {
 mod tests {
     use super::{Absence::*, Fault::*, *};
 
+    /// Returns a shard whose voters are the nodes from 1 on.
+    fn votes(is_placed: bool, faults: &[Option<Fault>]) -> Votes {
+        let faults = faults.iter().map(|it| it.map_or_else(Faults::default, |it| Faults::default().with(it, true)));
+        Votes { shard: 1, is_placed, voters: (1..).zip(faults).collect(), ..Votes::default() }
+    }
+
     /// Returns whether a shard does without node 1, for a stop, a removal and a loss.
     fn spares(is_placed: bool, faults: &[Option<Fault>]) -> [bool; 3] {
-        let votes = Votes {
-            shard: 1,
-            is_placed,
-            committed: 0,
-            voters: (1..).zip(faults.iter().copied()).collect(),
-        };
+        let votes = votes(is_placed, faults);
         assert_eq!(votes.objection(9, Loss), None, "node 9 has no vote");
         [Stop, Removal, Loss].map(|absence| votes.objection(1, absence).is_none())
+    }
+
+    #[test]
+    fn node_is_needed_if_the_other_voters_do_not_reach_each_other() {
+        let votes = Votes { unlinked: [(3, vec![2])].into(), ..votes(false, &[None; 3]) };
+        let listed = Votes::of_message(votes.to_message(matters::FOR_A_STOP));
+        for absence in [Stop, Removal, Loss] {
+            let objection = votes.objection(1, absence).unwrap();
+            assert!(objection.ends_with("; the link between nodes 2 and 3 is broken"), "{objection}");
+            assert_eq!([2, 3].map(|node| votes.objection(node, absence)), [None, None]);
+        }
+        assert_eq!(listed.objection(1, Stop), votes.objection(1, Stop));
     }
 
     #[test]
@@ -331,7 +338,7 @@ mod tests {
             assert_eq!(spares(is_placed, &[Some(Silent), None, None]), [true; 3]);
             assert_eq!(spares(is_placed, &[None, Some(Behind), None]), [false, true, true]);
             assert_eq!(spares(is_placed, &[None, Some(Drained), None]), [false, true, true]);
-            for stuck in [DiskStalled, Stalled, Unlinked] {
+            for stuck in [DiskStalled, NoEntries, BadLink] {
                 assert_eq!(
                     spares(is_placed, &[None, Some(stuck), None]),
                     [false, is_placed, false]
@@ -364,8 +371,7 @@ mod tests {
         let (complete, empty) = (node(1, 50, false), node(0, 50, false));
         let is_lost = |third: Option<v1::Introduction>| {
             let fault = if third.is_some() { Empty } else { Silent };
-            let voters = [(1, None), (2, Some(Empty)), (3, Some(fault))].into();
-            let votes = Votes { shard: 1, is_placed: true, committed: 0, voters };
+            let votes = votes(true, &[None, Some(Empty), Some(fault)]);
             votes.is_lost([&complete, &empty].into_iter().chain(third.as_ref()))
         };
         assert!(is_lost(Some(empty.clone())));
@@ -376,47 +382,9 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_counts_only_with_the_replica_that_has_the_vote() {
-        let view = v1::ClusterShard { shard: 1, committed: 5000, ..Default::default() };
-        let fault = |(replica, last_index, is_filling), id| {
-            let report = v1::ReplicaReport {
-                shard: 1,
-                replica,
-                last_index,
-                is_filling,
-                ..Default::default()
-            };
-            let node = v1::Introduction { level: 3, replicas: vec![report], ..Default::default() };
-            fault_of(Some(&node), &view, id)
-        };
-        assert_eq!(fault((7, 4990, false), 7), None);
-        assert_eq!(fault((7, 10, false), 7), Some(Behind));
-        assert_eq!(fault((8, 5000, true), 7), Some(Empty));
-        assert_eq!(fault((8, 5000, true), 8), None, "the new replica has got the vote");
-        assert_eq!(fault((8, 5000, true), 0), Some(Empty));
-        assert_eq!(fault_of(None, &view, 7), Some(Silent));
-        let report =
-            |shard, is_full| v1::ReplicaReport { shard, replica: 7, is_full, ..Default::default() };
-        let replicas = vec![report(1, false), report(2, true)];
-        let node = v1::Introduction { replicas, ..Default::default() };
-        assert_eq!(fault_of(Some(&node), &view, 7), Some(Full), "the shards share a disk");
-        for (is_stalled, is_aside, expected) in
-            [(false, false, None), (false, true, Some(Stalled)), (true, true, Some(DiskStalled))]
-        {
-            let health = v1::NodeHealth { is_stalled, is_aside, avoids_leading: true, sync_ms: 0 };
-            let replicas = vec![report(1, false)];
-            let node = v1::Introduction { replicas, health: Some(health), ..Default::default() };
-            assert_eq!(fault_of(Some(&node), &view, 7), expected, "{health:?}");
-        }
-    }
-
-    #[test]
     fn hint_points_to_the_running_voter_that_needs_attention() {
-        let hint = |second, third| {
-            let voters = [(1, Some(Stalled)), (2, Some(second)), (3, third)].into();
-            Votes { shard: 1, is_placed: true, committed: 0, voters }.hint(1)
-        };
-        for fault in [Full, Behind, DiskStalled, Stalled, Unlinked, Drained] {
+        let hint = |second, third| votes(true, &[Some(NoEntries), Some(second), third]).hint(1);
+        for fault in [Full, Behind, Lagging, DiskStalled, Aside, NoEntries, BadLink, Drained] {
             assert!(hint(fault, None).contains("node 2"), "{fault:?}");
         }
         assert!(hint(Behind, Some(Full)).contains("node 3"), "a full disk comes first");

@@ -6,17 +6,14 @@ use futures_util::future::join_all;
 use prkdb_proto::v1::{self, peer_client::PeerClient};
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, links::Connection};
+use super::{Cluster, links::Connection, voters};
 use crate::{
-    Leader, catalog::levels::LEVEL_OF_LOG_ENDS, forward::replica_address, outcome::Failure,
+    Leader, catalog::levels::LEVEL_OF_LOG_ENDS, forward::replica_address, health::{LAG_TIME_MAX, PROBES_POLL_INTERVAL, PROBES_TIME_MAX}, outcome::Failure,
     timeouts::PeerTimeout,
 };
 
 /// How long a node may take to prove that it leads.
 const PROOF_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
-/// How long a voter may take to receive an entry that is already committed. It does not grow with the election timeout,
-/// because `status --safe-to-stop` waits twice within the client's timeout.
-const LAG_TIME_MAX: Duration = Duration::from_secs(3);
 const LAG_PAUSE: Duration = Duration::from_millis(50);
 
 /// An entry that the replica of a node should have.
@@ -78,18 +75,52 @@ pub(super) fn has_log(node: &v1::Introduction, replica: &v1::ReplicaReport) -> b
 }
 
 impl Survey<'_> {
-    /// Also sends a large message to each responding member, because the routine tests notice a bad link only after seconds.
-    pub(super) async fn with_links(mut self) -> Self {
+    /// Also sends a large message to each responding member, because the routine tests notice a bad link only after seconds. A node
+    /// that has just restarted counts as down until the next probe of each other node, so this waits for those probes.
+    pub(super) async fn with_links(self) -> Self {
         let cluster = self.cluster;
         let members = cluster.node.other_replicas().into_iter().map(|replica| replica.member);
         let tests = members.filter(|it| self.of(it.node_id).is_some()).map(|member| async move {
             (!cluster.send_large(&member, Connection::New).await).then_some(member.node_id)
         });
-        self.losing_large = join_all(tests).await.into_iter().flatten().collect();
-        for node in &self.losing_large {
+        let tests = join_all(tests);
+        let probed = async {
+            let until = Instant::now() + cluster.node.timeouts().of(PROBES_TIME_MAX);
+            let mut survey = self;
+            while survey.has_one_way_link() && Instant::now() < until {
+                sleep(PROBES_POLL_INTERVAL).await;
+                survey = cluster.survey().await;
+            }
+            survey
+        };
+        let (failed, mut survey) = tokio::join!(tests, probed);
+        survey.losing_large = failed.into_iter().flatten().collect();
+        for node in &survey.losing_large {
             cluster.node.peers().replace_suspicion(*node, true);
         }
-        self
+        survey
+    }
+
+    /// Returns whether another node lists a responding member as down, although that member reaches it.
+    fn has_one_way_link(&self) -> bool {
+        let misses = |from: &v1::Introduction, to: &v1::Introduction| {
+            from.links.iter().any(|links| links.down.contains(&to.node_id))
+        };
+        let members = self.nodes.iter().filter(|it| it.replica != 0);
+        let mut others = members.clone().filter(|it| it.node_id != self.cluster.node.node_id());
+        others.any(|one| members.clone().any(|other| misses(one, other) && !misses(other, one)))
+    }
+
+    /// Returns the responding nodes that a node cannot reach, or to which it cannot send large messages.
+    pub(super) fn unlinked(&self, node: u64) -> Vec<u64> {
+        let mut unlinked: Vec<u64> = if node == self.cluster.node.node_id() {
+            // This node has just reached every responding node, whatever its last probes have found.
+            [self.cluster.losing_large(), self.losing_large.clone()].concat()
+        } else {
+            self.of(node).into_iter().flat_map(voters::unlinked).collect()
+        };
+        unlinked.retain(|other| self.of(*other).is_some());
+        unlinked
     }
 
     /// Also waits until replicas have reached some entries. Behind a slow link, a few large entries can take minutes.

@@ -2,7 +2,7 @@
 //!
 //! The command only changes the roles in shard 0. The reconciler then takes the votes, and transfers the leaderships.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
@@ -14,19 +14,15 @@ use super::{
     Cluster, Survey, Voters,
     changes::refused,
     join::former::{Former, cluster_size},
-    lead::eligibility::check_report,
+    lead::eligibility::{check_report, refusal},
 };
 use crate::{
     Config, archive,
     catalog::levels::LEVEL_OF_FORMER_MEMBERS,
+    health::{PROBES_POLL_INTERVAL, PROBES_TIME_MAX},
     outcome::Failure,
     raft::{Change, Member, Replica},
-    timeouts::PeerTimeout,
 };
-
-/// How long a switch waits for the next probes of a node that counts as down, and the polling interval.
-const PROBES_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(3);
-const PROBES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn kafka_listeners(report: &v1::Introduction) -> usize {
     usize::from(!report.kafka_address.is_empty()) + report.further_kafka_addresses.len()
@@ -213,7 +209,7 @@ impl Cluster<'_> {
     ) -> Result<(), Failure> {
         let new = report.node_id;
         let mut shards = self.node.shards().numbers();
-        shards.try_for_each(|shard| check_report(report, shard)).map_err(|it| it.refusal(new))?;
+        shards.try_for_each(|shard| check_report(report, shard, self.node.timeouts())).map_err(|it| refusal(new, it))?;
         if report.disk_total_bytes > 0 && report.disk_free_bytes < self.node.config().segment_bytes
         {
             let message = format!("node {new} does not have the disk space for another segment");
@@ -248,6 +244,8 @@ impl Cluster<'_> {
             shard.voters.extend(rest.difference(&voting).map(|node| v1::ShardVoter {
                 node: *node,
                 fault: if *node == new { "" } else { "does not vote yet" }.to_owned(),
+                unlinked: survey.unlinked(*node),
+                ..Default::default()
             }));
             let tally = shard.tally(rest.len(), |node| rest.contains(&node));
             if let Some(shortfall) = tally.shortfall(&format!("of shard {} would be", shard.shard))

@@ -42,7 +42,7 @@ async fn a_link_is_broken_when_a_voter_has_reached_its_far_end_for_a_while() {
     let (peers, down, voters) = (Peers::default(), [3].into(), [1, 2, 3].into());
     peers.note_answer(said(2, &[]), &down);
     assert_eq!(peers.better_connected(&down, &voters), None);
-    advance(BROKEN_AFTER).await;
+    advance(LINK_BROKEN_AFTER).await;
     peers.note_answer(said(2, &[]), &down);
     assert_eq!(peers.better_connected(&down, &voters), Some((2, vec![3])));
     assert_eq!(peers.better_connected(&down, &[1, 3].into()), None, "it has no vote");

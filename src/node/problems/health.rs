@@ -5,7 +5,7 @@ use prkdb_proto::v1::{
     Severity::{Critical, Degraded},
 };
 
-use crate::{Node, health::STALL_LIMIT, shards::ShardHandle};
+use crate::{Node, cluster::voters::awaited_disks, health::STALL_LIMIT};
 
 /// Reports a stalled disk. It is critical only while a shard waits for it.
 pub(super) fn stalled_disk(node: &Node) -> Option<v1::Reason> {
@@ -13,13 +13,7 @@ pub(super) fn stalled_disk(node: &Node) -> Option<v1::Reason> {
     if !cluster.has_stalled_disk(id) {
         return None;
     }
-    let is_needed = |handle: &ShardHandle| {
-        let voters = node.voters_of_shard(handle.number);
-        let working =
-            voters.iter().filter(|it| cluster.is_up(**it) && !cluster.has_hanging_disk(**it));
-        handle.leads_group() || (voters.contains(&id) && working.count() <= voters.len() / 2)
-    };
-    let waiting = node.shards().local().find(|it| cluster.has_hanging_disk(id) && is_needed(it));
+    let waiting = node.shards().local().find(|it| awaited_disks(node, it.number).contains(&id));
     let limit = node.timeouts().of(STALL_LIMIT).as_secs();
     let finding =
         format!("node {id} has a stalled disk: a sync has taken more than {limit} seconds");

@@ -1,5 +1,6 @@
 //! The problems that a leader finds with other members: shared addresses, and too few voters that can write.
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_proto::v1::{
     self,
     Severity::{Critical, Degraded},
@@ -54,7 +55,7 @@ pub(super) fn blocked_quorum(node: &Node, handle: &ShardHandle) -> Option<v1::Re
     let (blocked, writing): (Vec<u64>, Vec<u64>) =
         up.partition(|voter| node.peers().is_blocked(*voter, shard));
     let first =
-        blocked.first().filter(|_| handle.leads_group() && writing.len() <= voters.len() / 2)?;
+        blocked.first().filter(|_| handle.leads_group() && !is_quorum(writing.len(), voters.len()))?;
     let message = format!(
         "shard {shard} has no quorum: only {} of its {} voters can write, and the disk of node {first} is full",
         writing.len(),

@@ -1,5 +1,6 @@
 //! The reason for a shard without a leader: which collections it holds, and what brings it back.
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_proto::v1;
 
 use super::MaySee;
@@ -113,10 +114,10 @@ fn held(node: &Node, shard: u32, may_see: MaySee<'_>) -> Option<String> {
 /// Returns how to restore a majority of the voters; `None` if a majority is running.
 fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> Option<String> {
     let all = up.len() + down.len() + empty.len();
-    if all == 0 || up.len() > all / 2 {
+    if all == 0 || is_quorum(up.len(), all) {
         return None;
     }
-    if up.len() + down.len() > all / 2 {
+    if is_quorum(up.len() + down.len(), all) {
         return Some(format!(
             "start {} with the old data directory. If the data is permanently lost, run: {recover}",
             nodes(down)

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use prkdb_proto::tally::quorum_of;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use prkdb_proto::v1;
 
@@ -56,7 +57,7 @@ impl Confirmers {
             let is_behind = matches!(follower.state, State::Requested | State::Behind);
             follower.state = if is_behind { State::Behind } else { State::Idle };
         }
-        let needed = self.0.len().div_ceil(2);
+        let needed = quorum_of(self.0.len() + 1) - 1;
         let mut first_choice = pin!(tokio::time::sleep(FIRST_CHOICE_TIME_MAX));
         poll_fn(|task| {
             match self.poll_quorum(needed, needed, task) {

@@ -11,6 +11,7 @@ use std::{
     },
 };
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 
@@ -62,7 +63,7 @@ impl FullFollowers {
         };
         configs.iter().find_map(|voters| {
             let with_space = voters.len() - voters.iter().filter(is_short).count();
-            voters.iter().find(is_short).copied().filter(|_| with_space <= voters.len() / 2)
+            voters.iter().find(is_short).copied().filter(|_| !is_quorum(with_space, voters.len()))
         })
     }
 }

@@ -1,15 +1,15 @@
 //! Finds the voters that run, but store none of the entries that they lack. The leader may be one of them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use crate::raft::Replica;
+use prkdb_proto::tally::is_quorum;
+
+use crate::{health::STALLED_SILENCE_MAX, raft::Replica};
 
 /// A voter is stalled after this many consecutive checks: 30 seconds. A pause of the leader counts as one check.
 const CHECKS_MAX: u32 = 120;
 /// After this many checks, five seconds, it already does not count for stopping another voter.
 const AVAILABLE_CHECKS_MAX: u32 = 20;
-/// A voter that has been silent for longer is reported as down instead, unless its node says that it runs.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The voters of a shard that lacked entries at the last check of its leader.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ impl Stalls {
         let before = std::mem::take(&mut self.followers);
         for replica in followers.iter().filter(|it| it.is_voter && !it.is_getting_snapshot) {
             // A replica does not answer its leader while a sync hangs.
-            let responds = || replica.silence.is_some_and(|it| it <= SILENCE_MAX) || runs(replica);
+            let responds = || replica.silence.is_some_and(|it| it <= STALLED_SILENCE_MAX) || runs(replica);
             if replica.matched < Some(applied) && responds() {
                 self.followers.insert(replica.id, Stall::of(replica, before.get(&replica.id)));
             }
@@ -68,7 +68,7 @@ impl Stalls {
         let others = || followers.iter().filter(|it| it.is_voter);
         let voters = others().count() + 1;
         self.is_quorum_ahead = leader.is_some_and(|leader| {
-            others().filter(|it| it.matched > leader.matched).count() > voters / 2
+            is_quorum(others().filter(|it| it.matched > leader.matched).count(), voters)
         });
     }
 
@@ -93,6 +93,8 @@ impl Stalls {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// Returns whether a voter counts as stalled after `checks`, before each of which `change` is applied to it.
@@ -109,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_silent_voter_whose_node_runs_is_first_unavailable_and_then_stalled() {
-        let (matched, silence) = (Some(10), Some(2 * SILENCE_MAX));
+        let (matched, silence) = (Some(10), Some(2 * STALLED_SILENCE_MAX));
         let voters = [Replica { is_voter: true, matched, silence, ..Replica::default() }];
         let mut stalls = Stalls::default();
         for checks in 1..=CHECKS_MAX {
@@ -143,7 +145,7 @@ mod tests {
         assert!(!is_stalled(CHECKS_MAX - 1, |_| {}));
         assert!(!is_stalled(CHECKS_MAX, |it| it.matched = it.matched.map(|index| index + 1)));
         assert!(!is_stalled(CHECKS_MAX, |it| it.matched = Some(5000)));
-        assert!(!is_stalled(CHECKS_MAX, |it| it.silence = Some(2 * SILENCE_MAX)));
+        assert!(!is_stalled(CHECKS_MAX, |it| it.silence = Some(2 * STALLED_SILENCE_MAX)));
         assert!(!is_stalled(CHECKS_MAX, |it| it.is_getting_snapshot = true));
         assert!(!is_stalled(CHECKS_MAX, |it| it.is_voter = false));
     }

@@ -189,7 +189,7 @@ pub(super) async fn hanging_reads(run: &Run) {
     .await;
 }
 
-async fn add_standby(run: &Run, client: &Client) -> u8 {
+pub(super) async fn add_standby(run: &Run, client: &Client) -> u8 {
     let standby = run.hosts.add_standby();
     let address = hosts::address(standby);
     assert_soon("no standby is added", async || {

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_driver::signal::lock;
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
@@ -215,7 +216,7 @@ fn has_bad_links(node: &Node, handle: &ShardHandle) -> bool {
     };
     let is_up = |it: &&Replica| !node.peers().is_down(it.member.node_id) || has_responded(node, it);
     voters.iter().any(|it| is_bad(&it))
-        && voters.iter().filter(|it| is_up(it) && !is_bad(it)).count() <= voters.len() / 2
+        && !is_quorum(voters.iter().filter(|it| is_up(it) && !is_bad(it)).count(), voters.len())
 }
 
 /// Publishes and logs a new standing.

@@ -4,91 +4,49 @@
 //! until the next election. Every transfer is therefore checked here first. For the same reason, a node with a bad disk or bad
 //! links steps aside only if the other voters are a [better majority](better_majority).
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 
 use crate::{
-    Node, health::STALL_LIMIT, outcome::Failure, raft::Replica, shards::ShardHandle,
-    timeouts::PeerTimeout,
+    Node,
+    cluster::{
+        changes::refused,
+        voters::{self, Evidence, Fault, Faults, faults_of, matters},
+    },
+    health::RESPONSE_AGE_MAX,
+    outcome::Failure,
+    raft::Replica,
+    shards::ShardHandle,
+    timeouts::Timeouts,
 };
 
-/// A node that has just returned still counts as down until the next probe, so a recent response to Raft overrules that.
-const RESPONSE_AGE_MAX: PeerTimeout = PeerTimeout::from_millis(500);
-
-/// A stalled disk counts toward a quorum again once its syncs are faster than this.
-const RECOVERED_SYNC_MAX: Duration = Duration::from_secs(1);
-
-/// Why a node may not become the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::cluster) enum Ineligible {
-    #[error("it is not a voter")]
-    NoVote,
-    #[error("it is a standby")]
-    Standby,
-    #[error("it does not respond")]
-    Down,
-    #[error("it is drained")]
-    Drained,
-    #[error("its disk is full")]
-    DiskFull,
-    #[error("its replica is damaged")]
-    Damaged,
-    #[error("its disk is stalled")]
-    DiskStalled,
-    #[error("it has stepped aside in the last 30 seconds, because of its disk or its links")]
-    Aside,
-    #[error("its link to the leader is broken")]
-    BadLink,
-    #[error("it does not accept entries")]
-    Stalled,
-    #[error("it has not caught up")]
-    Behind,
+/// Returns the error for an operator who has asked a node with this fault to lead.
+pub(in crate::cluster) fn refusal(node: u64, fault: Fault) -> Failure {
+    let hint = match fault {
+        Fault::Drained => format!("prkdb drain {node} --undo"),
+        Fault::Standby => format!("prkdb member promote {node}"),
+        _ => "prkdb status".to_owned(),
+    };
+    refused(format!("node {node} cannot lead: {}", fault.clause())).with_hint(hint)
 }
 
-impl Ineligible {
-    /// Returns the error for an operator who has asked this node to lead.
-    pub(in crate::cluster) fn refusal(self, node: u64) -> Failure {
-        let hint = match self {
-            Self::Drained => format!("prkdb drain {node} --undo"),
-            Self::Standby => format!("prkdb member promote {node}"),
-            _ => "prkdb status".to_owned(),
-        };
-        crate::cluster::changes::refused(format!("node {node} cannot lead: {self}")).with_hint(hint)
-    }
+fn may_lead(faults: Faults) -> Result<(), Fault> {
+    faults.first(matters::TO_LEAD).map_or(Ok(()), Err)
+}
+
+fn reported_faults(report: &v1::Introduction, shard: u32, timeouts: &Timeouts) -> Faults {
+    Evidence { shard, report: Some(report), ..Evidence::default() }.faults(timeouts)
 }
 
 /// Checks what a node has reported about itself.
 pub(in crate::cluster) fn check_report(
     report: &v1::Introduction,
     shard: u32,
-) -> Result<(), Ineligible> {
-    let serving = report.replicas.iter().find(|replica| replica.shard == shard);
-    if report.is_drained {
-        Err(Ineligible::Drained)
-    } else if serving.is_some_and(|replica| replica.is_damaged) {
-        Err(Ineligible::Damaged)
-    } else if is_stalled(report) {
-        Err(Ineligible::DiskStalled)
-    } else if report.health.is_some_and(|it| it.avoids_leading) {
-        Err(Ineligible::Aside)
-    } else if is_full(report) {
-        Err(Ineligible::DiskFull)
-    } else {
-        Ok(())
-    }
-}
-
-/// Returns whether a node has reported a full disk. Its shards share the disk, so one full replica is enough.
-pub(in crate::cluster) fn is_full(report: &v1::Introduction) -> bool {
-    report.replicas.iter().any(|replica| replica.is_full)
-}
-
-/// Returns whether a node has reported a stalled disk.
-pub(in crate::cluster) fn is_stalled(report: &v1::Introduction) -> bool {
-    report.health.is_some_and(|it| it.is_stalled)
+    timeouts: &Timeouts,
+) -> Result<(), Fault> {
+    may_lead(reported_faults(report, shard, timeouts))
 }
 
 /// Returns whether a follower has just responded to this leader.
@@ -119,112 +77,52 @@ pub(super) fn better_majority(node: &Node, handle: &ShardHandle, speed: Speed) -
         .filter(|it| !node.peers().is_down(it.member.node_id) || has_responded(node, it));
     let reports: Vec<_> =
         responding.filter_map(|it| node.peers().report(it.member.node_id)).collect();
-    let leaders = possible_leaders(&reports, all, handle.number, speed);
+    let judged = reports.iter().map(|it| (&**it, reported_faults(it, handle.number, node.timeouts())));
+    let leaders = possible_leaders(&judged.collect::<Vec<_>>(), all, speed);
     voters.retain(|it| leaders.contains(&it.member.node_id));
     voters
 }
 
-/// Decides [`better_majority`] from the reports of the other responding voters. The shard has `all` voters.
-fn possible_leaders(
-    reports: &[Arc<v1::Introduction>],
-    all: usize,
-    shard: u32,
-    speed: Speed,
-) -> Vec<u64> {
+/// Decides [`better_majority`] from the reports and the faults of the other responding voters. The shard has `all` voters.
+fn possible_leaders(others: &[(&v1::Introduction, Faults)], all: usize, speed: Speed) -> Vec<u64> {
     let is_fast = |report: &v1::Introduction| match speed {
         Speed::Any => true,
         Speed::Election { timeout } => {
             report.health.is_some_and(|it| Duration::from_millis(it.sync_ms) < timeout / 2)
         }
     };
-    let reaches = |from: &v1::Introduction, to: &v1::Introduction| {
-        from.links
-            .iter()
-            .all(|it| !it.down.contains(&to.node_id) && !it.losing_large.contains(&to.node_id))
+    let voters = others.iter().filter(|(report, _)| is_fast(report)).map(|(report, faults)| {
+        let unlinked = voters::unlinked(report).collect();
+        voters::counted(report.node_id, *faults, matters::TO_TAKE_OVER, unlinked)
+    });
+    let shard = v1::ShardVoters { voters: voters.collect(), ..Default::default() };
+    let can_lead = |id: &u64| {
+        others.iter().any(|(report, faults)| report.node_id == *id && may_lead(*faults).is_ok())
     };
-    let quorum = reports.iter().filter(|it| stores_entries(it, shard) && is_fast(it));
-    let has_quorum = |one: &&Arc<v1::Introduction>| {
-        quorum.clone().filter(|other| reaches(one, other) && reaches(other, one)).count() > all / 2
-    };
-    let candidates = quorum.clone().filter(|it| check_report(it, shard).is_ok());
-    candidates.filter(has_quorum).map(|it| it.node_id).collect()
-}
-
-/// Returns whether a voter helps another to a quorum. It need not be able to lead: it may be drained, or its disk may have
-/// recovered only just now.
-fn stores_entries(report: &v1::Introduction, shard: u32) -> bool {
-    let health = report.health.unwrap_or_default();
-    let works = if health.is_stalled {
-        Duration::from_millis(health.sync_ms) < RECOVERED_SYNC_MAX
-    } else {
-        !health.avoids_leading
-    };
-    let is_damaged = report.replicas.iter().any(|it| it.shard == shard && it.is_damaged);
-    works && !is_damaged && !is_full(report)
-}
-
-impl crate::cluster::Cluster<'_> {
-    /// Returns whether a node had a stalled disk at its last report, and has not gone down since.
-    pub fn has_stalled_disk(self, node_id: u64) -> bool {
-        if node_id == self.node.node_id() {
-            return self.node.health.disk().is_stalled;
-        }
-        let peers = self.node.peers();
-        !peers.is_down(node_id) && peers.report(node_id).is_some_and(|report| is_stalled(&report))
-    }
-
-    /// Returns whether the syncs of a node exceed the stall limit now, and not only in the last 30 seconds.
-    pub(crate) fn has_hanging_disk(self, node_id: u64) -> bool {
-        let health = match self.node.peers().report(node_id) {
-            _ if node_id == self.node.node_id() => self.node.health.report(),
-            report => report.and_then(|it| it.health).unwrap_or_default(),
-        };
-        self.has_stalled_disk(node_id)
-            && Duration::from_millis(health.sync_ms) > self.node.timeouts().of(STALL_LIMIT)
-    }
-
-    /// Returns whether a node had a full disk at its last report.
-    pub fn has_full_disk(self, node_id: u64) -> bool {
-        self.introduction_of(node_id).is_some_and(|report| is_full(&report))
-    }
+    shard.tally(all, |_| true).possible_leaders().filter(can_lead).collect()
 }
 
 /// Checks the last report of a node. A node without a report is not excluded.
-pub(in crate::cluster) fn check_last_report(
-    node: &Node,
-    target: u64,
-    shard: u32,
-) -> Result<(), Ineligible> {
-    node.peers().report(target).map_or(Ok(()), |report| check_report(&report, shard))
+pub(in crate::cluster) fn check_last_report(node: &Node, target: u64, shard: u32) -> Result<(), Fault> {
+    node.peers().report(target).map_or(Ok(()), |it| check_report(&it, shard, node.timeouts()))
 }
 
-/// Checks a replica of a shard that this node leads. [`Ineligible::Behind`] is returned only if nothing else is wrong.
+/// Checks a replica of a shard that this node leads. [`Fault::Behind`] is returned only if nothing else is wrong.
 pub(in crate::cluster) fn check(
     node: &Node,
     handle: &ShardHandle,
     target: &Replica,
-) -> Result<(), Ineligible> {
+) -> Result<(), Fault> {
     let id = target.member.node_id;
-    if !target.is_voter {
-        return Err(Ineligible::NoVote);
-    }
-    if node.cluster().is_standby(id) {
-        return Err(Ineligible::Standby);
-    }
-    if node.peers().is_down(id) && !has_responded(node, target) {
-        return Err(Ineligible::Down);
-    }
-    match check_last_report(node, id, handle.number) {
-        Err(Ineligible::DiskFull) if may_gather_when_full(node, handle, id) => {}
-        checked => checked?,
-    }
-    if node.cluster().has_bad_link_to(id) {
-        return Err(Ineligible::BadLink);
-    }
-    if !node.cluster().has_full_disk(id) && lock(&handle.stalls).unavailable().contains(&id) {
-        return Err(Ineligible::Stalled);
-    }
-    if handle.is_near(target) { Ok(()) } else { Err(Ineligible::Behind) }
+    let faults = faults_of(node, id, handle.number);
+    may_lead(
+        faults
+            .with(Fault::NoVote, !target.is_voter)
+            .with(Fault::Standby, node.cluster().is_standby(id))
+            .with(Fault::Silent, faults.has(Fault::Silent) && !has_responded(node, target))
+            .with(Fault::Full, faults.has(Fault::Full) && !may_gather_when_full(node, handle, id))
+            .with(Fault::Behind, !handle.is_near(target)),
+    )
 }
 
 /// Returns whether a node with a full disk may get a shard because it leads shard 0, and needs all shards to change the members.
@@ -242,10 +140,10 @@ fn may_gather_when_full(node: &Node, handle: &ShardHandle, target: u64) -> bool 
 mod tests {
     use super::*;
 
-    fn checked(is_drained: bool, second: v1::ReplicaReport) -> [Result<(), Ineligible>; 2] {
+    fn checked(is_drained: bool, second: v1::ReplicaReport) -> [Result<(), Fault>; 2] {
         let replicas = vec![v1::ReplicaReport::default(), v1::ReplicaReport { shard: 1, ..second }];
         let report = v1::Introduction { is_drained, replicas, ..Default::default() };
-        [0, 1].map(|shard| check_report(&report, shard))
+        [0, 1].map(|shard| check_report(&report, shard, &Timeouts::default()))
     }
 
     /// Returns the possible leaders among nodes 2 and 3, after a change to the report of node 3.
@@ -254,7 +152,8 @@ mod tests {
         let mut reports =
             [2, 3].map(|node_id| v1::Introduction { node_id, health, ..Default::default() });
         change(&mut reports[1]);
-        possible_leaders(&reports.map(Arc::new), voters, 0, speed)
+        let judged = reports.each_ref().map(|it| (it, reported_faults(it, 0, &Timeouts::default())));
+        possible_leaders(&judged, voters, speed)
     }
 
     #[test]
@@ -300,10 +199,10 @@ mod tests {
     fn a_drain_or_a_full_disk_excludes_a_node_from_all_shards_and_damage_from_one() {
         let intact = v1::ReplicaReport::default();
         assert_eq!(checked(false, intact), [Ok(()); 2], "a node that is not serving yet may lead");
-        assert_eq!(checked(true, intact), [Err(Ineligible::Drained); 2]);
+        assert_eq!(checked(true, intact), [Err(Fault::Drained); 2]);
         let full = v1::ReplicaReport { is_full: true, ..intact };
-        assert_eq!(checked(false, full), [Err(Ineligible::DiskFull); 2]);
+        assert_eq!(checked(false, full), [Err(Fault::Full); 2]);
         let damaged = v1::ReplicaReport { is_damaged: true, ..intact };
-        assert_eq!(checked(false, damaged), [Ok(()), Err(Ineligible::Damaged)]);
+        assert_eq!(checked(false, damaged), [Ok(()), Err(Fault::Damaged)]);
     }
 }

@@ -20,9 +20,10 @@ use crate::{
         Cluster,
         changes::refused,
         join::{bootstrap::ask_peers_for_time, intake::has_joining_nodes},
-        lead::eligibility::{self, Ineligible},
+        lead::eligibility::{self, refusal},
         next_change::of_node,
         spare::Absence,
+        voters::Fault,
     },
     forward,
     outcome::{Failure, from_status},
@@ -287,7 +288,7 @@ pub(in crate::cluster) fn next_leader(node: &Node, handle: &ShardHandle) -> Opti
         let is_best = checked.is_ok() && !node.peers().is_down(id);
         let has_space = !node.cluster().has_full_disk(id);
         let rank = (has_space, is_best, node.cluster().fitness(id, handle.number), replica.matched);
-        matches!(checked, Ok(()) | Err(Ineligible::Behind)).then_some((rank, id))
+        matches!(checked, Ok(()) | Err(Fault::Behind)).then_some((rank, id))
     });
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, id)| id)
 }
@@ -297,7 +298,8 @@ pub(crate) async fn hand_over(node: &Node, handle: &ShardHandle, node_id: u64) {
     let replicas = handle.replicas();
     let Some(target) = of_node(&replicas, node_id) else { return };
     if let Err(reason) = eligibility::check(node, handle, target) {
-        return debug!(shard = handle.number, to = node_id, %reason, "cannot transfer the leadership");
+        let reason = reason.clause();
+        return debug!(shard = handle.number, to = node_id, reason, "cannot transfer the leadership");
     }
     // Callers ask again until the target leads, which ends the term.
     let handover = (handle.current_term(), node_id);
@@ -401,7 +403,7 @@ impl Cluster<'_> {
         let node_id = node_id.ok_or_else(|| refused("no other node can lead".to_owned()))?;
         let replicas = self.replicas_of(node_id)?;
         if self.is_standby(node_id) {
-            return Err(Ineligible::Standby.refusal(node_id));
+            return Err(refusal(node_id, Fault::Standby));
         }
         if let Some(replica) = replicas.last().filter(|_| node_id != self.node.node_id()) {
             self.check_accepts(&replica.member).await?;
@@ -441,10 +443,10 @@ impl Cluster<'_> {
             match self.ask_member(member).await {
                 Some(report) => {
                     let mut shards = self.node.shards().numbers_everywhere();
-                    let checked = shards.try_for_each(|it| eligibility::check_report(&report, it));
-                    return checked.map_err(|reason| reason.refusal(id));
+                    let checked = shards.try_for_each(|it| eligibility::check_report(&report, it, self.node.timeouts()));
+                    return checked.map_err(|reason| refusal(id, reason));
                 }
-                None if Instant::now() >= until => return Err(Ineligible::Down.refusal(id)),
+                None if Instant::now() >= until => return Err(refusal(id, Fault::Silent)),
                 None => tokio::time::sleep(PAUSE).await,
             }
         }

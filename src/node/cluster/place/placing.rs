@@ -14,6 +14,7 @@ use crate::{
         join::former::Former,
         place::plan::{Host, Movable, Part, PartitionMove, Picture, Placed, ReplicaMove},
         spare::Absence,
+        voters::{faults_of, matters},
     },
     config::SHARDS_MAX,
     forward::figures,
@@ -34,6 +35,12 @@ pub struct Retirement {
 
 fn listed(nodes: &BTreeSet<u64>) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Lists the nodes that cannot receive a replica, each as "; node 2 has a stalled disk".
+fn faults_of_hosts(picture: &Picture) -> String {
+    let hosts = picture.hosts.iter();
+    hosts.filter_map(|(node, host)| Some(format!("; node {node} {}", host.fault?.predicate()))).collect()
 }
 
 /// Returns the steps from one picture to another, for an operator.
@@ -99,7 +106,8 @@ impl<'a> Cluster<'a> {
         let hosts = nodes.filter_map(|node| {
             let said = self.introduction_of(node)?;
             let (free, total) = (said.disk_free_bytes, said.disk_total_bytes);
-            Some((node, Host { rack: said.rack.clone(), can_lead: said.ready_ms > 0, free, total }))
+            let fault = faults_of(self.node, node, 0).first(matters::TO_RECEIVE);
+            Some((node, Host { rack: said.rack.clone(), can_lead: said.ready_ms > 0, fault, free, total }))
         });
         let catalog = self.node.catalog();
         let shards = layout.rows.iter().map(|(shard, row)| {
@@ -179,8 +187,9 @@ impl<'a> Cluster<'a> {
         };
         if let Some((shard, placed)) = after.shards.iter().find(|(_, placed)| is_short(placed)) {
             let (count, bytes) = (after.replicas, placed.bytes);
+            let faults = faults_of_hosts(&after);
             let message = format!(
-                "fewer than {count} nodes have enough disk space for the {bytes} bytes of shard {shard}"
+                "fewer than {count} nodes have enough disk space for the {bytes} bytes of shard {shard}, and can receive it{faults}"
             );
             return Err(refused(message).with_hint("free disk space, or add a node"));
         }
@@ -270,6 +279,10 @@ impl<'a> Cluster<'a> {
             );
             return Err(refused(message).with_hint("prkdb status"));
         };
+        if let Some(fault) = host.fault.filter(|_| !voters.contains(&to)) {
+            let message = format!("node {to} cannot receive replicas: {}", fault.clause());
+            return Err(refused(message).with_hint("prkdb status"));
+        }
         let (bytes, free) = (placed.bytes, host.free);
         let needed = prkdb_storage::room_for_copy(bytes, self.node.config().segment_bytes);
         if free < needed && !voters.contains(&to) {
@@ -310,13 +323,13 @@ impl<'a> Cluster<'a> {
         layout.leaving.insert(node_id);
         self.refresh_reports().await;
         let mut after = self.picture(&layout);
-        let (left, needed) = (after.hosts.len(), after.replicas);
+        let (left, needed, faults) = (after.hosts.len(), after.replicas, faults_of_hosts(&after));
         after = self.without(after, &[node_id].into());
         if let Some(shard) =
             after.shards.iter().find_map(|(shard, it)| it.nodes.contains(&node_id).then_some(shard))
         {
             let message = format!(
-                "no node can take shard {shard} from node {node_id}: the shard needs {needed} nodes with enough disk space, and {left} other nodes are up"
+                "no node can take shard {shard} from node {node_id}: the shard needs {needed} nodes with enough disk space, and {left} other nodes are up{faults}"
             );
             return Err(refused(message).with_hint("add a node, or: prkdb rebalance --replicas N"));
         }
@@ -405,7 +418,7 @@ impl<'a> Cluster<'a> {
         for node in staying {
             // Without room it gets no further replica.
             let rack = self.rack_of(*node).unwrap_or_default();
-            picture.hosts.entry(*node).or_insert(Host { rack, can_lead: true, free: 0, total: 0 });
+            picture.hosts.entry(*node).or_insert(Host { rack, can_lead: true, ..Host::default() });
         }
         let mut picture = picture.evacuated();
         for placed in picture.shards.values_mut() {

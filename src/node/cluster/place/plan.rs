@@ -17,6 +17,8 @@ pub(in crate::cluster) use self::{
     racks::Racks,
 };
 
+use crate::cluster::voters::Fault;
+
 /// A disk should not be fuller than this.
 const DISK_PERCENT_MAX: u64 = 85;
 
@@ -26,6 +28,8 @@ pub(in crate::cluster) struct Host {
     /// Empty: it shares a rack with no other node.
     pub(in crate::cluster) rack: String,
     pub(in crate::cluster) can_lead: bool,
+    /// Why it keeps its replicas, but gets no further one.
+    pub(in crate::cluster) fault: Option<Fault>,
     /// Bytes of its disk.
     pub(in crate::cluster) free: u64,
     pub(in crate::cluster) total: u64,
@@ -155,7 +159,8 @@ impl Planner {
 
     /// Returns the best node for a further replica.
     fn cheapest(&self, placed: &Placed) -> Option<(Cost, u64)> {
-        let others = self.picture.hosts.keys().filter(|node| !placed.nodes.contains(node));
+        let receiving = self.picture.hosts.iter().filter(|(_, host)| host.fault.is_none());
+        let others = receiving.map(|(node, _)| node).filter(|node| !placed.nodes.contains(node));
         others.filter_map(|node| Some((self.cost(placed, *node)?, *node))).min()
     }
 

@@ -11,7 +11,7 @@ use prkdb_storage::bug::bug;
 use crate::{
     VERSION,
     catalog::levels::LEVEL_OF_VOTES,
-    cluster::{
+    cluster::{voters::{faults_of, matters},
         Cluster, VOTERS_MAX,
         changes::refused,
         join::admission::node_of,
@@ -21,6 +21,10 @@ use crate::{
     outcome::Failure,
     raft::ChangeError,
 };
+
+fn may_get_vote(cluster: Cluster<'_>, node: u64) -> bool {
+    cluster.is_up(node) && faults_of(cluster.node, node, 0).first(matters::TO_RECEIVE).is_none()
+}
 
 impl Cluster<'_> {
     /// Returns whether shard 0 records a node as a standby. The flag in a data shard is only a copy.
@@ -46,7 +50,7 @@ impl Cluster<'_> {
             .into_iter()
             .filter(|it| !it.is_voter && !it.member.is_standby);
         let can_vote = |id: &u64| {
-            self.is_up(*id) && !self.has_full_disk(*id) && !self.candidates.is_turned_away(*id)
+            may_get_vote(self, *id) && !self.candidates.is_turned_away(*id)
         };
         learners.map(|it| it.member.node_id).filter(can_vote).collect()
     }
@@ -197,7 +201,7 @@ impl Cluster<'_> {
             let guard = group.begin_change().await?;
             let change = for_passed_vote(&guard.replicas, from, to)
                 .map_err(|node| format!("the replicas of node {node} are changing"))?;
-            if !self.is_up(to) || self.has_full_disk(to) {
+            if !may_get_vote(self, to) {
                 return Err(ChangeError::Behind(to).into());
             }
             Ok(guard.apply(change).await?)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_proto::{
     membership::{self, MembershipRecord, Voters},
     v1::{
@@ -16,7 +17,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 
 use super::{refused, waiting};
-use crate::{cluster::lead::eligibility, fence::next_number, outcome::Failure, raft::Member};
+use crate::{cluster::voters, fence::next_number, outcome::Failure, raft::Member};
 
 #[cfg(test)]
 mod tests;
@@ -85,7 +86,7 @@ impl Survivor {
     }
 
     pub(super) fn has_full_disk(&self) -> bool {
-        eligibility::is_full(&self.said)
+        voters::is_full(&self.said)
     }
 
     fn fence_number(&self) -> u64 {
@@ -120,7 +121,7 @@ impl Replica {
             })
         };
         let is_majority = |voters: &Voters| {
-            voters.replicas.iter().filter(backs).count() > voters.replicas.len() / 2
+            is_quorum(voters.replicas.iter().filter(backs).count(), voters.replicas.len())
         };
         self.votes(self.state.id)
             && !self.state.abstains

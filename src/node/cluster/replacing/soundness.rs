@@ -5,7 +5,11 @@ use prkdb_proto::v1;
 
 use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
-    cluster::{Cluster, join::admission::node_of},
+    cluster::{
+        Cluster,
+        join::admission::node_of,
+        voters::{Evidence, Fault, Faults, matters},
+    },
     raft::Replica,
     shards::ShardHandle,
 };
@@ -13,40 +17,16 @@ use crate::{
 /// With fewer other voters, one more fault would lose the shard.
 const OTHER_VOTERS_MIN: usize = 2;
 
-/// A replica on another node, and what that node has said just now.
-#[derive(Clone, Debug, Default)]
-struct Witness {
-    node: u64,
-    id: u64,
-    is_voter: bool,
-    /// The replicas of the shard that run on the node; `None` if it has not answered.
-    running: Option<Vec<v1::ReplicaReport>>,
-    /// It has the entry that was the leader's last one when the question arrived.
-    has_all: bool,
-}
-
-/// Returns why a shard with these other replicas cannot do without one more.
-fn objection(others: &[Witness]) -> Option<String> {
-    let voters = others.iter().filter(|it| it.is_voter);
-    if voters.clone().count() < OTHER_VOTERS_MIN {
+/// Returns why a shard cannot do without one more replica. `others` has the node and the faults of each other replica.
+pub(in crate::cluster) fn objection(others: &[(u64, Faults)]) -> Option<String> {
+    if others.iter().filter(|(_, faults)| !faults.has(Fault::NoVote)).count() < OTHER_VOTERS_MIN {
         return Some(format!("the shard has fewer than {OTHER_VOTERS_MIN} other voters"));
     }
-    others.iter().find_map(|one| {
-        let running = one.running.as_deref();
-        let is_replaced = others.iter().any(|it| it.node == one.node && it.id != one.id)
-            || running.is_some_and(|all| all.iter().any(|it| it.is_filling));
-        let own = running.map(|all| all.iter().find(|it| it.replica == one.id));
-        let fault = match own {
-            _ if is_replaced => "is rebuilding its replica too",
-            _ if !one.is_voter => return None,
-            None => "does not respond",
-            Some(None) => "has lost its replica",
-            Some(Some(own)) if own.is_damaged => "has a damaged replica",
-            Some(Some(own)) if own.is_full => "has a full disk",
-            Some(Some(_)) if !one.has_all => "is behind",
-            Some(Some(_)) => return None,
-        };
-        Some(format!("node {} {fault}", one.node))
+    others.iter().find_map(|(node, faults)| {
+        let has_successor = others.iter().filter(|(other, _)| other == node).count() > 1;
+        let faults = faults.with(Fault::Rebuilding, has_successor || faults.has(Fault::Rebuilding));
+        let matters = if faults.has(Fault::NoVote) { &[Fault::Rebuilding] } else { matters::FOR_A_DELETION };
+        Some(format!("node {node} {}", faults.first(matters)?.predicate()))
     })
 }
 
@@ -85,18 +65,21 @@ impl Cluster<'_> {
         objection(&witnesses).map_or(Ok(()), Err)
     }
 
-    async fn witness(self, handle: &ShardHandle, replica: &Replica) -> Witness {
-        let node = node_of(self.node, replica);
-        let (has_all, reports) = if replica.id == handle.group.replica() {
-            (true, Some(self.own_reports()))
+    /// Returns the node of a replica and its faults. A voter must receive the entry that is the leader's last one now.
+    async fn witness(self, handle: &ShardHandle, replica: &Replica) -> (u64, Faults) {
+        let (has_all, report) = if replica.id == handle.group.replica() {
+            (true, Some(self.introduction()))
         } else {
             let has_all = replica.is_voter && handle.group.catches_up(replica).await;
-            let said = self.ask_member(&replica.member).await;
-            (has_all, said.map(|said| said.replicas))
+            (has_all, self.ask_member(&replica.member).await)
         };
-        let running =
-            reports.map(|all| all.into_iter().filter(|it| it.shard == handle.number).collect());
-        Witness { node, id: replica.id, is_voter: replica.is_voter, running, has_all }
+        let observed = Faults::default()
+            .with(Fault::NoVote, !replica.is_voter)
+            .with(Fault::Silent, report.is_none())
+            .with(Fault::Lagging, !has_all);
+        let (shard, report) = (handle.number, report.as_ref());
+        let evidence = Evidence { shard, report, replica: Some(replica.id), committed: 0, observed };
+        (node_of(self.node, replica), evidence.faults(self.node.timeouts()))
     }
 }
 
@@ -104,42 +87,27 @@ impl Cluster<'_> {
 mod tests {
     use super::*;
 
-    fn report(replica: u64) -> v1::ReplicaReport {
-        v1::ReplicaReport { replica, ..Default::default() }
+    fn sound(node: u64) -> (u64, Faults) {
+        (node, Faults::default())
     }
 
-    fn sound(id: u64) -> Witness {
-        Witness { node: id, id, is_voter: true, running: Some(vec![report(id)]), has_all: true }
+    fn learner(node: u64, fault: Fault) -> (u64, Faults) {
+        (node, Faults::default().with(Fault::NoVote, true).with(fault, true))
     }
 
     #[test]
     fn old_files_go_only_beside_two_other_voters() {
-        let standby = Witness { node: 3, id: 3, ..Witness::default() };
+        let standby = learner(3, Fault::Silent);
         assert_eq!(objection(&[sound(1), sound(2)]), None);
-        assert_eq!(objection(&[sound(1), sound(2), standby.clone()]), None);
+        assert_eq!(objection(&[sound(1), sound(2), standby]), None);
         assert!(objection(&[sound(1), standby]).unwrap().contains("fewer than 2"));
     }
 
     #[test]
     fn every_other_voter_must_be_sound_and_a_majority_is_not_enough() {
-        let runs =
-            |running: &[v1::ReplicaReport]| Witness { running: Some(running.to_vec()), ..sound(4) };
-        let filling = v1::ReplicaReport { is_filling: true, ..report(9) };
-        for (fourth, fault) in [
-            (Witness { running: None, ..sound(4) }, "does not respond"),
-            (Witness { has_all: false, ..sound(4) }, "is behind"),
-            (runs(&[]), "has lost its replica"),
-            (runs(&[v1::ReplicaReport { is_damaged: true, ..report(4) }]), "has a damaged replica"),
-            (runs(&[v1::ReplicaReport { is_full: true, ..report(4) }]), "has a full disk"),
-            (runs(&[report(4), filling]), "is rebuilding its replica too"),
-            (Witness { is_voter: false, ..runs(&[filling]) }, "is rebuilding its replica too"),
-        ] {
-            let found = objection(&[sound(1), sound(2), sound(3), fourth]);
-            assert_eq!(found, Some(format!("node 4 {fault}")));
-        }
-        let successor = Witness { node: 2, id: 9, ..Witness::default() };
-        assert!(
-            objection(&[sound(1), sound(2), successor]).unwrap().contains("node 2 is rebuilding")
-        );
+        let found = |fourth| objection(&[sound(1), sound(2), sound(3), fourth]).unwrap();
+        assert_eq!(found((4, Faults::default().with(Fault::Silent, true))), "node 4 does not respond");
+        assert_eq!(found(learner(4, Fault::Rebuilding)), "node 4 is rebuilding its replica");
+        assert_eq!(found(learner(2, Fault::Silent)), "node 2 is rebuilding its replica");
     }
 }

@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_proto::tally::quorum_of;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ChangeMembers;
 use prkdb_storage::bug::bug;
@@ -180,7 +181,7 @@ impl Changing<'_> {
         let mut checks: FuturesUnordered<_> = rest
             .map(async |it| it.id == self.group.replica() || self.group.catches_up(it).await)
             .collect();
-        let mut missing = checks.len() / 2 + 1;
+        let mut missing = quorum_of(checks.len());
         while missing > 0
             && let Some(has_caught_up) = checks.next().await
         {

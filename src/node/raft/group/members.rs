@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use prkdb_proto::tally::is_quorum;
 use openraft_rt::{Instant as _, WatchReceiver as _};
 use prkdb_storage::bug::bug;
 
@@ -154,7 +155,7 @@ impl Group {
         let is_there = |replica: &&&Replica| {
             replica.id == own || !self.links.connections.peers.is_down(replica.member.node_id)
         };
-        voters.iter().filter(is_there).count() <= voters.len() / 2
+        !is_quorum(voters.iter().filter(is_there).count(), voters.len())
     }
 
     /// Returns whether this replica is the only voter, and none is about to become one.

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
+use prkdb_proto::tally::is_quorum;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ServerState;
 use openraft_rt::{Instant as _, WatchReceiver as _};
@@ -72,7 +73,7 @@ impl Group {
         while let Some(id) = probes.next().await {
             answered.extend(id);
             let has_majority =
-                |voters: &BTreeSet<u64>| voters.intersection(&answered).count() > voters.len() / 2;
+                |voters: &BTreeSet<u64>| is_quorum(voters.intersection(&answered).count(), voters.len());
             if membership.get_joint_config().iter().all(has_majority) {
                 return true;
             }

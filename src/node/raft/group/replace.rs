@@ -5,13 +5,11 @@
 
 use std::time::Duration;
 
+use prkdb_proto::tally::is_quorum;
 use tracing::info;
 
 use super::{Change, ChangeError, Group, Replica};
-use crate::{raft::membership::Member, timeouts::PeerTimeout};
-
-/// A voter that has been silent for longer does not count towards a majority.
-pub(crate) const SILENCE_MAX: PeerTimeout = PeerTimeout::from_secs(2);
+use crate::{health::VOTER_SILENCE_MAX, raft::membership::Member};
 
 /// How far a replacement is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +65,7 @@ fn obstacle(replicas: &[Replica], own: u64, from: u64, silence_max: Duration) ->
     let answers =
         |it: &&Replica| it.id == own || it.silence.is_some_and(|time| time <= silence_max);
     let (count, answering) = (others.clone().count(), others.filter(answers).count());
-    (answering <= count / 2).then(|| {
+    (!is_quorum(answering, count)).then(|| {
         format!("only {answering} of the {count} other voters can be reached: start the others")
     })
 }
@@ -84,7 +82,7 @@ impl Group {
     ) -> Result<Replacement, ChangeError> {
         let guard = self.begin_change().await?;
         let (replica, leader) = (new.0, (self.replica(), self.is_damaged()));
-        match next_step(&guard.replicas, leader, from, new, self.timeouts().of(SILENCE_MAX)) {
+        match next_step(&guard.replicas, leader, from, new, self.timeouts().of(VOTER_SILENCE_MAX)) {
             (Replacement::Done, _) if !self.is_membership_applied() => Ok(Replacement::Underway),
             (state, None) => Ok(state),
             (state, Some(change)) => {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_proto::tally::is_quorum;
+
 /// The racks of the nodes that name one. Any other node shares a rack with none.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct Racks(pub(in crate::cluster) BTreeMap<u64, String>);
@@ -53,7 +55,7 @@ impl Racks {
         let risk = |rack: &&String| {
             let stopped = shards.iter().filter(|(_, voters)| {
                 let rest = voters.iter().filter(|voter| self.0.get(voter) != Some(rack)).count();
-                voters.len() >= 3 && rest <= voters.len() / 2
+                voters.len() >= 3 && !is_quorum(rest, voters.len())
             });
             let stopped: Vec<String> = stopped.map(|(shard, _)| shard.to_string()).collect();
             let noun = if stopped.len() == 1 { "shard" } else { "shards" };

@@ -9,6 +9,7 @@ const GIB: u64 = 1 << 30;
 /// Returns a cluster whose one data shard is on every node, and that is to get a shard for each node.
 fn grown(racks: &[&str]) -> Picture {
     let host = |rack: &&str| Host {
+        fault: None,
         rack: (*rack).to_owned(),
         can_lead: true,
         free: 90 * GIB,
@@ -89,7 +90,7 @@ fn random(rng: &mut SeededRng) -> (Picture, bool) {
     };
     for node in 1..=nodes {
         let mut host =
-            Host { rack: String::new(), can_lead: true, free: 900 * GIB, total: 1000 * GIB };
+            Host { rack: String::new(), can_lead: true, fault: None, free: 900 * GIB, total: 1000 * GIB };
         if !is_alike {
             (host.rack, host.can_lead) = (format!("r{}", below(rack_count)), below(10) > 0);
             host.free = (100 + below(200)) * GIB;
