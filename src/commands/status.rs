@@ -5,7 +5,7 @@ use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
     status::{
-        NODES, archive, ask_others, check_safe_to_stop, cluster, document, failure_tolerance,
+        NODES, archive, ask_all, ask_others, check_safe_to_stop, cluster, document, failure_tolerance,
         node_list, row, warnings,
     },
 };
@@ -94,8 +94,7 @@ async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
 async fn show(session: &mut Session, args: &Args) -> Result {
     session.output.begin(NODES)?;
     let client = session.client().await?;
-    let first = client.status().await?;
-    let mut asked = ask_others(&session.options, &client, first).await;
+    let mut asked = Box::pin(ask_all(&session.options, &client)).await?;
     let mut reasons = reasons(&asked);
     let tolerance = failure_tolerance(&asked, &reasons);
     if let Some(node) = &args.node {

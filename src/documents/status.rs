@@ -74,6 +74,7 @@ impl State {
 }
 
 /// A node and its answer.
+#[derive(Debug)]
 pub struct Asked {
     pub id: u64,
     pub address: String,
@@ -131,6 +132,34 @@ pub fn check_sender(id: u64, reply: &wire::StatusReply) -> Result<(), Failure> {
 /// A node without a data directory has no cluster yet.
 fn has_cluster(reply: &wire::StatusReply) -> bool {
     reply.cluster_id.iter().any(|byte| *byte != 0)
+}
+
+/// Asks the client's node, and then all others. A node that is starting only knows its own links, so another member replaces it as
+/// the first one.
+///
+/// # Errors
+/// That of the client's node, unless it is starting and another member responds.
+pub async fn ask_all(options: &ClientOptions, client: &Client) -> Result<Vec<Asked>, Failure> {
+    let waiting = match client.status().await {
+        Ok(first) => return Ok(ask_others(options, client, first).await),
+        Err(error) if error.code() == prkdb_client::ErrorCode::Replaying => Failure::from(error),
+        Err(error) => return Err(error.into()),
+    };
+    let request = wire::StatusRequest { probe: Vec::new(), even_if_starting: true };
+    let Ok((client, starting)) = ask_with(options, &client.server(), request).await else {
+        return Err(waiting);
+    };
+    let own = starting.node.as_ref().map(|it| it.id);
+    let asked = Box::pin(ask_others(options, &client, starting)).await;
+    if let Some(other) = asked.iter().find(|it| Some(it.id) != own && it.is_working() && it.answer.is_ok())
+        && let Ok((client, first)) = ask(options, &other.address).await
+    {
+        return Ok(Box::pin(ask_others(options, &client, first)).await);
+    }
+    Err(match reasons(&asked).into_iter().find(|it| it.lacks_voters) {
+        Some(cause) => waiting.hint(cause.hint),
+        None => waiting,
+    })
 }
 
 /// Asks all nodes that the first one named, at the same time.

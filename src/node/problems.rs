@@ -18,7 +18,7 @@ pub use super::security::MaySee;
 use super::{
     Node,
     cluster::{
-        Repair,
+        NO_LEADER_FOR_REPAIR, Repair,
         voters::{faults_of, matters},
     },
     condition::lacks_room,
@@ -160,15 +160,11 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         let number = handle.number;
         // A replica that is being filled learns of the present leader last.
         if node.leader_of_shard(number).is_none() && !node.cluster().repairs.is_filling(&handle) {
-            let finding = format!("shard {number} has no leader");
-            let (message, hint) = outage::describe(node, number, &finding, may_see);
-            reasons.push(node.reason(Critical, "leaderless_shard", shard, message, &hint));
+            reasons.push(outage::of_leaderless(node, number, may_see));
         }
         // A former leader whose disk hangs cannot store that it was replaced.
         if handle.lacks_quorum() && node.leader_elsewhere(number).is_none() {
-            let finding = format!("shard {number}: a majority of its voters does not respond");
-            let (message, hint) = outage::describe(node, number, &finding, may_see);
-            reasons.push(node.reason(Critical, "no_quorum", shard, message, &hint));
+            reasons.push(outage::of_lost_quorum(node, number, may_see));
         }
         if let Some(message) = lacks_room(&handle) {
             // Only the leader knows whether the shard needs a full follower.
@@ -290,7 +286,11 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
         }
         None => return None,
     };
-    Some(node.reason(severity, code, Some(number), message, &hint))
+    // Without a leader, neither a lost replica nor a truncated log gets its entries back.
+    let awaits_entries = handle.is_some_and(|it| it.group.is_truncated())
+        || node.cluster().repairs.of(number).is_some_and(|it| it.obstacle.as_deref() == Some(NO_LEADER_FOR_REPAIR));
+    let lacks_voters = awaits_entries && node.leader_of_shard(number).is_none();
+    Some(v1::Reason { lacks_voters, ..node.reason(severity, code, Some(number), message, &hint) })
 }
 
 /// Reports the shards that are not where the layout wants them, and cannot get there at present.
@@ -354,13 +354,11 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
                 Some(founder) if let Some(down) = cluster.awaited_by_new_shard(founder) => {
                     let message =
                         format!("the new shard {shard} waits for node {down}, which is down");
-                    let hint = "start it, or remove it: prkdb member replace";
+                    let hint = "start that node; if its data is lost, follow the hint of its problem node_down";
                     report(Degraded, "move_stuck", message, hint);
                 }
                 None if node.shards().get(*shard).is_none() => {
-                    let finding = format!("shard {shard} has no leader");
-                    let (message, hint) = outage::describe(node, *shard, &finding, may_see);
-                    report(Critical, "leaderless_shard", message, &hint);
+                    reasons.push(outage::of_leaderless(node, *shard, may_see));
                 }
                 _ => {}
             }

@@ -41,16 +41,18 @@ fn the_last_node_goes_on_alone_and_the_old_majority_cannot_come_back() {
     assert!(cluster.says(2, 0, "recover").contains("nothing is left to do"));
     cluster.kill(&ALL);
     cluster.spawn(2, &[]);
-    wait_until("the node names the command", || {
-        cluster.has_logged(2, "prkdb recover --lost 1,2 --dry-run")
+    wait_until("the node reports the missing voters", || {
+        cluster.has_logged(2, "start nodes 1, 2 with the old data directory")
     });
+    assert!(!cluster.has_logged(2, "prkdb recover"), "the node cannot know that they are lost");
+    assert!(cluster.says(2, 4, "status --timeout 3s").contains("recover --dry-run"));
 
     let line = cluster.planned(2, "--lost 1,2");
     let plan = cluster.rows(2, "recover --lost 1,2 --dry-run");
     let plan: Vec<_> =
         plan.iter().map(|row| json!([row["shard"], row["action"], row["from"]])).collect();
     assert_eq!(plan, [json!([0, "force", 3]), json!([1, "force", 3])]);
-    assert!(cluster.says(2, 7, "recover --lost 1 --dry-run").contains("--lost 1,2"));
+    assert!(cluster.says(2, 7, "recover --lost 1 --dry-run").contains("node 2 is a member"));
     cluster.says(2, 9, "recover --lost 1,2 --yes");
     cluster.says(2, 9, "recover --lost 1,2 --confirm 0123");
     assert!(!cluster.data(2).join("FENCE").exists(), "nothing has begun");
@@ -167,7 +169,7 @@ fn a_standby_takes_over_with_the_offsets_of_groups_and_grows_to_three_nodes() {
     ALL.into_iter().for_each(|node| fs::remove_dir_all(cluster.data(node)).unwrap());
     wait_until("the status names the command", || {
         let status = cluster.line(3, "status -o json").output().unwrap();
-        crate::shell::text(&status).contains("prkdb recover --lost 1,2,3 --dry-run")
+        crate::shell::text(&status).contains("recover --dry-run")
     });
 
     cluster.must(3, &cluster.planned(3, "--lost 1,2,3"));

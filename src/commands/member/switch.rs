@@ -83,7 +83,7 @@ async fn await_demotion(client: &Client, node: u64, demoted: &[u64]) -> Result {
         let message = format!("node {node} votes, but {old} may still vote too: {reason}");
         Failure::of(error.code(), message).hint(format!(
             "run the command again when node {node} runs. If it is lost, promote each old voter, the last one with --demote {node}; \
-             without a quorum, run: prkdb recover --lost {node} --dry-run"
+             without a quorum, run: prkdb recover --dry-run"
         ))
     };
     while !client.have_no_vote(demoted).await.map_err(unfinished)? {

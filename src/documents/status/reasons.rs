@@ -50,22 +50,36 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
             node.address
         ),
         Some(reply)
-            if 2 * reply.voters.iter().filter(|id| down.contains(id)).count()
-                >= reply.voters.len() =>
+            if !is_quorum(reply.voters.iter().filter(|id| !down.contains(id)).count(), reply.voters.len()) =>
         {
-            let lost: Vec<String> = down.iter().map(u64::to_string).collect();
-            format!("run: prkdb recover --lost {} --dry-run", lost.join(","))
+            format!("run: {}", views::RECOVER)
         }
         // `member replace` is refused while a shard needs the node.
         Some(reply) if reply.reasons.iter().any(says_no_leader) => {
             "follow the hint of the shard that has no leader".to_owned()
         }
+        _ if tolerance::shards(asked).any(|shard| is_needed_for_removal(shard, node.id)) => {
+            "fix the other problems first".to_owned()
+        }
         _ => format!("run: prkdb member replace {}", node.id),
     }
 }
 
+/// Returns whether the other voters of a shard cannot remove one of them.
+fn is_needed_for_removal(shard: &wire::ShardVoters, node: u64) -> bool {
+    let votes = shard.voters.iter().any(|it| it.node == node);
+    votes && !shard.tally(shard.voters.len() - 1, |other| other != node).has_quorum()
+}
+
+/// Returns whether `drain` would refuse a node, because too few other voters work.
+fn is_needed_for_quorum(node: &Asked, asked: &[Asked]) -> bool {
+    let voters = roles(asked).map_or(&[][..], |reply| &reply.voters);
+    let others = asked.iter().filter(|it| it.id != node.id && voters.contains(&it.id) && it.is_working());
+    voters.len() > 2 && !is_quorum(others.count(), voters.len())
+}
+
 /// Returns what to do about a node that runs, but does not serve this client.
-fn remedy_for_clients(node: &Asked) -> String {
+fn remedy_for_clients(node: &Asked, asked: &[Asked]) -> String {
     let remedy = if node.is_overloaded() {
         "find the application that holds the connections with prkdb client list, or raise serve --max-connections".to_owned()
     } else {
@@ -75,11 +89,8 @@ fn remedy_for_clients(node: &Asked) -> String {
         )
     };
     match node.reached {
-        Some(reached) if reached.leads => {
-            format!(
-                "{remedy}. Until then, drain the node, or stop it if that fails: prkdb drain {}",
-                node.id
-            )
+        Some(reached) if reached.leads && !is_needed_for_quorum(node, asked) => {
+            format!("{remedy}. Until then, move its shards to other leaders: prkdb drain {}", node.id)
         }
         _ => remedy,
     }
@@ -90,9 +101,9 @@ fn node_down(node: &Asked, failure: &crate::failure::Failure, asked: &[Asked]) -
     let (state, hint) = if node.is_starting() {
         ("is not ready", "if this lasts, fix what the node waits for, or read its log".to_owned())
     } else if node.is_overloaded() {
-        ("is running, but refuses this client", remedy_for_clients(node))
+        ("is running, but refuses this client", remedy_for_clients(node, asked))
     } else if node.is_working() {
-        ("is running, but does not respond to this client", remedy_for_clients(node))
+        ("is running, but does not respond to this client", remedy_for_clients(node, asked))
     } else {
         (
             "does not respond",
@@ -222,7 +233,7 @@ fn unled(asked: &[Asked]) -> Option<wire::Reason> {
     }
     let (count, silent) = (shards - led, silent.join(", "));
     let hint = match asked.iter().find(|node| node.reached.is_some_and(|it| it.leads)) {
-        Some(leader) => remedy_for_clients(leader),
+        Some(leader) => remedy_for_clients(leader, asked),
         None => {
             format!("start the nodes that are down, or make them reachable for clients: {silent}")
         }
@@ -313,7 +324,7 @@ mod tests {
             reasons(&asked).into_iter().find(|reason| reason.code == "node_down").unwrap().hint
         };
         assert!(hint(&[1], &[2, 3]).ends_with("prkdb replication add n2:9090"));
-        assert!(hint(&[2], &[1, 3]).ends_with("prkdb recover --lost 2 --dry-run"));
+        assert!(hint(&[2], &[1, 3]).ends_with("prkdb recover --dry-run"));
         assert!(hint(&[1, 2, 3], &[]).ends_with("prkdb member replace 2"));
     }
 
@@ -337,7 +348,7 @@ mod tests {
     fn hints_do_not_suggest_what_would_be_refused_or_never_happen() {
         let others = [ErrorCode::Replaying, ErrorCode::Unreachable, ErrorCode::Unreachable];
         let last = reasons(&cluster(&[2, 3, 4], vec![], &others)).pop().unwrap();
-        assert!(last.hint.ends_with("--lost 3,4 --dry-run"), "{last:?}");
+        assert!(last.hint.ends_with("prkdb recover --dry-run"), "{last:?}");
 
         let hinted = |code, hint: &str| wire::Reason {
             node: Some(1),

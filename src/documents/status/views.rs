@@ -8,6 +8,8 @@ use prkdb_client::{ClientError, ClientOptions, ErrorCode, wire};
 use super::{Asked, ask_with, check_sender, connect, node_list, says_no_leader};
 use crate::failure::Failure;
 
+/// The first step of a recovery. It does not fill in `--lost`, because only the operator knows which nodes will never return.
+pub(super) const RECOVER: &str = "prkdb recover --dry-run";
 /// How long `recover` waits for a node that is said to be lost.
 const LOST_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -122,7 +124,7 @@ pub(super) fn correct(
     asked: &[Asked],
 ) -> Option<wire::Reason> {
     let Some(shard) = reason.shard.filter(|_| says_no_leader(&reason)) else {
-        return Some(reason);
+        return Some(with_recovery(reason, reporter, asked));
     };
     let id = reporter.id;
     let leader = asked.iter().find(|it| it.vouches_for(shard));
@@ -146,15 +148,24 @@ pub(super) fn correct(
                 ..Default::default()
             })
         }
-        None if unreached.is_empty() => Some(reason),
+        None if unreached.is_empty() => Some(with_recovery(reason, reporter, asked)),
         None => {
             let hint = format!(
-                "node {id} cannot reach a node that is running; if this lasts, {}",
+                "node {id} cannot reach a node that is running; if this lasts, {}, and the load of their hosts",
                 check_links(id, &unreached)
             );
             Some(wire::Reason { hint, ..reason })
         }
     }
+}
+
+/// Suggests a recovery for a shard that lacks voters, unless it has a leader, or the reporter misses a node that is running.
+fn with_recovery(mut reason: wire::Reason, reporter: &Asked, asked: &[Asked]) -> wire::Reason {
+    let has_leader = reason.shard.is_some_and(|shard| asked.iter().any(|it| it.vouches_for(shard)));
+    if reason.lacks_voters && !has_leader && reporter.unreached(asked).is_empty() {
+        reason.hint = format!("{}; if the shard cannot get a leader that way, run: {RECOVER}", reason.hint);
+    }
+    reason
 }
 
 /// Returns whether a recovery that `survivor` knows of has continued without a node.
@@ -264,7 +275,7 @@ mod tests {
             code: (*code).to_owned(),
             node: Some(id),
             shard: Some(0),
-            hint: "prkdb recover".to_owned(),
+            lacks_voters: true,
             ..Default::default()
         };
         wire::StatusReply {
@@ -300,9 +311,11 @@ mod tests {
         assert_eq!(found(view(&[0], &[]), view(&[], &[]), &both), only("link_down", false));
         assert_eq!(
             found(view(&[0], &[]), view(&[], &[]), &["no_quorum", "disk_stalled"]),
-            only("disk_stalled", true)
+            only("disk_stalled", false)
         );
-        assert_eq!(found(view(&[], &[]), view(&[0], &[]), &["no_quorum"]), only("no_quorum", true));
+        assert_eq!(found(view(&[], &[]), view(&[0], &[]), &["no_quorum"]), only("no_quorum", false));
+        assert_eq!(found(view(&[], &[]), view(&[], &[3]), &["damaged"]), only("damaged", true));
+        assert_eq!(found(view(&[], &[]), view(&[], &[1]), &["damaged"]), only("damaged", false));
         assert_eq!(
             found(view(&[1], &[]), view(&[], &[3]), &["no_quorum"]),
             only("no_quorum", true)

@@ -55,7 +55,7 @@ pub(super) use place::layout_upkeep::keep_layout;
 pub use place::placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};
 pub use recovery::recover;
-pub(super) use repair::{Repair, keep_replicas_sound, watch_replicas};
+pub(super) use repair::{NO_LEADER_FOR_REPAIR, Repair, keep_replicas_sound, watch_replicas};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};
 

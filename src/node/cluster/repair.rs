@@ -214,6 +214,9 @@ async fn finish(node: &Arc<Node>, new: &Arc<ShardHandle>) -> Result<(), NodeErro
     off_runtime("repair", remove).await?
 }
 
+/// The obstacle of a repair that has found no leader for a long time.
+pub(crate) const NO_LEADER_FOR_REPAIR: &str = "the shard has no leader; start the nodes that are down";
+
 impl Cluster<'_> {
     /// Notes that a shard needs a repair, unless it has one.
     pub(super) fn begin_repair(self, shard: u32, finding: &Finding) {
@@ -228,8 +231,7 @@ impl Cluster<'_> {
         if since.elapsed() >= self.node.timeouts().of(LEADERLESS_TIME_MAX)
             && self.repairs.of(shard).is_some()
         {
-            let obstacle = "the shard has no leader. Start the nodes that are down; if most of its replicas are permanently lost, run: prkdb recover --dry-run";
-            self.repairs.block(shard, Some(obstacle.to_owned()));
+            self.repairs.block(shard, Some(NO_LEADER_FOR_REPAIR.to_owned()));
         }
     }
 

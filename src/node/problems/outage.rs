@@ -1,4 +1,7 @@
 //! The reason for a shard without a leader: which collections it holds, and what brings it back.
+//!
+//! A node cannot tell lost voters from its own broken links, so it never suggests a recovery. It sets `lacks_voters`, and
+//! `prkdb status` adds that suggestion after it has tried to reach those voters itself.
 
 use prkdb_proto::tally::is_quorum;
 use prkdb_proto::v1;
@@ -13,27 +16,45 @@ const WAIT: &str = "wait for the election; if no leader is elected, read the log
 
 /// The hint for a replica that an operator has truncated.
 pub(super) const AFTER_TRUNCATION: &str =
-    "start the nodes that are down; if the shard still has no leader, run: prkdb recover --dry-run";
+    "start the nodes that are down, so that a voter with a complete log can lead";
 
-/// Adds to a finding about a shard what is unavailable with it. Returns that message, and the hint.
-pub(super) fn describe(
+/// Returns the reason of a shard that has no leader.
+pub(super) fn of_leaderless(node: &Node, shard: u32, may_see: MaySee<'_>) -> v1::Reason {
+    describe(node, shard, ("leaderless_shard", format!("shard {shard} has no leader")), may_see)
+}
+
+/// Returns the reason of a shard whose leader, this node, has no quorum.
+pub(super) fn of_lost_quorum(node: &Node, shard: u32, may_see: MaySee<'_>) -> v1::Reason {
+    let stalled = stalled(node, &node.cluster().reported_voters(shard));
+    let finding = if stalled.is_empty() {
+        format!("shard {shard}: a majority of its voters does not respond")
+    } else {
+        format!("shard {shard} has no quorum, and waits for the disk of {}", nodes(&stalled))
+    };
+    describe(node, shard, ("no_quorum", finding), may_see)
+}
+
+/// Adds to a finding about a shard what is unavailable with it, and what to do.
+fn describe(
     node: &Node,
     shard: u32,
-    finding: &str,
+    (code, finding): (&str, String),
     may_see: MaySee<'_>,
-) -> (String, String) {
+) -> v1::Reason {
     let message = match held(node, shard, may_see) {
         Some(held) => format!("{finding}; it holds {held}"),
-        None => finding.to_owned(),
+        None => finding,
     };
-    (message, remedy_of(node, shard).unwrap_or_else(|| WAIT.to_owned()))
+    let (hint, lacks_voters) = remedy_of(node, shard).unwrap_or_else(|| (WAIT.to_owned(), false));
+    let reason = node.reason(v1::Severity::Critical, code, Some(shard), message, &hint);
+    v1::Reason { lacks_voters, ..reason }
 }
 
 /// Returns why a starting node waits for a shard without a leader.
 pub(crate) fn of_leaderless_start(node: &Node, shard: u32) -> String {
     match remedy_of(node, shard) {
         None => format!("shard {shard} has no leader"),
-        Some(remedy) => format!("shard {shard} has no leader: {remedy}"),
+        Some((remedy, _)) => format!("shard {shard} has no leader: {remedy}; see prkdb status"),
     }
 }
 
@@ -42,28 +63,36 @@ pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
     (node.is_recovering() && node.check_leads(0).is_ok()).then(|| {
         let message =
             "a recovery has not finished: its shards do not accept records, and collections cannot be changed";
-        let hint = format!("if the command is no longer running, repeat it: {}", command(node, &Voters::default()));
-        node.reason(v1::Severity::Critical, "recovering", None, message.to_owned(), &hint)
+        node.reason(v1::Severity::Critical, "recovering", None, message.to_owned(), &repeat_recovery(node))
     })
 }
 
-/// Returns what an operator must do; `None` if the voters can elect a leader.
-fn remedy_of(node: &Node, shard: u32) -> Option<String> {
+fn repeat_recovery(node: &Node) -> String {
+    let lost: Vec<u64> = node.fencing().get().lost.iter().map(|it| it.node).collect();
+    let declared =
+        if lost.is_empty() { String::new() } else { format!(", which has declared {} lost,", nodes(&lost)) };
+    format!("if the command prkdb recover{declared} is no longer running, repeat it")
+}
+
+/// Returns what an operator must do, and whether the shard lacks voters; `None` if the voters can elect a leader.
+fn remedy_of(node: &Node, shard: u32) -> Option<(String, bool)> {
     let voters = node.cluster().reported_voters(shard);
     if node.is_recovering_shard(shard) {
-        return Some(format!(
-            "a recovery has not finished; if the command is no longer running, repeat it: {}",
-            command(node, &Voters::default())
-        ));
+        return Some((format!("a recovery has not finished; {}", repeat_recovery(node)), false));
     }
     if node.cluster().has_truncated_replica(shard) {
-        return Some(AFTER_TRUNCATION.to_owned());
+        return Some((AFTER_TRUNCATION.to_owned(), true));
+    }
+    if let Some(remedy) = remedy(&voters) {
+        return Some((remedy, true));
     }
     let mut full = voters.up.clone();
     full.retain(|id| node.cluster().has_full_disk(*id));
-    let mut stalled = voters.up.clone();
-    stalled.retain(|id| node.cluster().has_stalled_disk(*id));
-    remedy(&voters, &command(node, &voters)).or_else(|| disk_remedy(&stalled, &full))
+    Some((disk_remedy(&stalled(node, &voters), &full)?, false))
+}
+
+fn stalled(node: &Node, voters: &Voters) -> Vec<u64> {
+    voters.up.iter().copied().filter(|id| node.cluster().has_stalled_disk(*id)).collect()
 }
 
 /// Returns what to do about the disks of running voters; `None` if all of them work.
@@ -72,23 +101,6 @@ fn disk_remedy(stalled: &[u64], full: &[u64]) -> Option<String> {
         return Some(format!("check the disk of {}", nodes(stalled)));
     }
     (!full.is_empty()).then(|| format!("free disk space on {}, or enlarge the disk", nodes(full)))
-}
-
-/// Returns the command that shows the plan of a recovery without the members that are down.
-fn command(node: &Node, voters: &Voters) -> String {
-    let mut lost = node.cluster().down();
-    lost.extend(&voters.down);
-    // A node with a new disk counts as down, but a recovery refuses to declare it lost.
-    lost.retain(|id| !voters.empty.contains(id));
-    if node.is_recovering() {
-        lost.extend(node.fencing().get().lost.iter().map(|it| it.node));
-    }
-    let lost = lost.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
-    if lost.is_empty() {
-        "prkdb recover --dry-run".to_owned()
-    } else {
-        format!("prkdb recover --lost {lost} --dry-run")
-    }
 }
 
 fn held(node: &Node, shard: u32, may_see: MaySee<'_>) -> Option<String> {
@@ -112,21 +124,20 @@ fn held(node: &Node, shard: u32, may_see: MaySee<'_>) -> Option<String> {
 }
 
 /// Returns how to restore a majority of the voters; `None` if a majority is running.
-fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> Option<String> {
+fn remedy(Voters { up, down, empty }: &Voters) -> Option<String> {
     let all = up.len() + down.len() + empty.len();
     if all == 0 || is_quorum(up.len(), all) {
         return None;
     }
     if is_quorum(up.len() + down.len(), all) {
         return Some(format!(
-            "start {} with the old data directory. If the data is permanently lost, run: {recover}",
+            "start {} with the old data directory, or repair the links",
             nodes(down)
         ));
     }
     if up.is_empty() && !down.is_empty() {
         return Some(format!(
-            "start {} first, because the shard is lost on {} and no running voter has a copy. Then run: prkdb recover --dry-run. \
-             Only if every copy is permanently lost, run: {recover}",
+            "start {} first, because the shard is lost on {} and no running voter has a copy",
             nodes(down),
             nodes(empty)
         ));
@@ -136,7 +147,7 @@ fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> Option<String> 
     let left =
         if left.is_empty() { "no voter".to_owned() } else { format!("only {}", nodes(&left)) };
     Some(format!(
-        "the shard is lost on {} and left on {left}, so waiting does not help. Bring the old disks back, or: {recover}",
+        "the shard is lost on {} and left on {left}, so waiting does not help. Bring the old disks back",
         nodes(empty)
     ))
 }
@@ -166,7 +177,7 @@ mod tests {
     fn the_remedy_is_the_mildest_that_can_give_a_majority() {
         let begins = |[up, down, empty]: [&[u64]; 3], words: &str| {
             let hint =
-                remedy(&Voters { up: up.to_vec(), down: down.to_vec(), empty: empty.to_vec() }, "");
+                remedy(&Voters { up: up.to_vec(), down: down.to_vec(), empty: empty.to_vec() });
             let hint = hint.as_deref().unwrap_or(WAIT);
             assert!(hint.starts_with(words), "{hint}");
         };

@@ -420,13 +420,12 @@ impl Plan {
         }
         let is_missing = |id: &&u64| survivors.is_missing(**id, lost);
         if let Some(id) = members.keys().find(is_missing) {
-            let all: BTreeSet<u64> =
-                members.keys().filter(is_missing).chain(lost).copied().collect();
-            let all = all.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+            let others = members.keys().filter(is_missing).skip(1);
+            let others: String = others.map(|id| format!("; node {id} does not respond either")).collect();
             let why =
                 silent.get(id).map_or("an earlier recovery has declared it lost", String::as_str);
-            return Err(refused(format!("node {id} is a member, but does not respond: {why}"))
-                .with_hint(format!("start it, because it may have the newest replica; if it is permanently lost, use: --lost {all}")));
+            return Err(refused(format!("node {id} is a member, but does not respond: {why}{others}"))
+                .with_hint("start each such node, because it may have the newest replica; add it to --lost only if it is permanently lost"));
         }
         let is_known =
             |id: &&u64| members.contains_key(id) || fence.lost.iter().any(|it| it.node == **id);
