@@ -6,18 +6,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     time::Duration,
 };
 
 use prkdb_proto::tally::is_quorum;
 use futures_util::future::join_all;
 use prkdb_proto::v1;
+use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::introduction::Unanswered;
 use crate::{
-    Node,
+    Node, NodeError,
     raft::Replica,
     tasks::{Next, Step, Task, Tasks},
 };
@@ -49,6 +51,31 @@ pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -
         }
     }
     None
+}
+
+/// Refuses to start a member of a cluster on several machines with a loopback address as its new advertised address. The other
+/// nodes would keep reaching it at its old address, but would send clients to the new one.
+///
+/// # Errors
+/// [`NodeError::Cluster`].
+pub(crate) fn check_advertised(node: &Node, logged: &str, others: &[String]) -> Result<(), NodeError> {
+    let advertised = node.advertised();
+    if node.config().listen.ip().is_loopback() || !is_hidden_by(advertised, logged, others) {
+        return Ok(());
+    }
+    Err(NodeError::Cluster {
+        code: ErrorCode::InvalidArgument,
+        reason: format!("this node would advertise {advertised}, which other machines cannot reach, although its cluster knows it as {logged}"),
+        hint: format!("pass --advertise {logged}, or set PRKDB_ADVERTISE"),
+    })
+}
+
+fn is_hidden_by(advertised: &str, logged: &str, others: &[String]) -> bool {
+    let is_loopback = |address: &str| {
+        address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+    };
+    let is_remote = |address: &str| !address.is_empty() && !is_loopback(address);
+    is_loopback(advertised) && is_remote(logged) && others.iter().any(|it| is_remote(it))
 }
 
 /// Probes the members again and again.
@@ -135,4 +162,24 @@ async fn search_for(
         node.peers().set_address(member.node_id, found);
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_address_is_refused_only_in_place_of_a_remote_one_among_remote_members() {
+        for (advertised, logged, other, is_refused) in [
+            ("127.0.0.1:9090", "n1:9090", "n2:9090", true),
+            ("localhost:9090", "10.0.0.1:9090", "10.0.0.2:9090", true),
+            ("n9:9090", "n1:9090", "n2:9090", false),
+            ("127.0.0.1:9091", "127.0.0.1:9090", "n2:9090", false),
+            ("127.0.0.1:9090", "", "n2:9090", false),
+            ("127.0.0.1:9090", "n1:9090", "[::1]:9091", false),
+        ] {
+            assert_eq!(is_hidden_by(advertised, logged, &[other.to_owned()]), is_refused, "{advertised} {logged}");
+        }
+        assert!(!is_hidden_by("127.0.0.1:9090", "n1:9090", &[]), "a single node may move anywhere");
+    }
 }

@@ -35,7 +35,7 @@ mod switch;
 mod view;
 pub(crate) mod voters;
 
-pub(super) use addresses::probe_members;
+pub(super) use addresses::{check_advertised, probe_members};
 pub use changes::{Added, Removal, Voters};
 pub(super) use ends::check_directory;
 pub(super) use join::{
