@@ -60,6 +60,7 @@ pub struct Stopped {
 pub struct Process<'a> {
     on_ready: Box<dyn FnOnce(&Ready) -> io::Result<()> + Send + 'a>,
     on_waiting: fn(&str),
+    on_aside: fn(Option<&str>),
     on_stopping: fn(),
     before_exit: fn(),
     on_reload: Reload,
@@ -78,6 +79,7 @@ impl<'a> Process<'a> {
         Self {
             on_ready: Box::new(on_ready),
             on_waiting: |_| {},
+            on_aside: |_| {},
             on_stopping: || {},
             before_exit: || {},
             on_reload: Box::new(|| None),
@@ -95,6 +97,12 @@ impl<'a> Process<'a> {
     #[must_use]
     pub fn on_waiting(self, on_waiting: fn(&str)) -> Self {
         Self { on_waiting, ..self }
+    }
+
+    /// Sets the callback that gets the reason when the node steps aside, and `None` when it serves clients again.
+    #[must_use]
+    pub fn on_aside(self, on_aside: fn(Option<&str>)) -> Self {
+        Self { on_aside, ..self }
     }
 
     /// Sets the callback for the start of the shutdown.
@@ -167,7 +175,7 @@ async fn live(
     process: Process<'_>,
     listeners: Listeners,
 ) -> Result<Stopped, NodeError> {
-    let Process { on_ready, on_waiting, on_stopping, before_exit, on_reload, machine } = process;
+    let Process { on_ready, on_waiting, on_aside, on_stopping, before_exit, on_reload, machine } = process;
     let mut signals = Signals::listen()?;
     let (dump, hangup) = (listen(SignalKind::user_defined1())?, listen(SignalKind::hangup())?);
     check_key(machine.disk.as_ref(), &config)?;
@@ -179,6 +187,7 @@ async fn live(
     let kafka = all_kafka.first().copied();
     let mut node = Node::new(config, advertised, machine);
     node.on_waiting = on_waiting;
+    node.on_aside = on_aside;
     let node = Arc::new(node);
     node.security().load(Some(node.config().security.clone()))?;
     let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));

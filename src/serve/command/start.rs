@@ -86,6 +86,7 @@ fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
         Ok(())
     })
     .on_waiting(supervisor::waiting)
+    .on_aside(supervisor::aside)
     .on_stopping(supervisor::stopping)
     .before_exit(logging::flush)
     .on_reload(move || reload(&flags, (file.as_deref(), &started_with), &refilter, &in_effect));

@@ -28,6 +28,8 @@ enum Progress {
 
 /// It is locked while a status is sent, so that an earlier status cannot replace a later one.
 static PROGRESS: Mutex<Progress> = Mutex::new(Progress::ReadingLogs);
+/// Why the node has stepped aside, if it has.
+static ASIDE_BECAUSE: Mutex<Option<String>> = Mutex::new(None);
 
 fn progress() -> MutexGuard<'static, Progress> {
     PROGRESS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -95,8 +97,25 @@ pub(super) fn waiting(reason: &str) {
 
 /// Reports that the node serves.
 pub(super) fn ready() {
-    *progress() = Progress::Ready;
-    notify_systemd(&[NotifyState::Ready, NotifyState::Status("serving")]);
+    let mut progress = progress();
+    *progress = Progress::Ready;
+    notify_systemd(&[NotifyState::Ready, NotifyState::Status(&serving_status())]);
+}
+
+/// Reports why the node has stepped aside, or that it serves again.
+pub(super) fn aside(reason: Option<&str>) {
+    let progress = progress();
+    *ASIDE_BECAUSE.lock().unwrap_or_else(PoisonError::into_inner) = reason.map(str::to_owned);
+    if matches!(*progress, Progress::Ready) {
+        notify_systemd(&[NotifyState::Status(&serving_status())]);
+    }
+}
+
+fn serving_status() -> String {
+    match &*ASIDE_BECAUSE.lock().unwrap_or_else(PoisonError::into_inner) {
+        Some(reason) => format!("stepped aside, because {reason}"),
+        None => "serving".to_owned(),
+    }
 }
 
 /// Reports that the node is stopping.
@@ -125,5 +144,18 @@ pub(super) fn reloaded() {
 fn notify_systemd(state: &[NotifyState<'_>]) {
     if let Err(error) = notify(state) {
         tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_has_the_reason_while_the_node_has_stepped_aside() {
+        aside(Some("its disk is stalled"));
+        assert_eq!(serving_status(), "stepped aside, because its disk is stalled");
+        aside(None);
+        assert_eq!(serving_status(), "serving");
     }
 }

@@ -229,6 +229,9 @@ fn announce(node: &Node, before: Standing, standing: Standing) {
         (Some(_), None) => info!("this node serves clients again"),
         _ => {}
     }
+    if standing.ailment() != before.ailment() {
+        (node.on_aside)(standing.ailment().map(|it| it.to_string()).as_deref());
+    }
     node.health.standing.send_replace(standing);
     node.wake.all();
 }
