@@ -14,9 +14,11 @@ use super::{
 use crate::{
     half::faults::Fault,
     hosts::{self, Hosts},
+    log,
     network::{self, Partial},
     operator,
     run::{Run, assert_soon},
+    scheduler,
 };
 
 /// Long enough for every node to find and report a fault.
@@ -192,4 +194,18 @@ pub(super) async fn partitioned_start(run: &Run) {
     let Err(failure) = examine().await else { panic!("no node serves") };
     assert!(!failure.message().contains("recover"), "{failure:?}");
     assert!(failure.hint_text().unwrap().ends_with("prkdb recover --dry-run"), "{failure:?}");
+}
+
+/// A stopping node transferred one shard after another, and left the last ones to an election.
+pub(super) async fn many_shards_on_slow_disks(run: &Run) {
+    let client = start_with_shards(run, 24).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    for host in run.hosts.all() {
+        run.hosts.disk(host).before_each_sync(|| scheduler::pause(Duration::from_millis(80)));
+    }
+    // A leader that is to be removed transfers its shards in the same way as before it stops.
+    let first_line = log::len();
+    client.remove_member(1, false).await.unwrap();
+    let late = log::lines(first_line).into_iter().find(|it| it.contains("left to an election"));
+    assert_eq!(late, None);
 }

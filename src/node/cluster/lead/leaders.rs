@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
@@ -243,15 +244,17 @@ impl Returns {
 /// Transfers every shard that this node leads to its most up-to-date replica, before the node stops or while it cannot
 /// write. Clients then need not wait for an election.
 pub(crate) async fn leave(node: &Node) {
-    let leaving = async {
-        // Transfer the metadata shard first: the other shards follow its leader.
-        for handle in node.shards().local() {
-            let Some(next) = next_leader(node, &handle) else { continue };
-            while handle.leads_group() && next_leader(node, &handle).is_some() {
-                hand_over(node, &handle, next).await;
-                tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
-            }
+    let transfer = async |handle: Arc<ShardHandle>| {
+        let Some(next) = next_leader(node, &handle) else { return };
+        while handle.leads_group() && next_leader(node, &handle).is_some() {
+            hand_over(node, &handle, next).await;
+            tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
         }
+    };
+    let leaving = async {
+        // Transfer the metadata shard first: the other shards follow its leader, and would return here.
+        join_all(node.shards().get(0).map(&transfer)).await;
+        join_all(node.shards().local().map(&transfer)).await;
     };
     if timeout(node.timeouts().of(LEAVING_TIME_MAX), leaving).await.is_err() {
         info!("leaderships are left to an election");
@@ -372,9 +375,15 @@ impl Cluster<'_> {
     async fn give_up_leaderships(self) -> Result<(), Failure> {
         // Of two nodes that are drained at the same time, at least one sees the other here.
         self.check_drain().await?;
-        leave(self.node).await;
-        let Some(led) = self.node.shards().local().find(|handle| handle.leads_group()) else {
-            return Ok(());
+        // An election can undo a transfer, or leave its target behind.
+        let until = Instant::now() + self.node.timeouts().of(TRANSFER_TIME_MAX);
+        let led = loop {
+            leave(self.node).await;
+            match self.node.shards().local().find(|handle| handle.leads_group()) {
+                None => return Ok(()),
+                Some(led) if Instant::now() >= until => break led,
+                Some(_) => tokio::time::sleep(PAUSE).await,
+            }
         };
         let message = format!("no other node took over the leadership of shard {}", led.number);
         Err(refused(message).with_hint("prkdb status"))

@@ -202,7 +202,10 @@ impl Group {
             Some(openraft::errors::LinearizableReadError::QuorumNotEnough(_)) => {
                 "a quorum did not respond in time".to_owned()
             }
-            _ => error.to_string(),
+            Some(openraft::errors::LinearizableReadError::ForwardToLeader(_)) => {
+                "the leader is changing".to_owned()
+            }
+            None => error.to_string(),
         })?;
         Ok(ReadIndex { index: id.index(), own_term: Some(**id.committed_leader_id()) })
     }
