@@ -1,11 +1,11 @@
 //! A node's connections to its peers.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt::Debug,
     io,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, Weak,
         atomic::{AtomicU8, Ordering},
     },
     time::Duration,
@@ -71,6 +71,10 @@ pub(crate) trait Dial: Debug + Send + Sync {
     ) -> BoxFuture<'static, Result<Stream, ConnectError>>;
 }
 
+/// Shared by the links on which one node does not accept entries.
+#[derive(Debug)]
+pub(super) struct Refusal;
+
 /// A node's connections to its peers, shared by its shards.
 #[derive(Debug, Default)]
 pub(crate) struct PeerConnections {
@@ -88,7 +92,7 @@ pub(crate) struct PeerConnections {
     /// When a node did not answer in time.
     silences: Mutex<BTreeMap<String, Instant>>,
     /// Nodes that accept no entries; each is logged once.
-    silent: Mutex<BTreeSet<String>>,
+    refusals: Mutex<BTreeMap<String, Weak<Refusal>>>,
     responsive_at: Mutex<Option<Instant>>,
 }
 
@@ -174,16 +178,28 @@ impl PeerConnections {
         lock(&self.responsive_at).is_some_and(|at| at.elapsed() > self.timeouts.of(STALL_LIMIT))
     }
 
-    /// Logs when a node stops or resumes accepting entries.
-    pub(super) fn heard<T>(&self, address: &str, reply: Result<T, String>) -> Result<T, String> {
-        let mut silent = lock(&self.silent);
+    /// Logs when the first link to a node fails, and when the last one works again. `refusal` is the state of the calling link.
+    pub(super) fn heard<T>(
+        &self,
+        address: &str,
+        refusal: &mut Option<Arc<Refusal>>,
+        reply: Result<T, String>,
+    ) -> Result<T, String> {
+        let mut refusals = lock(&self.refusals);
         match &reply {
-            Err(reason) if !silent.contains(address) => {
-                silent.insert(address.to_owned());
-                warn!(address, reason, "a node does not accept entries");
+            Err(reason) => {
+                *refusal = refusals.get(address).and_then(Weak::upgrade).or_else(|| {
+                    warn!(address, reason, "a node does not accept entries");
+                    let first = Arc::new(Refusal);
+                    refusals.insert(address.to_owned(), Arc::downgrade(&first));
+                    Some(first)
+                });
             }
-            Ok(_) if silent.remove(address) => info!(address, "the node takes entries again"),
-            _ => {}
+            Ok(_) if refusal.take().and_then(Arc::into_inner).is_some() => {
+                refusals.remove(address);
+                info!(address, "the node takes entries again");
+            }
+            Ok(_) => {}
         }
         reply
     }
@@ -214,4 +230,21 @@ pub(crate) fn of_peer(channel: Channel) -> PeerClient<Channel> {
     PeerClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_of_a_node_lasts_until_its_last_failed_link_works_again() {
+        let (connections, mut links) = (PeerConnections::default(), [None, None, None]);
+        for (link, works, is_refusing) in
+            [(0, false, true), (1, true, true), (2, false, true), (0, true, true), (2, true, false)]
+        {
+            let reply = if works { Ok(()) } else { Err("refused".to_owned()) };
+            assert_eq!(connections.heard("a:1", &mut links[link], reply).is_ok(), works);
+            assert_eq!(lock(&connections.refusals).contains_key("a:1"), is_refusing);
+        }
+    }
 }
