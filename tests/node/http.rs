@@ -38,6 +38,24 @@ async fn a_node_that_serves_is_live_and_ready() {
 }
 
 #[tokio::test]
+async fn headers_are_refused_above_64_kib() {
+    let rig = Rig::start().await;
+    let http = rig.http.unwrap();
+    let status = move |bytes: usize| {
+        let mut stream = TcpStream::connect(http).unwrap();
+        let padding = "x".repeat(bytes);
+        let request = format!("GET /livez HTTP/1.1\r\nHost: test\r\nPadding: {padding}\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut start = [0; 12];
+        stream.read_exact(&mut start).unwrap();
+        start
+    };
+    let statuses = tokio::task::spawn_blocking(move || [65_000, 65_536].map(status));
+    assert_eq!(statuses.await.unwrap(), [*b"HTTP/1.1 200", *b"HTTP/1.1 431"]);
+    rig.stop().await;
+}
+
+#[tokio::test]
 async fn metrics_are_in_the_open_text_form() {
     let rig = Rig::start().await;
     rig.kv().put(put("k", "v")).await.unwrap();
