@@ -52,6 +52,10 @@ fn a_megabyte_of_any_bytes_comes_back_unchanged() {
     let too_large = said(node.prepare("put big").write_stdin(vec![0; (1 << 20) + 1]));
     assert_eq!(too_large.code, 1, "{}", too_large.stderr);
     assert!(too_large.stderr.contains("serve --max-value"), "{}", too_large.stderr);
+    // The command stops reading at its limit, so it must not report that as the size.
+    let endless = said(&mut node.prepare("put big --value-file /dev/zero"));
+    assert_eq!(endless.code, 1, "{}", endless.stderr);
+    assert!(endless.stderr.contains("more than 16777216 bytes"), "{}", endless.stderr);
     assert_eq!(said(node.prepare("put limit").write_stdin(vec![0; 1 << 20])).code, 0);
 }
 
