@@ -5,6 +5,7 @@ mod forwarding;
 mod get_runs;
 mod half;
 mod half_reports;
+mod leaders;
 mod limits;
 mod members;
 mod overload;
@@ -147,6 +148,9 @@ scenarios! {
     status_does_not_call_voters_with_hanging_disks_silent: 211, 3, quorum::hanging_majority;
     status_of_a_partitioned_starting_node_asks_the_other_members: 212, 3, quorum::partitioned_start;
     leaving_node_transfers_many_shards_in_time_on_slow_disks: 213, 3, quorum::many_shards_on_slow_disks;
+    node_that_has_stepped_aside_leads_a_shard_that_no_other_node_can: 214, 5, leaders::last_resort;
+    preferred_leader_does_not_return_twice_through_different_nodes: 215, 3, leaders::second_return;
+    node_that_has_stepped_aside_does_not_forward_batches: 216, 3, forwarding::node_aside;
     forwarded_batch_does_not_wait_for_a_replaced_leader: 150, 3, forwarding::unreachable_leader;
     rebalance_does_not_let_a_drained_node_lead: 148, 3, half_reports::rebalance_beside_a_drained_node;
     rebalance_does_not_let_a_node_lead_that_has_stepped_aside: 171, 3, half_reports::rebalance_after_a_stall;

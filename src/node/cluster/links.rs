@@ -243,7 +243,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::{Config, testing::Running};
+    use crate::{Config, shards::{Cause, Finding}, testing::{Running, without_shards}};
 
     #[test]
     fn link_is_not_reported_for_an_older_release_or_a_former_member() {
@@ -255,6 +255,23 @@ mod tests {
         assert!(!node.cluster().has_bad_link_to(2));
         node.peers().set_loses_large(2, true);
         assert_eq!(node.cluster().losing_large(), [0; 0]);
+    }
+
+    #[test]
+    fn node_that_rebuilds_shard_0_does_not_take_its_absence_for_a_broken_link() {
+        let config = Config::new("unused".into(), 1 << 30);
+        let links = Some(v1::Links { down: vec![1], losing_large: Vec::new() });
+        let peer = v1::Introduction { node_id: 2, links, ..Default::default() };
+        for (phase, is_rebuilding, is_broken) in
+            [(Phase::Serving, false, true), (Phase::Serving, true, false), (Phase::Replaying, false, false)]
+        {
+            let node = without_shards(Config { node_id: 1, ..config.clone() }, phase);
+            if is_rebuilding {
+                node.cluster().repairs.begin(0, &Finding::new(Cause::DamagedRecord, &""), 0);
+            }
+            node.cluster().note_own_reachability(&peer);
+            assert_eq!(node.peers().misses_own_for(2, Duration::ZERO), is_broken, "{phase:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,8 +11,8 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{half::during, start_with_shards};
-use crate::{half::faults::Fault, hosts, run::Run};
+use super::{half::{client_of, during}, start_with_shards};
+use crate::{half::faults::Fault, hosts, run::{Run, assert_soon}};
 
 fn batch(partition: u32, sequence: i32) -> v1::ProduceRequest {
     let stamp = ProducerStamp { id: 7, epoch: 0, base_sequence: sequence };
@@ -33,8 +33,11 @@ async fn is_stored(replies: &mut tonic::Streaming<v1::ProduceReply>) -> bool {
     }
 }
 
-/// The pings of the connection would end the wait only after 20 seconds.
-pub(super) async fn unreachable_leader(run: &Run) {
+/// Opens a stream of batches at node 1, and stores a batch in a partition that another node leads. Returns the stream, the
+/// partition and its leader.
+async fn forward_a_batch(
+    run: &Run,
+) -> (mpsc::Sender<v1::ProduceRequest>, tonic::Streaming<v1::ProduceReply>, u32, u8) {
     let client = start_with_shards(run, 3).await;
     let key_index = wire::KeyIndex::Off.into();
     let settings = wire::CollectionSettings { partitions: 3, key_index, ..Default::default() };
@@ -53,8 +56,23 @@ pub(super) async fn unreachable_leader(run: &Run) {
     let mut replies = node.produce(ReceiverStream::new(queue)).await.unwrap().into_inner();
     requests.send(batch(partition, 0)).await.unwrap();
     assert!(is_stored(&mut replies).await);
+    (requests, replies, partition, state.leader_node.try_into().unwrap())
+}
 
-    let leader = state.leader_node.try_into().unwrap();
+/// A node that has stepped aside must send its clients to the leader, and not keep them by forwarding.
+pub(super) async fn node_aside(run: &Run) {
+    let (requests, mut replies, partition, _) = forward_a_batch(run).await;
+    during(run, (1, Fault::HangingSyncs), async {
+        assert_soon("a stalled node is ready", async || client_of(1).await.is_catching_up().await.unwrap()).await;
+        requests.send(batch(partition, 1)).await.unwrap();
+        assert!(!is_stored(&mut replies).await, "a node that has stepped aside forwards a batch");
+    })
+    .await;
+}
+
+/// The pings of the connection would end the wait only after 20 seconds.
+pub(super) async fn unreachable_leader(run: &Run) {
+    let (requests, mut replies, partition, leader) = forward_a_batch(run).await;
     during(run, (leader, Fault::OneWay { is_heard: false }), async {
         requests.send(batch(partition, 1)).await.unwrap();
         let answer = timeout(Duration::from_secs(8), is_stored(&mut replies)).await;
