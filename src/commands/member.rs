@@ -5,7 +5,6 @@ mod switch;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use prkdb_proto::tally::quorum_of;
 use prkdb_client::{
     Client, Endpoint, ErrorCode,
     wire::{AddMemberRequest, ClusterShard, Voters},
@@ -14,6 +13,7 @@ use prkdb_documents::{
     failure::{Failure, Result},
     values,
 };
+use prkdb_proto::tally::quorum_of;
 use prkdb_proto::v1::ListShardsReply;
 use prkdb_types::limits::MAX_VOTERS;
 use tokio::time::{Instant, sleep, timeout};

@@ -112,7 +112,8 @@ async fn warn_of_few_replicas(session: &Session, client: &Client, replicas: u32)
 pub(crate) async fn await_plan(client: &Client, moves: &[LeaderMove], limit: Duration) -> Result {
     let missing = |list: &ListShardsReply| {
         let mut data = list.shards.iter().filter(|shard| list.replicas > 0 && shard.shard != 0);
-        if let Some(shard) = data.find(|shard| !["ok", "degraded"].contains(&shard.state.as_str())) {
+        if let Some(shard) = data.find(|shard| !["ok", "degraded"].contains(&shard.state.as_str()))
+        {
             return Some(format!("shard {} is still {}", shard.shard, shard.state));
         }
         if list.replicas > 0 && list.is_spreading {

@@ -5,8 +5,8 @@ use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
     status::{
-        NODES, archive, ask_all, ask_others, check_safe_to_stop, cluster, document, failure_tolerance,
-        node_list, row, warnings,
+        NODES, archive, ask_all, ask_others, check_safe_to_stop, cluster, document,
+        failure_tolerance, node_list, row, warnings,
     },
 };
 

@@ -151,7 +151,8 @@ pub async fn ask_all(options: &ClientOptions, client: &Client) -> Result<Vec<Ask
     };
     let own = starting.node.as_ref().map(|it| it.id);
     let asked = Box::pin(ask_others(options, &client, starting)).await;
-    if let Some(other) = asked.iter().find(|it| Some(it.id) != own && it.is_working() && it.answer.is_ok())
+    if let Some(other) =
+        asked.iter().find(|it| Some(it.id) != own && it.is_working() && it.answer.is_ok())
         && let Ok((client, first)) = ask(options, &other.address).await
     {
         return Ok(Box::pin(ask_others(options, &client, first)).await);

@@ -30,7 +30,15 @@ impl Node {
         hint: &str,
     ) -> v1::Reason {
         let (code, node, hint) = (code.to_owned(), Some(self.node_id()), hint.to_owned());
-        v1::Reason { severity: severity.into(), code, node, shard, message, hint, lacks_voters: false }
+        v1::Reason {
+            severity: severity.into(),
+            code,
+            node,
+            shard,
+            message,
+            hint,
+            lacks_voters: false,
+        }
     }
 }
 

@@ -288,7 +288,11 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
     };
     // Without a leader, neither a lost replica nor a truncated log gets its entries back.
     let awaits_entries = handle.is_some_and(|it| it.group.is_truncated())
-        || node.cluster().repairs.of(number).is_some_and(|it| it.obstacle.as_deref() == Some(NO_LEADER_FOR_REPAIR));
+        || node
+            .cluster()
+            .repairs
+            .of(number)
+            .is_some_and(|it| it.obstacle.as_deref() == Some(NO_LEADER_FOR_REPAIR));
     let lacks_voters = awaits_entries && node.leader_of_shard(number).is_none();
     Some(v1::Reason { lacks_voters, ..node.reason(severity, code, Some(number), message, &hint) })
 }
@@ -328,7 +332,9 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
             for arriving in row.nodes.difference(&voters).filter(|it| cluster.is_up(**it)) {
                 if let Some(fault) = faults_of(node, *arriving, *shard).first(matters::TO_RECEIVE) {
                     let fault = fault.predicate();
-                    let message = format!("shard {shard} is scheduled to move to node {arriving}, which {fault}");
+                    let message = format!(
+                        "shard {shard} is scheduled to move to node {arriving}, which {fault}"
+                    );
                     let hint = format!(
                         "fix that, or choose another node: prkdb shard move {shard} --from {arriving} --to NODE"
                     );

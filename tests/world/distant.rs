@@ -85,14 +85,17 @@ async fn leaders(client: &Client) -> Vec<(u64, u64)> {
 }
 
 /// Writes more than the links can carry, for some time. Every write must succeed.
-async fn saturate(run: &Run) {
+async fn saturate(run: &Run, limit: RateLimit) {
     let until = scheduler::now() + WORK_TIME;
     let client = run.hosts.client(Some(Duration::from_secs(30))).await;
     let value = vec![b'x'; chance::one_of(&[100_000, 300_000])];
+    // A standby does not slow the writers down, so each offers only half of the link's rate.
+    let interval = Duration::from_millis(2 * value.len() as u64 / limit.bytes_per_ms);
     let writer = async |number: u8| {
         while scheduler::now() < until {
             let put = Put::new(LOAD, number.to_string(), value.clone());
-            client.put(put).await.expect("a write fails on a saturated link");
+            let (written, ()) = tokio::join!(client.put(put), sleep(interval));
+            written.expect("a write fails on a saturated link");
             run.count("large_writes");
         }
     };
@@ -147,7 +150,10 @@ pub(crate) async fn live(run: &Run, seed: u64) {
     let steps = async {
         let calm = async {
             sleep(IDLE_TIME).await;
-            if limit.is_some() { saturate(run).await } else { sleep(WORK_TIME).await }
+            match limit {
+                Some(limit) => saturate(run, limit).await,
+                None => sleep(WORK_TIME).await,
+            }
         };
         tokio::select! {
             () = calm => {}

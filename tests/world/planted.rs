@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, DISTANT, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS, RUNBOOKS, SWITCHES, WIDE,
-    print, run, second_failure,
+    ARCHIVE, DISTANT, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS, RUNBOOKS,
+    SWITCHES, WIDE, print, run, second_failure,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 

@@ -1,7 +1,7 @@
 //! Problems of a cluster: those that its nodes report, and those that only appear when all nodes are asked.
 
-use prkdb_proto::tally::is_quorum;
 use prkdb_client::wire;
+use prkdb_proto::tally::is_quorum;
 
 use super::{Asked, State, tolerance, views};
 
@@ -50,7 +50,10 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
             node.address
         ),
         Some(reply)
-            if !is_quorum(reply.voters.iter().filter(|id| !down.contains(id)).count(), reply.voters.len()) =>
+            if !is_quorum(
+                reply.voters.iter().filter(|id| !down.contains(id)).count(),
+                reply.voters.len(),
+            ) =>
         {
             format!("run: {}", views::RECOVER)
         }
@@ -74,7 +77,8 @@ fn is_needed_for_removal(shard: &wire::ShardVoters, node: u64) -> bool {
 /// Returns whether `drain` would refuse a node, because too few other voters work.
 fn is_needed_for_quorum(node: &Asked, asked: &[Asked]) -> bool {
     let voters = roles(asked).map_or(&[][..], |reply| &reply.voters);
-    let others = asked.iter().filter(|it| it.id != node.id && voters.contains(&it.id) && it.is_working());
+    let others =
+        asked.iter().filter(|it| it.id != node.id && voters.contains(&it.id) && it.is_working());
     voters.len() > 2 && !is_quorum(others.count(), voters.len())
 }
 
@@ -90,7 +94,10 @@ fn remedy_for_clients(node: &Asked, asked: &[Asked]) -> String {
     };
     match node.reached {
         Some(reached) if reached.leads && !is_needed_for_quorum(node, asked) => {
-            format!("{remedy}. Until then, move its shards to other leaders: prkdb drain {}", node.id)
+            format!(
+                "{remedy}. Until then, move its shards to other leaders: prkdb drain {}",
+                node.id
+            )
         }
         _ => remedy,
     }

@@ -12,7 +12,9 @@ const SURVEYED_FAULTS: [&str; 2] = ["lagging", "not_replicating"];
 /// Returns a problem during which a voter may be useless for a quorum, although the leader of shard 0 counts it. During an upgrade
 /// from version 0.1.9, the leader does not count the broken links.
 fn doubt<'a>(shard: &wire::ShardVoters, reasons: &'a [wire::Reason]) -> Option<&'a wire::Reason> {
-    reasons.iter().find(|it| it.code == "another_cluster" || (it.code == "link_down" && !shard.has_links))
+    reasons
+        .iter()
+        .find(|it| it.code == "another_cluster" || (it.code == "link_down" && !shard.has_links))
 }
 
 /// Returns the voters of all shards, if the leader of shard 0 has listed them.
@@ -51,7 +53,9 @@ pub(super) async fn ask_leader(
 
 /// Returns how many more nodes may fail, or `None` if no leader has reported the voters.
 pub fn failure_tolerance(asked: &[Asked], reasons: &[wire::Reason]) -> Option<u64> {
-    let tolerance = |shard: &wire::ShardVoters| if doubt(shard, reasons).is_some() { 0 } else { shard.tolerance() as u64 };
+    let tolerance = |shard: &wire::ShardVoters| {
+        if doubt(shard, reasons).is_some() { 0 } else { shard.tolerance() as u64 }
+    };
     shards(asked).map(tolerance).min()
 }
 
@@ -167,7 +171,8 @@ mod tests {
             shard.voters[1].unlinked = vec![other];
             [shard]
         };
-        let are_safe = |shards: &[_]| [1, 2, 3].map(|it| check_safe_to_stop(shards, &reasons, &[it]).is_ok());
+        let are_safe =
+            |shards: &[_]| [1, 2, 3].map(|it| check_safe_to_stop(shards, &reasons, &[it]).is_ok());
         assert_eq!(are_safe(&broken(3, 3)), [false, true, true]);
         assert_eq!(are_safe(&broken(3, 101)), [true; 3], "a standby does not vote");
         assert_eq!(tolerance(&broken(3, 3), &reasons), Some(0));

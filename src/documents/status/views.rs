@@ -163,7 +163,8 @@ pub(super) fn correct(
 fn with_recovery(mut reason: wire::Reason, reporter: &Asked, asked: &[Asked]) -> wire::Reason {
     let has_leader = reason.shard.is_some_and(|shard| asked.iter().any(|it| it.vouches_for(shard)));
     if reason.lacks_voters && !has_leader && reporter.unreached(asked).is_empty() {
-        reason.hint = format!("{}; if the shard cannot get a leader that way, run: {RECOVER}", reason.hint);
+        reason.hint =
+            format!("{}; if the shard cannot get a leader that way, run: {RECOVER}", reason.hint);
     }
     reason
 }
@@ -246,7 +247,10 @@ fn objection(
             format!("fix that problem; to continue without the writes of node {id}, stop it first"),
         ),
         (Err(ClientError::Refused(refusal)), None) => (
-            format!("the node at {address} responds, and may be one of --lost: {}", refusal.message),
+            format!(
+                "the node at {address} responds, and may be one of --lost: {}",
+                refusal.message
+            ),
             "fix that problem, or stop that node first".to_owned(),
         ),
         (Err(_), _) => return None,
@@ -313,7 +317,10 @@ mod tests {
             found(view(&[0], &[]), view(&[], &[]), &["no_quorum", "disk_stalled"]),
             only("disk_stalled", false)
         );
-        assert_eq!(found(view(&[], &[]), view(&[0], &[]), &["no_quorum"]), only("no_quorum", false));
+        assert_eq!(
+            found(view(&[], &[]), view(&[0], &[]), &["no_quorum"]),
+            only("no_quorum", false)
+        );
         assert_eq!(found(view(&[], &[]), view(&[], &[3]), &["damaged"]), only("damaged", true));
         assert_eq!(found(view(&[], &[]), view(&[], &[1]), &["damaged"]), only("damaged", false));
         assert_eq!(

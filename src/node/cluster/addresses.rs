@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use prkdb_proto::tally::is_quorum;
 use futures_util::future::join_all;
+use prkdb_proto::tally::is_quorum;
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout};
@@ -58,21 +58,28 @@ pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -
 ///
 /// # Errors
 /// [`NodeError::Cluster`].
-pub(crate) fn check_advertised(node: &Node, logged: &str, others: &[String]) -> Result<(), NodeError> {
+pub(crate) fn check_advertised(
+    node: &Node,
+    logged: &str,
+    others: &[String],
+) -> Result<(), NodeError> {
     let advertised = node.advertised();
     if node.config().listen.ip().is_loopback() || !is_hidden_by(advertised, logged, others) {
         return Ok(());
     }
     Err(NodeError::Cluster {
         code: ErrorCode::InvalidArgument,
-        reason: format!("this node would advertise {advertised}, which other machines cannot reach, although its cluster knows it as {logged}"),
+        reason: format!(
+            "this node would advertise {advertised}, which other machines cannot reach, although its cluster knows it as {logged}"
+        ),
         hint: format!("pass --advertise {logged}, or set PRKDB_ADVERTISE"),
     })
 }
 
 fn is_hidden_by(advertised: &str, logged: &str, others: &[String]) -> bool {
     let is_loopback = |address: &str| {
-        address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+        address.starts_with("localhost:")
+            || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
     };
     let is_remote = |address: &str| !address.is_empty() && !is_loopback(address);
     is_loopback(advertised) && is_remote(logged) && others.iter().any(|it| is_remote(it))
@@ -178,7 +185,11 @@ mod tests {
             ("127.0.0.1:9090", "", "n2:9090", false),
             ("127.0.0.1:9090", "n1:9090", "[::1]:9091", false),
         ] {
-            assert_eq!(is_hidden_by(advertised, logged, &[other.to_owned()]), is_refused, "{advertised} {logged}");
+            assert_eq!(
+                is_hidden_by(advertised, logged, &[other.to_owned()]),
+                is_refused,
+                "{advertised} {logged}"
+            );
         }
         assert!(!is_hidden_by("127.0.0.1:9090", "n1:9090", &[]), "a single node may move anywhere");
     }

@@ -188,7 +188,8 @@ impl Cluster<'_> {
         let Ok(mut peer) = peer else { return false };
         let request =
             v1::IntroduceRequest { padding: Bytes::from_static(&PADDING), ..Default::default() };
-        let sent = timeout(self.node.timeouts().of(LINK_TEST_TIME_MAX), peer.introduce(request)).await;
+        let sent =
+            timeout(self.node.timeouts().of(LINK_TEST_TIME_MAX), peer.introduce(request)).await;
         matches!(sent, Ok(Ok(_)))
     }
 
@@ -243,7 +244,11 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::{Config, shards::{Cause, Finding}, testing::{Running, without_shards}};
+    use crate::{
+        Config,
+        shards::{Cause, Finding},
+        testing::{Running, without_shards},
+    };
 
     #[test]
     fn link_is_not_reported_for_an_older_release_or_a_former_member() {
@@ -262,9 +267,11 @@ mod tests {
         let config = Config::new("unused".into(), 1 << 30);
         let links = Some(v1::Links { down: vec![1], losing_large: Vec::new() });
         let peer = v1::Introduction { node_id: 2, links, ..Default::default() };
-        for (phase, is_rebuilding, is_broken) in
-            [(Phase::Serving, false, true), (Phase::Serving, true, false), (Phase::Replaying, false, false)]
-        {
+        for (phase, is_rebuilding, is_broken) in [
+            (Phase::Serving, false, true),
+            (Phase::Serving, true, false),
+            (Phase::Replaying, false, false),
+        ] {
             let node = without_shards(Config { node_id: 1, ..config.clone() }, phase);
             if is_rebuilding {
                 node.cluster().repairs.begin(0, &Finding::new(Cause::DamagedRecord, &""), 0);

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{
     Node,
-    raft::{Change, ChangeError, Member, Replica},
     health::VOTER_SILENCE_MAX,
+    raft::{Change, ChangeError, Member, Replica},
     shards::ShardHandle,
     tasks::{Next, Step},
 };
@@ -110,7 +110,8 @@ fn observe(
         |it: Replica| (node_of(node, &it), Recorded { member: it.member, is_voter: it.is_voter });
     let seen = |replica: &Replica| {
         let id = node_of(node, replica);
-        let has_responded = replica.silence.is_some_and(|it| it <= node.timeouts().of(VOTER_SILENCE_MAX));
+        let has_responded =
+            replica.silence.is_some_and(|it| it <= node.timeouts().of(VOTER_SILENCE_MAX));
         Seen {
             id: replica.id,
             node: id,

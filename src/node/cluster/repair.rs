@@ -215,7 +215,8 @@ async fn finish(node: &Arc<Node>, new: &Arc<ShardHandle>) -> Result<(), NodeErro
 }
 
 /// The obstacle of a repair that has found no leader for a long time.
-pub(crate) const NO_LEADER_FOR_REPAIR: &str = "the shard has no leader; start the nodes that are down";
+pub(crate) const NO_LEADER_FOR_REPAIR: &str =
+    "the shard has no leader; start the nodes that are down";
 
 impl Cluster<'_> {
     /// Notes that a shard needs a repair, unless it has one.

@@ -213,7 +213,8 @@ impl Cluster<'_> {
             let faults = faults_of(self.node, replica.member.node_id, handle.number);
             let fitness = faults.fitness();
             let checked = eligibility::check(self.node, handle, &replica);
-            let can_lead = !faults.has(Fault::NotReady) && matches!(checked, Ok(()) | Err(Fault::Behind));
+            let can_lead =
+                !faults.has(Fault::NotReady) && matches!(checked, Ok(()) | Err(Fault::Behind));
             (can_lead && fitness > own)
                 .then_some(((handle.is_near(&replica), fitness, replica.matched), replica))
         });

@@ -5,7 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use prkdb_proto::v1;
 use prkdb_storage::kv::lineage::is_annex;
 
-use super::{Cluster, join::admission::node_of, survey::has_log, voters::{Fault, faults_of, listed_fault, matters}};
+use super::{
+    Cluster,
+    join::admission::node_of,
+    survey::has_log,
+    voters::{Fault, faults_of, listed_fault, matters},
+};
 use crate::{layout::Row, outcome::Failure, peers::lacks_replica, shards::ShardHandle};
 
 /// The voters of a shard, by what their nodes have last reported.
@@ -187,7 +192,7 @@ impl Cluster<'_> {
             view.state = self.state_of(&view, row).to_owned();
             let voters = view.replicas.iter().filter(|it| it.is_voter);
             let faults = voters.filter_map(|it| {
-                let fault = listed_fault(self.node, it.node, shard..shard + 1)?;
+                let fault = listed_fault(self.node, it.node, shard..=shard)?;
                 Some(format!("{}:{}", it.node, fault.name()))
             });
             view.faults = faults.collect();

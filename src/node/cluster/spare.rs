@@ -55,7 +55,8 @@ pub(super) struct Votes {
 impl Votes {
     /// Reads the voters that another node has listed. They are enough to decide a stop.
     fn of_message(shard: v1::ShardVoters) -> Self {
-        let voters = shard.voters.iter().map(|it| (it.node, Faults::of_names(&it.faults))).collect();
+        let voters =
+            shard.voters.iter().map(|it| (it.node, Faults::of_names(&it.faults))).collect();
         let unlinked = shard.voters.into_iter().map(|it| (it.node, it.unlinked)).collect();
         Self { shard: shard.shard, voters, unlinked, ..Self::default() }
     }
@@ -70,7 +71,8 @@ impl Votes {
         // A node that leaves takes part in the move of its replica.
         let moves = self.is_placed && absence == Absence::Removal;
         let mut matters =
-            if absence == Absence::Stop { matters::FOR_A_STOP } else { matters::FOR_A_REMOVAL }.to_vec();
+            if absence == Absence::Stop { matters::FOR_A_STOP } else { matters::FOR_A_REMOVAL }
+                .to_vec();
         if absence == Absence::Removal && self.has(node, Fault::Full) {
             // Full voters still confirm a change of members, and the shard has no fewer voters with space afterwards.
             matters.retain(|fault| *fault != Fault::Full);
@@ -96,12 +98,15 @@ impl Votes {
 
     /// Returns what to do so that the shard can do without a node.
     fn hint(&self, node: u64) -> String {
-        use Fault::{Aside, BadLink, Behind, DiskStalled, Drained, Full, Lagging, NoEntries, Silent};
+        use Fault::{
+            Aside, BadLink, Behind, DiskStalled, Drained, Full, Lagging, NoEntries, Silent,
+        };
         let other = |fault| {
             let mut others = self.voters.iter().filter(|(id, _)| **id != node);
             others.find(|(_, it)| it.first(matters::FOR_A_STOP) == Some(fault)).map(|(id, _)| id)
         };
-        let stalled = [DiskStalled, Aside, NoEntries, BadLink, Lagging, Behind].into_iter().find_map(other);
+        let stalled =
+            [DiskStalled, Aside, NoEntries, BadLink, Lagging, Behind].into_iter().find_map(other);
         match (other(Full), stalled, other(Drained)) {
             (Some(full), ..) => format!("free disk space on node {full}: prkdb status"),
             (_, Some(stalled), _) => {
@@ -129,7 +134,10 @@ impl Votes {
             node.is_opening || replicas.any(|it| it.last_index > 0 || has_log(node, it))
         };
         let silent = self.voters.keys().filter(|voter| self.has(**voter, Fault::Silent));
-        !is_quorum(silent.count() + answers.filter(|node| may_vote(node)).count(), self.voters.len())
+        !is_quorum(
+            silent.count() + answers.filter(|node| may_vote(node)).count(),
+            self.voters.len(),
+        )
     }
 
     fn has(&self, node: u64, fault: Fault) -> bool {
@@ -144,7 +152,8 @@ impl<'a> Cluster<'a> {
         let shards = self.node.shards().numbers().filter(|_| absence == Absence::Stop);
         let goals = shards.filter_map(|shard| self.votes(&survey, shard)).flat_map(|votes| {
             let Votes { shard, committed: index, voters, .. } = votes;
-            let working = voters.into_iter().filter(|(_, it)| it.first(matters::FOR_A_STOP).is_none());
+            let working =
+                voters.into_iter().filter(|(_, it)| it.first(matters::FOR_A_STOP).is_none());
             working.map(move |(node, _)| Goal { node, shard, index })
         });
         let goals = goals.collect();
@@ -218,7 +227,11 @@ impl<'a> Cluster<'a> {
             let is_changing = is_pending
                 || self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
             let has_links = self.has_level(LEVEL);
-            Some(v1::ShardVoters { is_changing, has_links, ..votes.to_message(matters::FOR_A_STOP) })
+            Some(v1::ShardVoters {
+                is_changing,
+                has_links,
+                ..votes.to_message(matters::FOR_A_STOP)
+            })
         });
         shards.collect()
     }
@@ -309,7 +322,9 @@ mod tests {
 
     /// Returns a shard whose voters are the nodes from 1 on.
     fn votes(is_placed: bool, faults: &[Option<Fault>]) -> Votes {
-        let faults = faults.iter().map(|it| it.map_or_else(Faults::default, |it| Faults::default().with(it, true)));
+        let faults = faults
+            .iter()
+            .map(|it| it.map_or_else(Faults::default, |it| Faults::default().with(it, true)));
         Votes { shard: 1, is_placed, voters: (1..).zip(faults).collect(), ..Votes::default() }
     }
 
@@ -326,7 +341,10 @@ mod tests {
         let listed = Votes::of_message(votes.to_message(matters::FOR_A_STOP));
         for absence in [Stop, Removal, Loss] {
             let objection = votes.objection(1, absence).unwrap();
-            assert!(objection.ends_with("; the link between nodes 2 and 3 is broken"), "{objection}");
+            assert!(
+                objection.ends_with("; the link between nodes 2 and 3 is broken"),
+                "{objection}"
+            );
             assert_eq!([2, 3].map(|node| votes.objection(node, absence)), [None, None]);
         }
         assert_eq!(listed.objection(1, Stop), votes.objection(1, Stop));

@@ -8,7 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{Cluster, links::Connection, voters};
 use crate::{
-    Leader, catalog::levels::LEVEL_OF_LOG_ENDS, forward::replica_address, health::{LAG_TIME_MAX, PROBES_POLL_INTERVAL, PROBES_TIME_MAX}, outcome::Failure,
+    Leader,
+    catalog::levels::LEVEL_OF_LOG_ENDS,
+    forward::replica_address,
+    health::{LAG_TIME_MAX, PROBES_POLL_INTERVAL, PROBES_TIME_MAX},
+    outcome::Failure,
     timeouts::PeerTimeout,
 };
 

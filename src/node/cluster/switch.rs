@@ -209,7 +209,9 @@ impl Cluster<'_> {
     ) -> Result<(), Failure> {
         let new = report.node_id;
         let mut shards = self.node.shards().numbers();
-        shards.try_for_each(|shard| check_report(report, shard, self.node.timeouts())).map_err(|it| refusal(new, it))?;
+        shards
+            .try_for_each(|shard| check_report(report, shard, self.node.timeouts()))
+            .map_err(|it| refusal(new, it))?;
         if report.disk_total_bytes > 0 && report.disk_free_bytes < self.node.config().segment_bytes
         {
             let message = format!("node {new} does not have the disk space for another segment");

@@ -87,11 +87,24 @@ faults! {
 
 /// The faults that matter for each purpose, with the one to report first.
 pub(crate) mod matters {
-    use super::Fault::{self, *};
+    use super::Fault::{
+        self, Aside, BadLink, Behind, Damaged, DiskSlow, DiskStalled, Drained, Empty, Full,
+        Lagging, NoEntries, NoVote, Rebuilding, Reluctant, Silent, Standby,
+    };
 
     /// [`Behind`] is last, so that it is reported only if nothing else is wrong.
     pub(crate) const TO_LEAD: &[Fault] = &[
-        NoVote, Standby, Silent, Drained, Damaged, DiskStalled, Reluctant, Full, BadLink, NoEntries, Behind,
+        NoVote,
+        Standby,
+        Silent,
+        Drained,
+        Damaged,
+        DiskStalled,
+        Reluctant,
+        Full,
+        BadLink,
+        NoEntries,
+        Behind,
     ];
     /// For the quorum that replaces a leader which steps aside. A disk that has recovered only just now is enough.
     pub(crate) const TO_TAKE_OVER: &[Fault] = &[Silent, Damaged, DiskSlow, Reluctant, Full];
@@ -99,7 +112,8 @@ pub(crate) mod matters {
     pub(crate) const FOR_A_STOP: &[Fault] =
         &[Silent, Empty, DiskStalled, Full, Aside, NoEntries, BadLink, Drained, Lagging, Behind];
     /// For the quorum that remains when another node is removed or replaced.
-    pub(crate) const FOR_A_REMOVAL: &[Fault] = &[Silent, Empty, DiskStalled, Full, Aside, NoEntries, BadLink];
+    pub(crate) const FOR_A_REMOVAL: &[Fault] =
+        &[Silent, Empty, DiskStalled, Full, Aside, NoEntries, BadLink];
     /// For another node that deletes its damaged replica before the new one votes.
     pub(crate) const FOR_A_DELETION: &[Fault] =
         &[Rebuilding, Silent, Empty, Damaged, DiskStalled, Full, Aside, Lagging];
@@ -187,7 +201,8 @@ impl Evidence<'_> {
             Some(0) => has_log(report, it),
             id => id.is_none_or(|id| id == it.replica),
         });
-        let is_behind = voting.is_some_and(|it| it.last_index + BEHIND_ENTRIES_MAX < self.committed);
+        let is_behind =
+            voting.is_some_and(|it| it.last_index + BEHIND_ENTRIES_MAX < self.committed);
         let reported = [
             (Fault::Empty, self.replica.is_some() && voting.is_none()),
             (Fault::Damaged, voting.is_some_and(|it| it.is_damaged)),
@@ -221,7 +236,12 @@ pub(super) fn unlinked(report: &v1::Introduction) -> impl Iterator<Item = u64> {
 }
 
 /// Returns a voter as [`v1::ShardVoters::tally`] counts it, for a caller to which some faults matter.
-pub(super) fn counted(node: u64, faults: Faults, matters: &[Fault], unlinked: Vec<u64>) -> v1::ShardVoter {
+pub(super) fn counted(
+    node: u64,
+    faults: Faults,
+    matters: &[Fault],
+    unlinked: Vec<u64>,
+) -> v1::ShardVoter {
     let fault = faults.first(matters).map_or("", Fault::predicate).to_owned();
     v1::ShardVoter { node, fault, faults: faults.names(), unlinked }
 }

@@ -54,8 +54,9 @@ pub(super) fn blocked_quorum(node: &Node, handle: &ShardHandle) -> Option<v1::Re
     let up = voters.iter().copied().filter(|voter| node.cluster().is_up(*voter));
     let (blocked, writing): (Vec<u64>, Vec<u64>) =
         up.partition(|voter| node.peers().is_blocked(*voter, shard));
-    let first =
-        blocked.first().filter(|_| handle.leads_group() && !is_quorum(writing.len(), voters.len()))?;
+    let first = blocked
+        .first()
+        .filter(|_| handle.leads_group() && !is_quorum(writing.len(), voters.len()))?;
     let message = format!(
         "shard {shard} has no quorum: only {} of its {} voters can write, and the disk of node {first} is full",
         writing.len(),

@@ -69,8 +69,11 @@ pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
 
 fn repeat_recovery(node: &Node) -> String {
     let lost: Vec<u64> = node.fencing().get().lost.iter().map(|it| it.node).collect();
-    let declared =
-        if lost.is_empty() { String::new() } else { format!(", which has declared {} lost,", nodes(&lost)) };
+    let declared = if lost.is_empty() {
+        String::new()
+    } else {
+        format!(", which has declared {} lost,", nodes(&lost))
+    };
     format!("if the command prkdb recover{declared} is no longer running, repeat it")
 }
 

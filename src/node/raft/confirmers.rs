@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use prkdb_proto::tally::quorum_of;
 use futures_util::{StreamExt as _, stream::BoxStream};
+use prkdb_proto::tally::quorum_of;
 use prkdb_proto::v1;
 
 use super::membership::Member;

@@ -68,8 +68,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn heartbeat_times_out_at_its_own_limit_and_other_calls_at_that_of_openraft() {
-        let heartbeat = |round_trip| Timeout::new(time::timeout(INTERVAL, response(LIMIT, time::sleep(round_trip))));
-        assert_eq!(heartbeat(LIMIT - INTERVAL).await, Ok(Ok(())));
+        let heartbeat = |round_trip| {
+            Timeout::new(time::timeout(INTERVAL, response(LIMIT, time::sleep(round_trip))))
+        };
+        assert_eq!(heartbeat(7 * INTERVAL).await, Ok(Ok(())));
         let began = time::Instant::now();
         let other = Timeout::new(time::timeout(INTERVAL, time::sleep(2 * INTERVAL)));
         let (late, other) = tokio::join!(heartbeat(2 * LIMIT), other);

@@ -11,8 +11,8 @@ use std::{
     },
 };
 
-use prkdb_proto::tally::is_quorum;
 use prkdb_driver::signal::lock;
+use prkdb_proto::tally::is_quorum;
 use prkdb_proto::v1;
 
 /// The disk space that a write needs on a quorum.

@@ -175,7 +175,8 @@ async fn live(
     process: Process<'_>,
     listeners: Listeners,
 ) -> Result<Stopped, NodeError> {
-    let Process { on_ready, on_waiting, on_aside, on_stopping, before_exit, on_reload, machine } = process;
+    let Process { on_ready, on_waiting, on_aside, on_stopping, before_exit, on_reload, machine } =
+        process;
     let mut signals = Signals::listen()?;
     let (dump, hangup) = (listen(SignalKind::user_defined1())?, listen(SignalKind::hangup())?);
     check_key(machine.disk.as_ref(), &config)?;

@@ -49,7 +49,8 @@ impl Stalls {
         let before = std::mem::take(&mut self.followers);
         for replica in followers.iter().filter(|it| it.is_voter && !it.is_getting_snapshot) {
             // A replica does not answer its leader while a sync hangs.
-            let responds = || replica.silence.is_some_and(|it| it <= STALLED_SILENCE_MAX) || runs(replica);
+            let responds =
+                || replica.silence.is_some_and(|it| it <= STALLED_SILENCE_MAX) || runs(replica);
             if replica.matched < Some(applied) && responds() {
                 self.followers.insert(replica.id, Stall::of(replica, before.get(&replica.id)));
             }

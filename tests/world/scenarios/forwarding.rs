@@ -11,8 +11,15 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{half::{client_of, during}, start_with_shards};
-use crate::{half::faults::Fault, hosts, run::{Run, assert_soon}};
+use super::{
+    half::{client_of, during},
+    start_with_shards,
+};
+use crate::{
+    half::faults::Fault,
+    hosts,
+    run::{Run, assert_soon},
+};
 
 fn batch(partition: u32, sequence: i32) -> v1::ProduceRequest {
     let stamp = ProducerStamp { id: 7, epoch: 0, base_sequence: sequence };
@@ -63,7 +70,10 @@ async fn forward_a_batch(
 pub(super) async fn node_aside(run: &Run) {
     let (requests, mut replies, partition, _) = forward_a_batch(run).await;
     during(run, (1, Fault::HangingSyncs), async {
-        assert_soon("a stalled node is ready", async || client_of(1).await.is_catching_up().await.unwrap()).await;
+        assert_soon("a stalled node is ready", async || {
+            client_of(1).await.is_catching_up().await.unwrap()
+        })
+        .await;
         requests.send(batch(partition, 1)).await.unwrap();
         assert!(!is_stored(&mut replies).await, "a node that has stepped aside forwards a batch");
     })

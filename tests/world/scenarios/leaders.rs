@@ -31,7 +31,12 @@ pub(super) async fn last_resort(run: &Run) {
     client.transfer_leader(Some(other.into())).await.unwrap();
 
     let is_aside = async || client_of(reluctant).await.is_catching_up().await.unwrap();
-    during(run, (reluctant, Fault::Link(Partial::Port)), assert_soon("a node stays ready", is_aside)).await;
+    during(
+        run,
+        (reluctant, Fault::Link(Partial::Port)),
+        assert_soon("a node stays ready", is_aside),
+    )
+    .await;
     assert_soon("a node stays aside", async || !is_aside().await).await;
     network::cut([(leader, behind)]);
     client_of(leader).await.put(Put::new("default", "key", "first")).await.unwrap();

@@ -56,7 +56,8 @@ pub(super) async fn full_quorum(run: &Run) {
     sleep(Duration::from_secs(20)).await;
     let _held = [use_all_connections(1).await, use_all_connections(2).await];
     let reasons = status_from(3).await;
-    let is_harmful = |it: &&wire::Reason| it.hint.contains("recover") || it.hint.contains("replace");
+    let is_harmful =
+        |it: &&wire::Reason| it.hint.contains("recover") || it.hint.contains("replace");
     assert_eq!(reasons.iter().find(is_harmful), None);
     let options = ClientOptions::at(&hosts::address(3)).unwrap();
     let check = async || status::check_lost(&options, &hosts::address(3), &[1, 2]).await;

@@ -25,7 +25,9 @@ use crate::{
 const REPORT_TIME: Duration = Duration::from_secs(20);
 
 fn is_accepted<T>(result: Result<T, ClientError>) -> bool {
-    result.inspect_err(|error| assert_eq!(error.code(), ErrorCode::MemberRefused, "{error}")).is_ok()
+    result
+        .inspect_err(|error| assert_eq!(error.code(), ErrorCode::MemberRefused, "{error}"))
+        .is_ok()
 }
 
 async fn patient_client_of(host: u8) -> Client {
@@ -140,7 +142,9 @@ pub(super) async fn rebalance_beside_a_hanging_disk(run: &Run) {
         let refusal = client.move_shard(to_free).await.unwrap_err();
         assert!(refusal.to_string().contains("its disk is stalled"), "{refusal}");
         client.rebalance_with(request(3)).await.unwrap();
-        assert!(!holders(2).await.contains(&free.into()) && !holders(3).await.contains(&free.into()));
+        assert!(
+            !holders(2).await.contains(&free.into()) && !holders(3).await.contains(&free.into())
+        );
     })
     .await;
 }
@@ -153,7 +157,9 @@ pub(super) async fn needed_leader_without_clients(run: &Run) {
         sleep(Duration::from_secs(5)).await;
         let reasons = status_from(2).await;
         assert!(reasons.iter().any(|it| it.code == "leader_unreachable"), "{reasons:?}");
-        let is_harmful = |it: &&wire::Reason| ["stop", "drain", "recover"].iter().any(|word| it.hint.contains(word));
+        let is_harmful = |it: &&wire::Reason| {
+            ["stop", "drain", "recover"].iter().any(|word| it.hint.contains(word))
+        };
         assert_eq!(reasons.iter().find(is_harmful), None);
     })
     .await;
@@ -167,7 +173,8 @@ pub(super) async fn hanging_majority(run: &Run) {
         sleep(REPORT_TIME).await;
         let reasons = status_from(1).await;
         assert!(reasons.iter().any(|it| it.code == "disk_stalled"), "{reasons:?}");
-        let is_wrong = |it: &&wire::Reason| it.message.contains("not respond") || it.hint.contains("recover");
+        let is_wrong =
+            |it: &&wire::Reason| it.message.contains("not respond") || it.hint.contains("recover");
         assert_eq!(reasons.iter().find(is_wrong), None);
     };
     tokio::select! {
@@ -184,10 +191,16 @@ pub(super) async fn partitioned_start(run: &Run) {
     network::cut([(3, 1), (1, 3), (3, 2), (2, 3)]);
     run.hosts.start(3, false);
     sleep(Duration::from_secs(10)).await;
-    let options = ClientOptions { timeout: Some(Duration::from_secs(3)), ..ClientOptions::at(&hosts::address(3)).unwrap() };
+    let options = ClientOptions {
+        timeout: Some(Duration::from_secs(3)),
+        ..ClientOptions::at(&hosts::address(3)).unwrap()
+    };
     let examine = async || status::ask_all(&options, &client_of(3).await).await;
     let reasons = status::reasons(&examine().await.unwrap());
-    assert!(reasons.iter().any(|it| it.node == Some(3) && it.hint.contains("firewalls")), "{reasons:?}");
+    assert!(
+        reasons.iter().any(|it| it.node == Some(3) && it.hint.contains("firewalls")),
+        "{reasons:?}"
+    );
     assert!(!format!("{reasons:?}").contains("prkdb recover"), "{reasons:?}");
 
     [1, 2].into_iter().for_each(|host| run.hosts.kill(host, None));

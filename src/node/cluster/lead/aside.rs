@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use prkdb_proto::tally::is_quorum;
 use prkdb_driver::signal::lock;
+use prkdb_proto::tally::is_quorum;
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::{task::JoinSet, time::Instant};

@@ -77,7 +77,8 @@ pub(super) fn better_majority(node: &Node, handle: &ShardHandle, speed: Speed) -
         .filter(|it| !node.peers().is_down(it.member.node_id) || has_responded(node, it));
     let reports: Vec<_> =
         responding.filter_map(|it| node.peers().report(it.member.node_id)).collect();
-    let judged = reports.iter().map(|it| (&**it, reported_faults(it, handle.number, node.timeouts())));
+    let judged =
+        reports.iter().map(|it| (&**it, reported_faults(it, handle.number, node.timeouts())));
     let leaders = possible_leaders(&judged.collect::<Vec<_>>(), all, speed);
     voters.retain(|it| leaders.contains(&it.member.node_id));
     voters
@@ -103,7 +104,11 @@ fn possible_leaders(others: &[(&v1::Introduction, Faults)], all: usize, speed: S
 }
 
 /// Checks the last report of a node. A node without a report is not excluded.
-pub(in crate::cluster) fn check_last_report(node: &Node, target: u64, shard: u32) -> Result<(), Fault> {
+pub(in crate::cluster) fn check_last_report(
+    node: &Node,
+    target: u64,
+    shard: u32,
+) -> Result<(), Fault> {
     node.peers().report(target).map_or(Ok(()), |it| check_report(&it, shard, node.timeouts()))
 }
 
@@ -152,7 +157,8 @@ mod tests {
         let mut reports =
             [2, 3].map(|node_id| v1::Introduction { node_id, health, ..Default::default() });
         change(&mut reports[1]);
-        let judged = reports.each_ref().map(|it| (it, reported_faults(it, 0, &Timeouts::default())));
+        let judged =
+            reports.each_ref().map(|it| (it, reported_faults(it, 0, &Timeouts::default())));
         possible_leaders(&judged, voters, speed)
     }
 

@@ -302,7 +302,12 @@ pub(crate) async fn hand_over(node: &Node, handle: &ShardHandle, node_id: u64) {
     let Some(target) = of_node(&replicas, node_id) else { return };
     if let Err(reason) = eligibility::check(node, handle, target) {
         let reason = reason.clause();
-        return debug!(shard = handle.number, to = node_id, reason, "cannot transfer the leadership");
+        return debug!(
+            shard = handle.number,
+            to = node_id,
+            reason,
+            "cannot transfer the leadership"
+        );
     }
     // Callers ask again until the target leads, which ends the term.
     let handover = (handle.current_term(), node_id);
@@ -452,7 +457,9 @@ impl Cluster<'_> {
             match self.ask_member(member).await {
                 Some(report) => {
                     let mut shards = self.node.shards().numbers_everywhere();
-                    let checked = shards.try_for_each(|it| eligibility::check_report(&report, it, self.node.timeouts()));
+                    let checked = shards.try_for_each(|it| {
+                        eligibility::check_report(&report, it, self.node.timeouts())
+                    });
                     return checked.map_err(|reason| refusal(id, reason));
                 }
                 None if Instant::now() >= until => return Err(refusal(id, Fault::Silent)),

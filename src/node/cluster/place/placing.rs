@@ -40,7 +40,9 @@ fn listed(nodes: &BTreeSet<u64>) -> String {
 /// Lists the nodes that cannot receive a replica, each as "; node 2 has a stalled disk".
 fn faults_of_hosts(picture: &Picture) -> String {
     let hosts = picture.hosts.iter();
-    hosts.filter_map(|(node, host)| Some(format!("; node {node} {}", host.fault?.predicate()))).collect()
+    hosts
+        .filter_map(|(node, host)| Some(format!("; node {node} {}", host.fault?.predicate())))
+        .collect()
 }
 
 /// Returns the steps from one picture to another, for an operator.
@@ -107,7 +109,10 @@ impl<'a> Cluster<'a> {
             let said = self.introduction_of(node)?;
             let (free, total) = (said.disk_free_bytes, said.disk_total_bytes);
             let fault = faults_of(self.node, node, 0).first(matters::TO_RECEIVE);
-            Some((node, Host { rack: said.rack.clone(), can_lead: said.ready_ms > 0, fault, free, total }))
+            Some((
+                node,
+                Host { rack: said.rack.clone(), can_lead: said.ready_ms > 0, fault, free, total },
+            ))
         });
         let catalog = self.node.catalog();
         let shards = layout.rows.iter().map(|(shard, row)| {

@@ -11,12 +11,13 @@ use prkdb_storage::bug::bug;
 use crate::{
     VERSION,
     catalog::levels::LEVEL_OF_VOTES,
-    cluster::{voters::{faults_of, matters},
+    cluster::{
         Cluster, VOTERS_MAX,
         changes::refused,
         join::admission::node_of,
         next_change::{for_passed_vote, of_node},
         place::plan::{Picture, Racks},
+        voters::{faults_of, matters},
     },
     outcome::Failure,
     raft::ChangeError,
@@ -49,9 +50,7 @@ impl Cluster<'_> {
             .other_replicas()
             .into_iter()
             .filter(|it| !it.is_voter && !it.member.is_standby);
-        let can_vote = |id: &u64| {
-            may_get_vote(self, *id) && !self.candidates.is_turned_away(*id)
-        };
+        let can_vote = |id: &u64| may_get_vote(self, *id) && !self.candidates.is_turned_away(*id);
         learners.map(|it| it.member.node_id).filter(can_vote).collect()
     }
 

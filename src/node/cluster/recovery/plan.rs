@@ -421,7 +421,9 @@ impl Plan {
         let is_missing = |id: &&u64| survivors.is_missing(**id, lost);
         if let Some(id) = members.keys().find(is_missing) {
             let others = members.keys().filter(is_missing).skip(1);
-            let others: String = others.map(|id| format!("; node {id} does not respond either")).collect();
+            let others: Vec<_> =
+                others.map(|id| format!("; node {id} does not respond either")).collect();
+            let others = others.concat();
             let why =
                 silent.get(id).map_or("an earlier recovery has declared it lost", String::as_str);
             return Err(refused(format!("node {id} is a member, but does not respond: {why}{others}"))

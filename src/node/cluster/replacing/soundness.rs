@@ -25,7 +25,8 @@ pub(in crate::cluster) fn objection(others: &[(u64, Faults)]) -> Option<String> 
     others.iter().find_map(|(node, faults)| {
         let has_successor = others.iter().filter(|(other, _)| other == node).count() > 1;
         let faults = faults.with(Fault::Rebuilding, has_successor || faults.has(Fault::Rebuilding));
-        let matters = if faults.has(Fault::NoVote) { &[Fault::Rebuilding] } else { matters::FOR_A_DELETION };
+        let matters =
+            if faults.has(Fault::NoVote) { &[Fault::Rebuilding] } else { matters::FOR_A_DELETION };
         Some(format!("node {node} {}", faults.first(matters)?.predicate()))
     })
 }
@@ -78,7 +79,8 @@ impl Cluster<'_> {
             .with(Fault::Silent, report.is_none())
             .with(Fault::Lagging, !has_all);
         let (shard, report) = (handle.number, report.as_ref());
-        let evidence = Evidence { shard, report, replica: Some(replica.id), committed: 0, observed };
+        let evidence =
+            Evidence { shard, report, replica: Some(replica.id), committed: 0, observed };
         (node_of(self.node, replica), evidence.faults(self.node.timeouts()))
     }
 }
@@ -106,7 +108,10 @@ mod tests {
     #[test]
     fn every_other_voter_must_be_sound_and_a_majority_is_not_enough() {
         let found = |fourth| objection(&[sound(1), sound(2), sound(3), fourth]).unwrap();
-        assert_eq!(found((4, Faults::default().with(Fault::Silent, true))), "node 4 does not respond");
+        assert_eq!(
+            found((4, Faults::default().with(Fault::Silent, true))),
+            "node 4 does not respond"
+        );
         assert_eq!(found(learner(4, Fault::Rebuilding)), "node 4 is rebuilding its replica");
         assert_eq!(found(learner(2, Fault::Silent)), "node 2 is rebuilding its replica");
     }

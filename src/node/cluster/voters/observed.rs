@@ -42,7 +42,11 @@ fn refuses_entries(node: &Node, id: u64, shard: u32) -> bool {
 }
 
 /// Returns the most serious fault of a node in some shards, as the lists of members and shards print it.
-pub(crate) fn listed_fault(node: &Node, id: u64, shards: impl Iterator<Item = u32>) -> Option<Fault> {
+pub(crate) fn listed_fault(
+    node: &Node,
+    id: u64,
+    shards: impl Iterator<Item = u32>,
+) -> Option<Fault> {
     let all = shards.fold(0, |all, shard| all | faults_of(node, id, shard).0);
     Faults(all).first(matters::IN_LISTS)
 }

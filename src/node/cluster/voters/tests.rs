@@ -12,19 +12,29 @@ const COMMITTED: u64 = 5000;
 
 /// Returns the faults of a healthy voter of shard 1 after something has caused one fault.
 fn judged(cause: Option<Fault>) -> Faults {
-    let replica = |shard| v1::ReplicaReport { shard, replica: REPLICA, last_index: COMMITTED - 1000, ..Default::default() };
+    let replica = |shard| v1::ReplicaReport {
+        shard,
+        replica: REPLICA,
+        last_index: COMMITTED - 1000,
+        ..Default::default()
+    };
     let (mut own, mut other) = (replica(1), replica(2));
-    let (mut report, mut health) = (v1::Introduction { ready_ms: 1, ..Default::default() }, v1::NodeHealth::default());
+    let (mut report, mut health) =
+        (v1::Introduction { ready_ms: 1, ..Default::default() }, v1::NodeHealth::default());
     let mut observed = Faults::default();
     match cause {
         None => {}
-        Some(fault @ (NoVote | Standby | Silent | BadLink | NoEntries | Lagging)) => observed = observed.with(fault, true),
+        Some(fault @ (NoVote | Standby | Silent | BadLink | NoEntries | Lagging)) => {
+            observed = observed.with(fault, true);
+        }
         Some(Empty) => own.replica += 1,
         Some(Damaged) => own.is_damaged = true,
         Some(Rebuilding) => own.is_filling = true,
         Some(Repairing) => other.is_damaged = true,
         Some(NotReady) => report.ready_ms = 0,
-        Some(DiskStalled) => (health.is_stalled, health.avoids_leading, health.sync_ms) = (true, true, 999),
+        Some(DiskStalled) => {
+            (health.is_stalled, health.avoids_leading, health.sync_ms) = (true, true, 999);
+        }
         Some(DiskSlow) => (health.is_stalled, health.sync_ms) = (true, 5000),
         Some(DiskHanging) => (health.is_stalled, health.sync_ms) = (true, 5001),
         // The shards share the disk.
@@ -35,7 +45,13 @@ fn judged(cause: Option<Fault>) -> Faults {
         Some(Behind) => own.last_index -= 1,
     }
     (report.replicas, report.health) = (vec![own, other], Some(health));
-    let evidence = Evidence { shard: 1, report: Some(&report), replica: Some(REPLICA), committed: COMMITTED, observed };
+    let evidence = Evidence {
+        shard: 1,
+        report: Some(&report),
+        replica: Some(REPLICA),
+        committed: COMMITTED,
+        observed,
+    };
     evidence.faults(&Timeouts::default())
 }
 
@@ -64,7 +80,8 @@ fn objecting_callers(faults: Faults) -> String {
         ("step-aside", faults.first(matters::TO_TAKE_OVER).is_some()),
         ("lists", faults.first(matters::IN_LISTS).is_some()),
     ];
-    let objecting: Vec<&str> = callers.iter().filter(|(_, objects)| *objects).map(|(name, _)| *name).collect();
+    let objecting: Vec<&str> =
+        callers.iter().filter(|(_, objects)| *objects).map(|(name, _)| *name).collect();
     objecting.join(" ")
 }
 
@@ -76,7 +93,9 @@ fn every_fault_of_a_voter_matters_to_exactly_these_callers() {
     for fault in Fault::ALL {
         let expected = match fault {
             Silent | DiskSlow | DiskHanging | Full | Aside => ALL,
-            DiskStalled => "drain safe-to-stop status remove replace rebalance replace-after repair transfer lists",
+            DiskStalled => {
+                "drain safe-to-stop status remove replace rebalance replace-after repair transfer lists"
+            }
             BadLink | NoEntries => "drain safe-to-stop status remove replace transfer lists",
             Empty => "drain safe-to-stop status remove replace repair",
             Drained => "drain safe-to-stop status transfer lists",
@@ -107,9 +126,16 @@ fn faults_do_not_hide_or_imply_each_other() {
 #[test]
 fn voter_counts_only_with_the_replica_that_has_the_vote() {
     let is_empty = |is_filling, id| {
-        let replica = v1::ReplicaReport { shard: 1, replica: 8, last_index: 1, is_filling, ..Default::default() };
+        let replica = v1::ReplicaReport {
+            shard: 1,
+            replica: 8,
+            last_index: 1,
+            is_filling,
+            ..Default::default()
+        };
         let report = v1::Introduction { replicas: vec![replica], ..Default::default() };
-        let evidence = Evidence { shard: 1, report: Some(&report), replica: id, ..Evidence::default() };
+        let evidence =
+            Evidence { shard: 1, report: Some(&report), replica: id, ..Evidence::default() };
         evidence.faults(&Timeouts::default()).has(Empty)
     };
     assert!(is_empty(true, Some(7)) && is_empty(true, Some(0)));

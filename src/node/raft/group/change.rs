@@ -5,9 +5,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prkdb_proto::tally::quorum_of;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ChangeMembers;
+use prkdb_proto::tally::quorum_of;
 use prkdb_storage::bug::bug;
 use tokio::{
     sync::MutexGuard,

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use prkdb_proto::tally::is_quorum;
 use openraft_rt::{Instant as _, WatchReceiver as _};
+use prkdb_proto::tally::is_quorum;
 use prkdb_storage::bug::bug;
 
 use super::Group;

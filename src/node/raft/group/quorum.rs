@@ -6,10 +6,10 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use prkdb_proto::tally::is_quorum;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ServerState;
 use openraft_rt::{Instant as _, WatchReceiver as _};
+use prkdb_proto::tally::is_quorum;
 
 use super::Group;
 use crate::raft::connections::Purpose;
@@ -72,8 +72,9 @@ impl Group {
         let mut answered = BTreeSet::from([own]);
         while let Some(id) = probes.next().await {
             answered.extend(id);
-            let has_majority =
-                |voters: &BTreeSet<u64>| is_quorum(voters.intersection(&answered).count(), voters.len());
+            let has_majority = |voters: &BTreeSet<u64>| {
+                is_quorum(voters.intersection(&answered).count(), voters.len())
+            };
             if membership.get_joint_config().iter().all(has_majority) {
                 return true;
             }

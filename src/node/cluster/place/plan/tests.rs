@@ -89,8 +89,13 @@ fn random(rng: &mut SeededRng) -> (Picture, bool) {
         ..Picture::default()
     };
     for node in 1..=nodes {
-        let mut host =
-            Host { rack: String::new(), can_lead: true, fault: None, free: 900 * GIB, total: 1000 * GIB };
+        let mut host = Host {
+            rack: String::new(),
+            can_lead: true,
+            fault: None,
+            free: 900 * GIB,
+            total: 1000 * GIB,
+        };
         if !is_alike {
             (host.rack, host.can_lead) = (format!("r{}", below(rack_count)), below(10) > 0);
             host.free = (100 + below(200)) * GIB;

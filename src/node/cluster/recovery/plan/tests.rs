@@ -83,7 +83,9 @@ fn a_replica_that_is_being_filled_is_no_copy_until_it_votes() {
 fn every_member_answers_or_is_named() {
     let refused = plan(&[node(1, (3, 7), FIVE)], &[2, 3]).unwrap_err();
     assert!(
-        refused.code == ErrorCode::MemberRefused && refused.message.starts_with("node 4 ") && refused.message.contains("node 5 "),
+        refused.code == ErrorCode::MemberRefused
+            && refused.message.starts_with("node 4 ")
+            && refused.message.contains("node 5 "),
         "{refused:?}"
     );
     assert_eq!(
