@@ -286,14 +286,14 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
         }
         None => return None,
     };
-    // Without a leader, neither a lost replica nor a truncated log gets its entries back.
-    let awaits_entries = handle.is_some_and(|it| it.group.is_truncated())
+    // Without a leader, neither a lost replica nor a truncated log gets its entries back. A starting node believes in its
+    // last leader, so only the client can tell whether the shard has one.
+    let lacks_voters = handle.is_some_and(|it| it.group.is_truncated())
         || node
             .cluster()
             .repairs
             .of(number)
             .is_some_and(|it| it.obstacle.as_deref() == Some(NO_LEADER_FOR_REPAIR));
-    let lacks_voters = awaits_entries && node.leader_of_shard(number).is_none();
     Some(v1::Reason { lacks_voters, ..node.reason(severity, code, Some(number), message, &hint) })
 }
 

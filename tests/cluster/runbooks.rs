@@ -181,6 +181,6 @@ fn truncation_warns_of_lost_commits_and_the_intact_node_suggests_a_recovery() {
     }
     (0..3).for_each(|node| cluster.spawn(node, &[]));
     wait_until("status suggests a recovery", || {
-        run(&cluster, 0, "status --timeout 5s").1.contains("prkdb recover")
+        run(&cluster, 0, "status --timeout 5s").1.contains(" recover --dry-run")
     });
 }
