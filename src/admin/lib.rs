@@ -133,7 +133,7 @@ fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Fa
         collections,
         version: VERSION.to_owned(),
         last_recovery: node.last_loss(|_| true),
-        accepts_put_runs: prkdb_node::service::accepts_put_runs(node),
+        accepts_put_runs: true,
         expiring_token: node.security().expiring_token(context.principal()),
     })
 }

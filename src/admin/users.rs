@@ -179,10 +179,9 @@ pub(super) fn who_am_i(context: &Context) -> Result<v1::WhoAmIReply, Failure> {
 
 pub(super) async fn list(
     context: &Context,
-    request: v1::ListUsersRequest,
+    _request: v1::ListUsersRequest,
 ) -> Result<v1::ListUsersReply, Failure> {
     admit(context, None)?;
-    Users::preview_level(&context.node, &request.check_roles).await?;
     let users = Users::latest(&context.node).await?;
     let users = users.by_name.entries().map(|(name, user)| describe(name, &user.row)).collect();
     Ok(v1::ListUsersReply { users })
@@ -198,7 +197,6 @@ pub(super) async fn create(
     context.changes(format_args!("user '{name}'"));
     let mut row = UserRow { created_ms: context.node.clock().wall_ms(), ..UserRow::default() };
     grant(&mut row, &roles)?;
-    Users::check_level(&context.node, &roles).await?;
     row.roles.iter().for_each(|role| context.changes(format_args!("grant {role}")));
     let first = v1::CreateTokenRequest { user, note: String::new(), lifetime_ms };
     let token =
@@ -221,7 +219,6 @@ pub(super) async fn alter(
     context.changes(format_args!("user '{name}'"));
     granted.iter().for_each(|role| context.changes(format_args!("grant {role}")));
     revoke.iter().for_each(|role| context.changes(format_args!("revoke {role}")));
-    Users::check_level(&context.node, &granted).await?;
     let note =
         |new: &&str| context.changes(if new.is_empty() { "password removed" } else { "password" });
     let password = match password.as_deref().inspect(note) {
@@ -316,7 +313,7 @@ pub(super) async fn create_session(context: &Context) -> Result<v1::CreateTokenR
         invalid("a session needs a user")
             .with_hint("sign in with a user's password, token or certificate")
     })?;
-    sessions::require_level(&context.node).await?;
+    context.node.check_leads(0)?;
     let (token, row) = new_token(context, authority)?;
     context.changes(format_args!("user '{}', token {}", login.name, token.id()));
     let open =

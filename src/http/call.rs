@@ -17,7 +17,7 @@ use super::{
     Api, Query, Result,
     clients::Connected,
     cluster::NODE_TIME_MAX,
-    cursor::{self, Cursor},
+    cursor,
     page::Page,
     pool::Ticket,
     reply::{self, EVENTS, JSON, invalid},
@@ -176,13 +176,7 @@ impl Call {
         name: fn(&T) -> &str,
         item: fn(&T) -> Object,
     ) -> Result {
-        let after = Cursor::of(self)?;
-        if let Some(Cursor { last, must_exist: true }) = &after
-            && !all.iter().any(|one| name(one).as_bytes() == last)
-        {
-            return Err(cursor::refusal());
-        }
-        let after = after.map(|cursor| cursor.last).unwrap_or_default();
+        let after = cursor::last(self)?.unwrap_or_default();
         let search = self.query.get::<String>("search")?.unwrap_or_default().to_lowercase();
         all.retain(|one| {
             *name(one).as_bytes() > *after && name(one).to_lowercase().contains(&search)

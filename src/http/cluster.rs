@@ -12,10 +12,7 @@ use prkdb_documents::{
     status::{self, Asked},
     transactions::{self, TRANSACTIONS},
 };
-use prkdb_node::{
-    catalog::supports_level,
-    security::{Proof, sessions},
-};
+use prkdb_node::security::Proof;
 use tokio::time::sleep;
 
 use super::{Call, Result, reply::invalid};
@@ -69,19 +66,8 @@ pub(super) async fn who_am_i(call: Call) -> Result {
 }
 
 pub(super) async fn sign_in(call: Call) -> Result {
-    let create = async {
-        if supports_level(&call.api.node, sessions::LEVEL) {
-            return call.client().create_session().await;
-        }
-        let request = wire::CreateTokenRequest {
-            user: String::new(),
-            note: sessions::NOTE.to_owned(),
-            lifetime_ms: Some(sessions::LIFETIME_MS),
-        };
-        call.client().create_token(request).await
-    };
     let created = tokio::select! {
-        created = create => created?,
+        created = call.client().create_session() => created?,
         failure = lost_majority(&call) => return Err(failure.into()),
     };
     Ok(call.done(&access::new_token(access::TOKEN_CREATED, created, TimeStyle::Utc)))

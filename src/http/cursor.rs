@@ -2,45 +2,22 @@
 //! list is mistaken for it.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use prkdb_node::catalog::supports_level;
 use prkdb_types::crc::crc32c;
 
 use super::{Call, Error, Result, reply::invalid};
 
-/// Below this feature level, a cursor is plain Base64, because the next request may reach an older node.
-const LEVEL_OF_CHECKSUMS: u32 = 9;
 /// Base64 does not contain a dot.
 const PREFIX: &str = "c1.";
 
-/// The key or name after which a list continues.
-pub(super) struct Cursor {
-    pub(super) last: Vec<u8>,
-    /// Set for the plain Base64 of an older version, which is valid only if `last` exists.
-    pub(super) must_exist: bool,
-}
-
-impl Cursor {
-    /// Reads the parameter `after`.
-    pub(super) fn of(call: &Call) -> Result<Option<Self>> {
-        let Some(text) = call.query.bytes("after").filter(|text| !text.is_empty()) else {
-            return Ok(None);
-        };
-        if let Some(last) = decode(&list(call), &text) {
-            return Ok(Some(Self { last, must_exist: false }));
-        }
-        let last = call.query.base64("after").ok().flatten().filter(|last| !last.is_empty());
-        let must_exist = supports_level(&call.api.node, LEVEL_OF_CHECKSUMS);
-        Ok(Some(Self { last: last.ok_or_else(refusal)?, must_exist }))
-    }
+/// Returns the key or name after which a list continues, from the parameter `after`.
+pub(super) fn last(call: &Call) -> Result<Option<Vec<u8>>> {
+    let text = call.query.bytes("after").filter(|text| !text.is_empty());
+    text.map(|text| decode(&list(call), &text).ok_or_else(refusal)).transpose()
 }
 
 /// Returns the `next` of a list whose last row has this key or name.
 pub(super) fn next(call: &Call, last: &[u8]) -> String {
-    if supports_level(&call.api.node, LEVEL_OF_CHECKSUMS) {
-        encode(&list(call), last)
-    } else {
-        BASE64_URL_SAFE_NO_PAD.encode(last)
-    }
+    encode(&list(call), last)
 }
 
 /// Warns if a parameter that is read as a key is the `next` of this list.
@@ -52,8 +29,8 @@ pub(super) fn warn_if_cursor(call: &Call, parameter: &str, key: &[u8]) {
     }
 }
 
-pub(super) fn refusal() -> Error {
-    invalid("the parameter 'after' is not the 'next' of an earlier page of this list, or is from version 0.1.6 and its row was deleted")
+fn refusal() -> Error {
+    invalid("the parameter 'after' is not the 'next' of an earlier page of this list")
         .hint("pass 'next' unchanged, or start the list again; only a list of keys can start at ?from=KEY")
         .into()
 }

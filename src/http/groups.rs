@@ -128,8 +128,6 @@ pub(super) async fn commit(call: Call) -> Result {
                 invalid(format!("'after' has partition {missing}, but 'continues' does not"));
             return Err(failure.hint("send 'next' and 'continues' of the same page").into());
         }
-        // The coordinator may be an older node, which would ignore the field.
-        prkdb_node::groups::continues::require_support(&call.api.node).await?;
     }
     let offsets = position.0.into_iter().map(|(partition, offset)| {
         let continues = continues.as_ref().and_then(|it| it.get(&partition).copied());

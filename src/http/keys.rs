@@ -15,7 +15,7 @@ use prkdb_node::HttpResponse;
 use super::{
     Call, Result,
     conditions::{Conditions, Expected, tag},
-    cursor::{self, Cursor},
+    cursor,
     events::{self, Events},
     reply::{self, invalid},
 };
@@ -121,7 +121,7 @@ pub(super) async fn list(call: Call) -> Result {
             call.client().watch(watch.initial().after(call.after()?.unwrap_or_default())).await?;
         return events::stream(&call, |events| send_changes(changes, events));
     }
-    let scan = range(&call, last_key(&call).await?)?;
+    let scan = range(&call, cursor::last(&call)?)?;
     if query.flag("count")? {
         query.only(&["count", "prefix", "from", "to"], "count")?;
         return call
@@ -148,18 +148,6 @@ pub(super) async fn list(call: Call) -> Result {
         last = Some(row.key);
     }
     page.finish(None)
-}
-
-/// Returns the last key of the previous page.
-async fn last_key(call: &Call) -> Result<Option<Vec<u8>>> {
-    let Some(Cursor { last, must_exist }) = Cursor::of(call)? else { return Ok(None) };
-    if must_exist {
-        let only = Scan::new(&call.name).from(last.clone()).to([&last[..], &[0]].concat());
-        if call.client().scan(only.count_only()).await?.finish().await? == 0 {
-            return Err(cursor::refusal());
-        }
-    }
-    Ok(Some(last))
 }
 
 fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {

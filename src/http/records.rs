@@ -328,7 +328,7 @@ pub(super) async fn read(call: Call) -> Result {
             }
         }
     }
-    let is_fenced = call.query.bytes("group").is_some() && continues::is_supported(&call.api.node);
+    let is_fenced = call.query.bytes("group").is_some();
     page.continues = is_fenced.then(|| began.to_string());
     page.finish(Some(position.to_string()))
 }

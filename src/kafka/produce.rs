@@ -9,7 +9,6 @@ use kafka_protocol::messages::{
 };
 use prkdb_node::{
     batches::{kafka_write_of, refused_kafka_records},
-    catalog::require_kafka_level,
     core::Submission,
     limits::{REQUEST_TIME_MAX, names, size_and_limit},
     outcome::{Failure, Written, WrittenKind},
@@ -133,14 +132,8 @@ async fn submit_batch(
         let message = format!("batch is {} (max.message.bytes)", size_and_limit(size, limit));
         return Err(Failure::new(ErrorCode::MessageTooLarge, message).into());
     }
-    let mut request = kafka_write_of(node, route, place, batch.clone());
-    if request.as_ref().is_err_and(|failure| failure.code == ErrorCode::KeyTooLarge)
-        && route.has_client_partitioner()
-        && Box::pin(require_kafka_level(node, "a key of more than 64 KiB")).await.is_ok()
-    {
-        request = kafka_write_of(node, route, place, batch.clone());
-    }
-    let (mut request, mut append_time_ms) = (request?, None);
+    let (mut request, mut append_time_ms) =
+        (kafka_write_of(node, route, place, batch.clone())?, None);
     if let WriteRequest::Batch { partition, collection, mut batch } = request {
         if is_first {
             batch = batch.with_any_first_sequence();

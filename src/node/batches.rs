@@ -6,12 +6,10 @@ use prkdb_types::{
     ErrorCode,
     batch::{CheckedBatch, InputError, KeyRules, Keyless},
     command::PartitionPlace,
-    limits::{MAX_DECOMPRESSED_BATCH, MAX_KEY_CEILING, MAX_KEYED_BATCH_RECORDS},
+    limits::{MAX_DECOMPRESSED_BATCH, MAX_KEYED_BATCH_RECORDS},
 };
 
-use super::{
-    catalog::levels::LEVEL_OF_KAFKA_APPLICATIONS, core::Node, outcome::Failure, router::Route,
-};
+use super::{core::Node, outcome::Failure, router::Route};
 
 /// Maximum expansion factor of a compressed batch, within the limit of a message.
 const EXPANSION_MAX: usize = 100;
@@ -115,13 +113,11 @@ pub(crate) fn with_rules<T>(
     check: impl FnOnce(KeyRules<'_>) -> T,
 ) -> T {
     let (config, is_free) = (node.config(), is_free(route));
-    // As in Kafka, only the size of its batch limits a record of a compacted topic. Older nodes index every key.
-    let (bytes_max, value_bytes_max) = match (is_free && route.is_compacted(), route.is_keyed()) {
-        (false, _) => (config.max_key, config.max_value),
-        (true, true) if !node.cluster().has_level(LEVEL_OF_KAFKA_APPLICATIONS) => {
-            (MAX_KEY_CEILING, usize::MAX)
-        }
-        (true, _) => (usize::MAX, usize::MAX),
+    // As in Kafka, only the size of its batch limits a record of a compacted topic.
+    let (bytes_max, value_bytes_max) = if is_free && route.is_compacted() {
+        (usize::MAX, usize::MAX)
+    } else {
+        (config.max_key, config.max_value)
     };
     // The sequencer checks ranges, after it has looked for a repeat: a range may have been wider.
     let takes_any_key = is_free || route.collection.has_ranges();

@@ -2,7 +2,7 @@
 
 use crate::{
     Node,
-    catalog::{Turn, levels::LEVEL_OF_PROPERTIES},
+    catalog::Turn,
     outcome::Failure,
     rows::{cluster_property, cluster_record},
 };
@@ -20,8 +20,6 @@ pub(crate) fn began_ms(node: &Node) -> i64 {
 /// [`prkdb_types::ErrorCode::NotLeader`], and the errors of the write.
 pub async fn note(node: &Node, created_ms: i64) -> Result<(), Failure> {
     let turn = Turn::take(node).await?;
-    Box::pin(node.cluster().require_level(&turn, LEVEL_OF_PROPERTIES, "the time of a backup"))
-        .await?;
     // A time in the future would silence the alert, whether a caller sends it or a wrong clock has left it.
     let now_ms = node.clock().wall_ms();
     let created_ms = created_ms.clamp(0, now_ms.max(0));

@@ -30,7 +30,7 @@ const SOURCE_ID_BYTES_MAX: usize = 255;
 /// Creates a mirror, or changes its settings. Returns its row and its properties. The caller has checked the permission.
 ///
 /// # Errors
-/// [`ErrorCode::Unsupported`] below feature level 10, and the errors of [`catalog::change`].
+/// The errors of [`catalog::change`].
 pub async fn define(
     context: &Context,
     name: CollectionName,
@@ -54,11 +54,7 @@ pub async fn define(
             (row, properties, is_changed)
         })
     };
-    let (row, properties, is_changed) = defined.map_err(|failure| match failure.code {
-        // Only the feature level involves the members.
-        ErrorCode::MemberRefused => Failure { code: ErrorCode::Unsupported, ..failure },
-        _ => failure,
-    })?;
+    let (row, properties, is_changed) = defined?;
     context.note_changed(is_changed);
     Ok((row, properties))
 }

@@ -14,8 +14,7 @@ use prkdb_types::{Cleanup, CollectionSettings, ErrorCode};
 use tokio::time::Instant;
 
 use crate::{
-    Node,
-    catalog::{self, Turn, levels::LEVEL_OF_PROPERTIES},
+    Node, catalog,
     context::Context,
     forward,
     outcome::Failure,
@@ -102,17 +101,6 @@ pub(crate) async fn note(
     if node.shard(0)?.shard.disk_is_full() {
         // An operator must be able to free the disk.
         return Ok(());
-    }
-    if !node.cluster().has_level(LEVEL_OF_PROPERTIES) {
-        match node
-            .cluster()
-            .require_level(&Turn::take(node).await?, LEVEL_OF_PROPERTIES, "recording a retry")
-            .await
-        {
-            // A node of the oldest release keeps no rows in the metadata shard.
-            Err(failure) if failure.code == ErrorCode::MemberRefused => return Ok(()),
-            raised => raised?,
-        }
     }
     let settings = CollectionSettings {
         cleanup: Cleanup::Compact,

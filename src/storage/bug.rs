@@ -41,8 +41,10 @@ pub enum Bug {
     VoteInOneShard,
     /// The leader of a data shard gives a vote to a standby.
     StandbyGetsVote,
-    /// The cluster does not raise its feature level above 8, as in the middle of an upgrade.
-    StaysAtLevel8,
+    /// A node supports only the feature level of the previous release, as in the middle of an upgrade.
+    StaysAtPreviousLevel,
+    /// The same with the level of the release before the previous one.
+    StaysBelowPreviousLevel,
     /// No new replica of a data shard gets a vote, so a new shard stays with the node that began it.
     LearnersGetNoVote,
     /// Nodes that are left after a recovery go on talking to the lost ones.

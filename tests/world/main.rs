@@ -157,7 +157,7 @@ fn one_seed() {
         FAULTS => Story::Faults,
         RECOVERY => Story::Disaster,
         WIDE => Story::Wide,
-        MEMBERS => Story::Members { is_level_8: roles::choose_level(seed.parse().unwrap()) },
+        MEMBERS => Story::Members { is_previous_level: roles::choose_level(seed.parse().unwrap()) },
         RESETS => Story::Resets,
         REWINDS => Story::Rewinds,
         MIRRORS => Story::Mirrors,

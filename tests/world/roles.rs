@@ -36,7 +36,7 @@ pub(crate) const SITUATIONS: [&str; 14] = [
     "placements",
     "six_members",
     "two_standbys",
-    "level_8",
+    "previous_level",
     "forced_from_standby",
 ];
 const TIME_MAX: Duration = Duration::from_secs(300);
@@ -61,17 +61,17 @@ enum Command {
     SwitchToFailingStandby,
 }
 
-/// Keeps every fourth seed at feature level 8, unless the run has an injected bug. Returns whether this seed stays there.
+/// Keeps every fourth seed at the previous feature level, unless the run has an injected bug. Returns whether this seed stays there.
 pub(crate) fn choose_level(seed: u64) -> bool {
-    let (variable, level_8) = ("PRKDB_PLANTED_BUG", "StaysAtLevel8");
+    let (variable, previous_level) = ("PRKDB_PLANTED_BUG", "StaysAtPreviousLevel");
     let planted = env::var_os(variable);
     if seed.is_multiple_of(4) && planted.is_none() {
         // The nodes read the environment, which a process with threads cannot change safely.
         let mut again = std::process::Command::new(env::current_exe().unwrap());
-        let error = again.args(env::args_os().skip(1)).env(variable, level_8).exec();
+        let error = again.args(env::args_os().skip(1)).env(variable, previous_level).exec();
         panic!("cannot restart the seed: {error}");
     }
-    planted.is_some_and(|it| it == level_8)
+    planted.is_some_and(|it| it == previous_level)
 }
 
 /// Returns commands that are always interrupted, so that six consecutive seeds reach all [`SITUATIONS`].
@@ -103,9 +103,9 @@ struct Operator<'a> {
     acknowledged: RefCell<Vec<String>>,
 }
 
-pub(crate) async fn live(run: &Run, seed: u64, is_level_8: bool) {
+pub(crate) async fn live(run: &Run, seed: u64, is_previous_level: bool) {
     use Command::{AddStandby, Join, Move, Place, Promote, Recover, Remove, Replace, Spread, Wipe};
-    run.count_up("level_8", is_level_8.into());
+    run.count_up("previous_level", is_previous_level.into());
     let operator = Operator::start(run);
     let steps = async {
         operator.settle().await;
@@ -368,9 +368,6 @@ impl<'a> Operator<'a> {
                 .map(expected::voters)
                 .all(|voters| voters.len() > 2 || !voters.contains(host))
         });
-        // Below feature level 9, the cluster forgets the role of a removed node.
-        let has_level_9 = log::lines(0).iter().any(|line| line.ends_with("cannot join level=10"));
-        spare.retain(|host| has_level_9 || !(replacement.is_some() && self.roles.borrow()[host]));
         if spare.is_empty() {
             return;
         }
@@ -382,7 +379,7 @@ impl<'a> Operator<'a> {
             let situation = is_interrupted.then_some("interrupted_replacement");
             self.attempt(situation, client.replace_member(host.into(), false)).await;
         }
-        if has_level_9 && chance::one_in(2) {
+        if chance::one_in(2) {
             hosts.omit_id(host);
         }
         hosts.renew_beside(host, hosts.any());

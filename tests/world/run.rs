@@ -45,7 +45,7 @@ pub(crate) enum Story {
     /// A lost majority.
     Disaster,
     /// Member commands that are interrupted.
-    Members { is_level_8: bool },
+    Members { is_previous_level: bool },
     /// More kinds of clients, and an outage.
     Wide,
     /// Consumer groups whose offsets are reset.
@@ -151,7 +151,9 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let story = match story {
             Story::Faults => live(&run, seed).boxed_local(),
             Story::Disaster => disaster::live(&run, seed).boxed_local(),
-            Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
+            Story::Members { is_previous_level } => {
+                roles::live(&run, seed, is_previous_level).boxed_local()
+            }
             Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Rewinds => rewinds::live(&run, seed).boxed_local(),
             Story::Mirrors => mirrors::live(&run, seed).boxed_local(),

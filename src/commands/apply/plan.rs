@@ -234,11 +234,6 @@ async fn users(client: &Client, file: &File, wanted: &[User]) -> Result<Vec<Step
     let roles = |user: wire::User| (user.name, BTreeSet::from_iter(user.roles));
     let existing: BTreeMap<_, _> = existing.users.into_iter().map(roles).collect();
     let steps: Vec<_> = wanted.iter().filter_map(|it| user(it, existing.get(&it.name))).collect();
-    let granted: BTreeSet<_> = steps.iter().flat_map(Step::granted).collect();
-    if !granted.is_empty() {
-        let checked = client.check_roles(granted.into_iter().cloned().collect()).await;
-        checked.map_err(|error| session::failure(&error).context(file.place(first)))?;
-    }
     Ok(steps)
 }
 

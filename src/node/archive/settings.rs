@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Node,
-    catalog::{Turn, levels::LEVEL_OF_ARCHIVES},
+    catalog::Turn,
     config::{ArchiveConfig, Destination},
     outcome::Failure,
     rows::{cluster_property, cluster_record_of},
@@ -167,7 +167,6 @@ pub(super) async fn agree(node: &std::sync::Arc<Node>) -> Result<(), Failure> {
         }
     }
     let turn = Turn::take(node).await?;
-    Box::pin(node.cluster().require_level(&turn, LEVEL_OF_ARCHIVES, "an archive")).await?;
     if own != Settings::own(node) {
         return Err(unavailable("the stored window has changed meanwhile".to_owned()));
     }

@@ -24,7 +24,7 @@ use super::{
     unavailable,
     writer::{View, copy_conflict},
 };
-use crate::{Node, catalog::levels::LEVEL_OF_LAST_POINTS, outcome::Failure};
+use crate::{Node, outcome::Failure};
 
 /// How long a stop waits for its point.
 pub(super) const STOP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -237,7 +237,6 @@ pub(crate) async fn take_last_point(node: &Arc<Node>) {
         let writer = node.leader_elsewhere(0);
         let taken = match &writer {
             None => last_point(node).await,
-            Some(_) if node.peers().level(id) < LEVEL_OF_LAST_POINTS => return,
             Some(writer) => {
                 let call = call_leader(node, (0, Some(writer)), Step::LastPoint);
                 let late =

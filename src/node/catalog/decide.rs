@@ -12,9 +12,7 @@ use prkdb_types::{
     Placement, command::PartitionPlace,
 };
 
-use super::{
-    Change, Definition, declaration, levels::LEVEL_OF_PROPERTIES, mirror, partitions::ShardChoice,
-};
+use super::{Change, Definition, declaration, mirror, partitions::ShardChoice};
 use crate::{
     Node, fence,
     outcome::Failure,
@@ -98,12 +96,9 @@ fn decide_for_any(node: &Node, name: &CollectionName, change: Change) -> Result<
             if catalog.by_name(&new_name).is_some_and(|other| other.id != row.id) {
                 return Err(exists(&new_name));
             }
-            // Kafka clients address a topic by an id, which must change with the name. The oldest release has no such clients.
-            let properties = node
-                .cluster()
-                .has_level(LEVEL_OF_PROPERTIES)
-                .then(|| with_renames(route.properties.clone(), route.renames.wrapping_add(1)));
-            Ok(Decision::Write(CollectionEntry { name: new_name, ..row }, properties))
+            // Kafka clients address a topic by an id, which must change with the name.
+            let properties = with_renames(route.properties.clone(), route.renames.wrapping_add(1));
+            Ok(Decision::Write(CollectionEntry { name: new_name, ..row }, Some(properties)))
         }
         Change::Mirror(source, original) => mirror::define(node, name, route, source, original),
         Change::Promote(ending) => mirror::promote(node, &*route?, ending),

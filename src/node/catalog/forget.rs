@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use prkdb_storage::kv::catalog::{Catalog, CollectionEntry};
 
-use super::{Turn, levels::LEVEL_OF_FORGETTING, shards};
+use super::{Turn, shards};
 use crate::{Node, outcome::Failure};
 
-/// So many dropped rows are kept, and so many partitions in them. Until then a single node keeps its level.
+/// So many dropped rows are kept, and so many partitions in them.
 const DROPPED_ROWS_MAX: usize = 100;
 const DROPPED_PARTITIONS_MAX: usize = 10_000;
 
@@ -27,15 +27,13 @@ fn due(catalog: &Catalog) -> Vec<&CollectionEntry> {
     rows
 }
 
-/// Forgets the dropped collections if they are many. During an upgrade, it waits for the last node.
+/// Forgets the dropped collections if they are many.
 pub(super) async fn forget_dropped(node: &Node, turn: &Turn<'_>) -> Result<(), Failure> {
     let catalog = node.catalog();
     let rows = due(&catalog);
-    let cluster = node.cluster();
-    if rows.is_empty() || !(cluster.has_level(LEVEL_OF_FORGETTING) || node.is_single()?) {
+    if rows.is_empty() {
         return Ok(());
     }
-    cluster.require_level(turn, LEVEL_OF_FORGETTING, "forgetting dropped collections").await?;
     let (mut ids, mut hosts) = (BTreeSet::new(), BTreeSet::new());
     'rows: for row in rows {
         let all = row.all_shards();

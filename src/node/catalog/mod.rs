@@ -38,10 +38,7 @@ pub(crate) use shards::write_commands;
 pub(crate) use turn::Turn;
 pub(crate) use upkeep::{announce_renames, keep};
 
-use self::{
-    decide::Decision,
-    levels::{LEVEL_OF_KAFKA_APPLICATIONS, LEVEL_OF_PROPERTIES},
-};
+use self::decide::Decision;
 use crate::{Node, outcome::Failure};
 
 /// A change of one collection.
@@ -96,13 +93,6 @@ pub async fn change(
     let node = Arc::clone(node);
     to_the_end(async move {
         let mut turn = Turn::take(&node).await?;
-        if matches!(change, Change::Rename(_)) {
-            // Without the level, the rename is not counted.
-            let _older_nodes = node
-                .cluster()
-                .require_level(&turn, LEVEL_OF_PROPERTIES, "a count of renames")
-                .await;
-        }
         match decide::decide(&node, &name, change)? {
             Decision::Write(row, properties) => {
                 partitions::check_layout(&node, &row, properties.as_ref())?;
@@ -147,9 +137,6 @@ pub async fn preview(
     let (row, properties, is_changed) = match decide::decide(node, name, change)? {
         Decision::Write(row, properties) => {
             partitions::check_layout(node, &row, properties.as_ref())?;
-            if let Some((level, what)) = turn::needed_level(&row, properties.as_ref()) {
-                preview_level(node, level, what).await?;
-            }
             (row, properties, true)
         }
         Decision::Unchanged(row) => (row, None, false),
@@ -159,27 +146,6 @@ pub async fn preview(
     Ok((row, properties.unwrap_or_default(), is_changed))
 }
 
-/// Refuses `what` in a dry run, if the change itself would be refused for the level of the cluster.
-///
-/// A single node keeps its level, so that it can still go back to an older release. A cluster whose members all have
-/// `level` gets it now, as it would from its leader a moment later.
-pub(crate) async fn preview_level(
-    node: &Arc<Node>,
-    level: u32,
-    what: &'static str,
-) -> Result<(), Failure> {
-    if node.is_single()? || node.cluster().has_level(level) {
-        return Ok(());
-    }
-    node.check_leads(0)?;
-    require_level(node, level, what).await
-}
-
-/// Returns whether every member understands a feature level. A single node does, even before it has stored that level.
-pub fn supports_level(node: &Node, level: u32) -> bool {
-    node.cluster().has_level(level) || node.is_single().unwrap_or(false)
-}
-
 /// Creates a collection; returns its row, and whether it is new.
 pub async fn create(
     node: &Arc<Node>,
@@ -187,36 +153,6 @@ pub async fn create(
     settings: CollectionSettings,
 ) -> Result<(CollectionEntry, bool), Failure> {
     change(node, name, Change::Create(settings)).await
-}
-
-/// Refuses `what` unless every member understands what Kafka's applications store. A single node raises its level for
-/// it; in a cluster the leader does so by itself after an upgrade.
-///
-/// # Errors
-/// A member runs an older release.
-pub async fn require_kafka_level(node: &Arc<Node>, what: &'static str) -> Result<(), Failure> {
-    require_level(node, LEVEL_OF_KAFKA_APPLICATIONS, what).await
-}
-
-/// Refuses `what` unless the cluster has `level`, or this node can raise it to that now.
-pub(crate) async fn require_level(
-    node: &Arc<Node>,
-    level: u32,
-    what: &'static str,
-) -> Result<(), Failure> {
-    if node.cluster().has_level(level) {
-        return Ok(());
-    }
-    if node.check_leads(0).is_err() {
-        let message = format!("{what} needs version {} on every node", crate::VERSION);
-        return Err(Failure::new(prkdb_types::ErrorCode::NoLeader, message));
-    }
-    let node = Arc::clone(node);
-    // A task of its own: the lock must be held while an entry is pending.
-    let raising = tokio::spawn(async move {
-        node.cluster().require_level(&Turn::take(&node).await?, level, what).await
-    });
-    raising.await.unwrap_or_else(|_| Err(Failure::unknown("the node is stopping")))
 }
 
 /// Creates an internal collection, unless it exists.

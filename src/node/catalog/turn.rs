@@ -6,23 +6,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_storage::{
-    kv::{catalog::CollectionEntry, layout::Layout},
-    sequencer::WriteRequest,
-};
+use prkdb_storage::{kv::catalog::CollectionEntry, sequencer::WriteRequest};
 use prkdb_types::{
-    Cleanup, CollectionName, CollectionSettings, ErrorCode, KeyIndex,
+    CollectionName, ErrorCode,
     command::{CollectionProperties, PreferredLeader},
 };
 use tokio::{sync::MutexGuard, time::Instant};
 
-use super::{
-    levels::{
-        LEVEL_OF_ANNEXES, LEVEL_OF_KAFKA_APPLICATIONS, LEVEL_OF_LAYOUTS, LEVEL_OF_MIRRORS,
-        LEVEL_OF_PROPERTIES,
-    },
-    shards,
-};
+use super::shards;
 use crate::{
     Node,
     outcome::{Failure, Outcome},
@@ -31,29 +22,6 @@ use crate::{
 
 /// How long one entry of a change may take.
 pub(super) const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// Returns the level that the cluster needs to store a row with these properties, and the feature that needs it.
-pub(super) fn needed_level(
-    row: &CollectionEntry,
-    properties: Option<&BTreeMap<String, String>>,
-) -> Option<(u32, &'static str)> {
-    let CollectionSettings { cleanup, key_index, retention, .. } = row.settings;
-    // The highest level first.
-    if row.layout.mirror.is_some() {
-        Some((LEVEL_OF_MIRRORS, "a mirror"))
-    } else if row.layout.ranges.iter().any(|range| range.has_annex) {
-        Some((LEVEL_OF_ANNEXES, "a split"))
-    } else if cleanup == Cleanup::Compact && (key_index == KeyIndex::Off || !retention.is_none()) {
-        Some((LEVEL_OF_KAFKA_APPLICATIONS, "compaction with a retention, or without a key index,"))
-    } else if row.layout != Layout::default() {
-        Some((LEVEL_OF_LAYOUTS, "a range, or a partition that moves,"))
-    } else if properties.is_some_and(|properties| !properties.is_empty()) {
-        // An older node would skip the properties, and lack them after its upgrade too.
-        Some((LEVEL_OF_PROPERTIES, "this setting"))
-    } else {
-        None
-    }
-}
 
 /// Holds the catalogue's lock. Its rows are written in one term of the metadata shard, or not at all: another leader
 /// may assign the same ids.
@@ -65,14 +33,16 @@ pub(crate) struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    /// Waits for the lock. Fails unless this node leads the metadata shard, and during a recovery.
+    /// Waits for the lock. Fails unless this node leads the metadata shard, during a recovery, and below the lowest
+    /// feature level.
     pub(crate) async fn take(node: &'a Node) -> Result<Self, Failure> {
-        let turn = Self::for_recovery(node).await?;
+        let turn = Self::unchecked(node).await?;
+        crate::cluster::check_previous_level(node)?;
         if node.is_recovering() { Err(crate::fence::recovering()) } else { Ok(turn) }
     }
 
-    /// As [`Turn::take`], for the recovery itself.
-    pub(crate) async fn for_recovery(node: &'a Node) -> Result<Self, Failure> {
+    /// As [`Turn::take`], for the recovery itself, and for storing the lowest feature level.
+    pub(crate) async fn unchecked(node: &'a Node) -> Result<Self, Failure> {
         let lock = node.catalog_lock().lock().await;
         Ok(Self { node, term: node.check_leads(0)?, finished_in: lock })
     }
@@ -98,9 +68,6 @@ impl<'a> Turn<'a> {
         row: &CollectionEntry,
         properties: Option<BTreeMap<String, String>>,
     ) -> Result<(), Failure> {
-        if let Some((level, what)) = needed_level(row, properties.as_ref()) {
-            Box::pin(self.node.cluster().require_level(self, level, what)).await?;
-        }
         let record = row.record();
         let mut records = vec![record.clone()];
         if let Some(properties) = properties {

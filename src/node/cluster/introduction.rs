@@ -9,7 +9,7 @@ use tonic::{Response, Status};
 
 use super::Cluster;
 use crate::{
-    catalog::levels::LEVEL,
+    catalog::levels::supported_level,
     fence::Channel,
     raft::{Member, Purpose},
     timeouts::PeerTimeout,
@@ -65,7 +65,7 @@ impl Cluster<'_> {
             data_shards: if is_member { self.node.shards().data_shards() } else { 0 },
             wall_ms: self.node.log_wall_ms(),
             awaits_adoption: self.adoption.is_awaited(),
-            level: LEVEL,
+            level: supported_level(),
             kafka_address: self.kafka_address().to_owned(),
             further_kafka_addresses: self.kafka_addresses().iter().skip(1).cloned().collect(),
             links: Some(v1::Links {

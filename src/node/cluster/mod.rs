@@ -32,6 +32,7 @@ pub(crate) mod shard_list;
 mod spare;
 mod survey;
 mod switch;
+mod upgrade;
 mod view;
 pub(crate) mod voters;
 
@@ -49,6 +50,7 @@ pub(super) use join::{
 };
 pub(super) use lead::aside::step_aside;
 pub(super) use lead::leaders::{hand_over, keep_leaderships, leave};
+pub use levels::unfinished_upgrade;
 pub(super) use levels::{check_stored_level, keep_level};
 pub(super) use links::probe_links;
 pub(super) use place::layout_upkeep::keep_layout;
@@ -58,6 +60,9 @@ pub use recovery::recover;
 pub(super) use repair::{NO_LEADER_FOR_REPAIR, Repair, keep_replicas_sound, watch_replicas};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};
+pub(super) use upgrade::{
+    awaited_level, check_previous_level, has_previous_level, level_obstacle, reach_previous_level,
+};
 
 use self::{
     brokers::Brokers,
@@ -74,6 +79,7 @@ pub(crate) struct ClusterState {
     brokers: Brokers,
     callers: join::callers::Callers,
     repairs: repair::Repairs,
+    upgrade: upgrade::Upgrade,
 }
 
 /// The cluster as one node sees it. Each file of this folder adds the operations of its subject.
@@ -91,7 +97,7 @@ pub struct Cluster<'a> {
 
 impl ClusterState {
     pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
-        let Self { candidates, adoption, member_changes, brokers, callers, repairs } = self;
+        let Self { candidates, adoption, member_changes, brokers, callers, repairs, .. } = self;
         Cluster { node, candidates, adoption, member_changes, brokers, callers, repairs }
     }
 }

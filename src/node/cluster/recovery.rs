@@ -44,7 +44,7 @@ use self::{
     steps::ask,
 };
 use super::{changes::refused, introduction::member_of};
-use crate::{Node, catalog::levels::LEVEL, outcome::Failure, raft::Member};
+use crate::{Node, catalog::levels::supported_level, outcome::Failure, raft::Member};
 
 /// Pause before the next round, if a step has to wait.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -118,7 +118,7 @@ impl Recovery<'_> {
     /// Takes the next step; returns the reply after the last one.
     async fn round(&mut self) -> Result<Option<v1::RecoverReply>, Failure> {
         let (survivors, silent) = self.survey().await?;
-        if let Some(other) = survivors.all().find(|it| it.said.level != LEVEL) {
+        if let Some(other) = survivors.all().find(|it| it.said.level != supported_level()) {
             let (id, own) = (other.member.node_id, self.node.node_id());
             return Err(refused(format!("nodes {id} and {own} run different versions")).with_hint(
                 "restart all remaining nodes with the newer version, and run the command again",

@@ -29,7 +29,6 @@ use super::{
 };
 use crate::{
     Node, NodeError,
-    catalog::levels::LEVEL_OF_REPAIRS,
     fatal::Fatal,
     outcome::Failure,
     shards::{Cause, Finding, ShardHandle, files},
@@ -268,9 +267,6 @@ impl Cluster<'_> {
             let mut peers: Vec<_> =
                 replies.into_iter().filter_map(|reply| reply.ok()?.from).collect();
             peers.retain(|peer| peer.cluster_id == self.node.cluster_id().as_slice());
-            if peers.iter().any(|peer| peer.level < LEVEL_OF_REPAIRS) {
-                return None;
-            }
             match peers.iter().map(|peer| peer.data_shards).max() {
                 // Only shard 0 is on every node.
                 Some(1..) if peers.iter().any(|peer| peer.is_placed) => return Some(1),

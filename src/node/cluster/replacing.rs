@@ -14,7 +14,6 @@ use super::{
     place::moving::Holding,
 };
 use crate::{
-    catalog::levels::LEVEL_OF_REPAIRS,
     raft::{CHANGE_TIME_MAX, Change, Member, Replacement, Replica},
     shards::ShardHandle,
     timeouts::PeerTimeout,
@@ -112,14 +111,6 @@ impl Cluster<'_> {
     ) -> v1::ReplaceReply {
         if let Err(refusal) = self.check_asker(handle, from, new).await {
             return refusal;
-        }
-        if !self.has_level(LEVEL_OF_REPAIRS) {
-            let reason = concat!(
-                "a repair needs version ",
-                env!("CARGO_PKG_VERSION"),
-                " on every node, and every node must have run it once"
-            );
-            return reply(State::Blocked, reason.to_owned());
         }
         // An operator's change comes first.
         let Ok(_turn) =

@@ -26,9 +26,7 @@ pub(crate) struct Voters {
 
 /// Returns whether a node says that it lacks a voter's replica. An id of 0 stands for any replica with a log.
 fn has_lost(node: &v1::Introduction, shard: u32, id: u64) -> bool {
-    lacks_replica(node, |it| {
-        it.shard == shard && (it.replica == id || (id == 0 && has_log(node, it)))
-    })
+    lacks_replica(node, |it| it.shard == shard && (it.replica == id || (id == 0 && has_log(it))))
 }
 
 impl Cluster<'_> {

@@ -20,7 +20,7 @@ use super::{
     voters::{self, Evidence, Fault, Faults, awaited_disks, matters},
 };
 use crate::{
-    catalog::levels::LEVEL, forward, health::Standing, outcome::Failure, timeouts::PeerTimeout,
+    forward, health::Standing, outcome::Failure, timeouts::PeerTimeout,
 };
 
 /// How long the leader of shard 0 may take to survey the voters for another node.
@@ -131,7 +131,7 @@ impl Votes {
         let may_vote = |node: &v1::Introduction| {
             let mut replicas = node.replicas.iter().filter(|it| it.shard == self.shard);
             // A new replica gets its vote before its repair ends.
-            node.is_opening || replicas.any(|it| it.last_index > 0 || has_log(node, it))
+            node.is_opening || replicas.any(|it| it.last_index > 0 || has_log(it))
         };
         let silent = self.voters.keys().filter(|voter| self.has(**voter, Fault::Silent));
         !is_quorum(
@@ -204,7 +204,7 @@ impl<'a> Cluster<'a> {
     fn may_have_bad_links(self, survey: &Survey<'_>, node: u64) -> bool {
         let is_located = survey.unlinked(node).contains(&self.node.node_id())
             || self.node.health.standing() != Standing::Normal;
-        survey.loses_large(node) && !(is_located && self.has_level(LEVEL))
+        survey.loses_large(node) && !(is_located && has_current_level(&self.node))
     }
 
     /// Lists the voters of all shards, and why each is unavailable.
@@ -226,7 +226,7 @@ impl<'a> Cluster<'a> {
             // After the voters: those of a change that is not applied yet must not look final.
             let is_changing = is_pending
                 || self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
-            let has_links = self.has_level(LEVEL);
+            let has_links = has_current_level(&self.node);
             Some(v1::ShardVoters {
                 is_changing,
                 has_links,
@@ -248,7 +248,7 @@ impl<'a> Cluster<'a> {
     /// Returns the voters of all shards as the leader of shard 0 finds them, so that `drain` agrees with `--safe-to-stop`. This node
     /// alone could not tell whether the voters that it does not reach are a quorum.
     async fn votes_of_leader(self) -> Option<Vec<Votes>> {
-        let leader = self.node.leader_elsewhere(0).filter(|_| self.has_level(LEVEL))?;
+        let leader = self.node.leader_elsewhere(0).filter(|_| has_current_level(&self.node))?;
         if self.node.peers().is_down(leader.node_id) || self.has_bad_link_to(leader.node_id) {
             return None;
         }

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 use super::{Cluster, links::Connection, voters};
 use crate::{
     Leader,
-    catalog::levels::LEVEL_OF_LOG_ENDS,
     forward::replica_address,
     health::{LAG_TIME_MAX, PROBES_POLL_INTERVAL, PROBES_TIME_MAX},
     outcome::Failure,
@@ -73,9 +72,9 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Returns whether a replica of a node has a log of its own.
-pub(super) fn has_log(node: &v1::Introduction, replica: &v1::ReplicaReport) -> bool {
-    !replica.is_filling && (node.level < LEVEL_OF_LOG_ENDS || replica.last_index > 0)
+/// Returns whether a replica has a log of its own.
+pub(super) fn has_log(replica: &v1::ReplicaReport) -> bool {
+    !replica.is_filling && replica.last_index > 0
 }
 
 impl Survey<'_> {
@@ -219,7 +218,7 @@ impl Survey<'_> {
     fn best_by<R: Ord>(&self, shard: u32, rank: impl Fn(&v1::ReplicaReport) -> R) -> Best {
         let replicas = self.nodes.iter().filter_map(|node| {
             let serving = node.replicas.iter().find(|replica| replica.shard == shard)?;
-            has_log(node, serving).then(|| (node, rank(serving)))
+            has_log(serving).then(|| (node, rank(serving)))
         });
         // Of equal ones, the last is taken.
         match replicas.max_by(|one, other| one.1.cmp(&other.1)) {

@@ -18,7 +18,6 @@ use super::{
 };
 use crate::{
     Config, archive,
-    catalog::levels::LEVEL_OF_FORMER_MEMBERS,
     health::{PROBES_POLL_INTERVAL, PROBES_TIME_MAX},
     outcome::Failure,
     raft::{Change, Member, Replica},
@@ -26,11 +25,6 @@ use crate::{
 
 fn kafka_listeners(report: &v1::Introduction) -> usize {
     usize::from(!report.kafka_address.is_empty()) + report.further_kafka_addresses.len()
-}
-
-fn older_release(reason: &str) -> Failure {
-    let message = format!("a switch needs this version on every node: {reason}");
-    Failure::new(ErrorCode::Unsupported, message).with_hint("finish the upgrade first")
 }
 
 /// Refuses if a remaining voter does not reach another voter that is running. The leader itself may reach both.
@@ -91,7 +85,7 @@ impl Cluster<'_> {
     /// Promotes a node, and marks others as standbys. It returns before these have lost their votes.
     ///
     /// # Errors
-    /// Those of [`Cluster::promote_member`]; [`ErrorCode::Unsupported`] if a node runs an older release;
+    /// Those of [`Cluster::promote_member`];
     /// [`ErrorCode::MemberRefused`] if the remaining voters could not do the work of the demoted ones.
     pub async fn switch_roles(
         self,
@@ -119,10 +113,6 @@ impl Cluster<'_> {
             }
             let message = format!("node {new} would replace no voter: only standbys are demoted");
             return Err(refused(message).with_hint("prkdb member list"));
-        }
-        if !self.has_level(LEVEL_OF_FORMER_MEMBERS) {
-            // The standby may have joined a moment ago.
-            self.raise_if_reported().await?;
         }
         self.check_switch(new, old, &rest).await?;
         self.promote_member(new, is_dry_run).await?;
@@ -189,13 +179,6 @@ impl Cluster<'_> {
             return Err(Failure::new(ErrorCode::NodeUnreachable, message)
                 .with_hint("start the node, and run the command again"));
         };
-        // The client may be sent to any node while it waits.
-        if let Some(other) = survey.nodes().find(|it| it.archive.is_none()) {
-            return Err(older_release(&format!("node {} runs an older one", other.node_id)));
-        }
-        if !self.has_level(LEVEL_OF_FORMER_MEMBERS) {
-            return Err(older_release("the cluster still has a lower feature level"));
-        }
         self.check_successor(report, old)?;
         check_links(&survey, rest, old)?;
         self.check_remaining(&survey, new, rest)

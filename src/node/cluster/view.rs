@@ -8,7 +8,7 @@ use crate::{health::Standing, peers::lacks_replica};
 
 /// Returns whether a node has the data of a member, and has not started again on an empty disk.
 fn has_data(node: &v1::Introduction) -> bool {
-    let has_log = |it: &v1::ReplicaReport| it.shard == 0 && super::survey::has_log(node, it);
+    let has_log = |it: &v1::ReplicaReport| it.shard == 0 && super::survey::has_log(it);
     !node.cluster_id.is_empty() && !lacks_replica(node, has_log)
 }
 

@@ -198,7 +198,7 @@ impl Evidence<'_> {
         let sync_time = Duration::from_millis(health.sync_ms);
         let of_shard = || report.replicas.iter().filter(|it| it.shard == self.shard);
         let voting = of_shard().find(|it| match self.replica {
-            Some(0) => has_log(report, it),
+            Some(0) => has_log(it),
             id => id.is_none_or(|id| id == it.replica),
         });
         let is_behind =

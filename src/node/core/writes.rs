@@ -54,6 +54,12 @@ impl Node {
         {
             return (write.reply)(Err(failure));
         }
+        // `Turn` checks the changes of the catalogue, one of which stores the level.
+        if let Err(failure) = crate::cluster::check_previous_level(self)
+            && !(shard == 0 && matches!(write.request, WriteRequest::Catalog { .. }))
+        {
+            return (write.reply)(Err(failure));
+        }
         if self.quotas().has_full_space() {
             crate::quotas::refuse_if_full(self, &mut write);
         }

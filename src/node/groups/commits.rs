@@ -191,9 +191,6 @@ pub async fn commit(
     };
     route.check_id(request.collection_id)?;
     let node = &context.node;
-    if request.offsets.iter().any(|one| one.continues.is_some()) {
-        continues::require_support(node).await?;
-    }
     let wanted = checked_offsets(node, &route, &request.offsets).await?;
     let keys: Vec<CommitKey> = wanted.keys().copied().collect();
     let by = (request.member, request.sequence);

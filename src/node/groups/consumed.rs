@@ -63,9 +63,6 @@ impl Consumed {
                 continues,
                 ..
             } = *consumed;
-            if continues.is_some() {
-                continues::require_support(&context.node).await?;
-            }
             let mut route = context.known_route(Action::Read, &consumed.collection).await?;
             if route.check_id(collection_id).is_err() || route.place(partition).is_err() {
                 route = context.current_route(Action::Read, &consumed.collection).await?;

@@ -4,28 +4,7 @@ use prkdb_storage::bug;
 use prkdb_types::ErrorCode;
 
 use super::{CommitKey, Group};
-use crate::{Node, catalog::levels::LEVEL_OF_CONTINUED_COMMITS, outcome::Failure, router::Route};
-
-/// Returns whether every node that can coordinate a group checks `continues`. An older node would ignore the field.
-pub fn is_supported(node: &Node) -> bool {
-    node.cluster().has_level(LEVEL_OF_CONTINUED_COMMITS) || node.is_single().unwrap_or(false)
-}
-
-/// Refuses a request with `continues` while the cluster has older nodes.
-///
-/// # Errors
-/// [`ErrorCode::Unsupported`], [`ErrorCode::NoLeader`].
-pub async fn require_support(node: &Node) -> Result<(), Failure> {
-    if !is_supported(node) {
-        Box::pin(node.catch_up_catalog()).await?;
-    }
-    if is_supported(node) {
-        return Ok(());
-    }
-    let message = "a commit with 'continues' needs version 0.1.7 or later on every node";
-    Err(Failure::new(ErrorCode::Unsupported, message)
-        .with_hint("finish the upgrade, or commit without 'continues'"))
-}
+use crate::{outcome::Failure, router::Route};
 
 /// Refuses a commit with `code` if the group has an offset in the partition that differs from `continues`.
 pub(super) fn check(

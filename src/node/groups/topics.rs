@@ -9,27 +9,14 @@ use std::{
 };
 
 use super::{CommitKey, Edit, Group, Roster, RowEdit, commits, store};
-use crate::{
-    Node,
-    catalog::{levels::LEVEL_OF_TOPIC_NAMES, require_level},
-    outcome::Failure,
-    rows::Attempts,
-};
+use crate::{Node, outcome::Failure, rows::Attempts};
 
 /// The collection ID of each assigned topic name.
 pub(super) type Topics = BTreeMap<String, u32>;
 
-/// Raises the feature level of a single node for a joining Kafka member. A cluster raises its level automatically.
-pub(super) async fn prepare_join(node: &Arc<Node>) -> Result<(), Failure> {
-    if node.cluster().has_level(LEVEL_OF_TOPIC_NAMES) || !node.is_single()? {
-        return Ok(());
-    }
-    require_level(node, LEVEL_OF_TOPIC_NAMES, "a Kafka consumer group").await
-}
-
 /// Adds an assigned name. A name that is already known keeps its collection.
-pub(super) fn remember(node: &Node, topics: &mut Topics, name: &str, id: u32) {
-    if !topics.contains_key(name) && node.cluster().has_level(LEVEL_OF_TOPIC_NAMES) {
+pub(super) fn remember(topics: &mut Topics, name: &str, id: u32) {
+    if !topics.contains_key(name) {
         topics.insert(name.to_owned(), id);
     }
 }
@@ -43,7 +30,7 @@ pub(super) fn update_polled(node: &Node, roster: &mut Roster) {
     let catalog = node.catalog();
     let rows = assigned.iter().filter_map(|id| catalog.collections.get(id));
     for row in rows.filter(|row| !row.is_dropped) {
-        remember(node, &mut roster.topics, row.name.as_str(), row.id);
+        remember(&mut roster.topics, row.name.as_str(), row.id);
     }
 }
 

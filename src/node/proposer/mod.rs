@@ -441,7 +441,7 @@ pub(crate) fn quorum_full(shard: u32, node: u64) -> Failure {
     ))
 }
 
-fn disk_full(shard: &Shard) -> Failure {
+pub(super) fn disk_full(shard: &Shard) -> Failure {
     let (message, remedy) = if shard.lacks_files() {
         ("the node has reached its limit of open files (open-files)", FILES_HINT)
     } else {

@@ -21,8 +21,6 @@ use crate::{
 
 const RATE_PREFIX: &str = "rate/";
 const SPACE_PREFIX: &str = "space/";
-/// The level that adds quotas. An older node would not enforce them.
-const LEVEL_OF_QUOTAS: u32 = 5;
 /// Number of space quotas (`space-quotas`).
 const SPACES_MAX: usize = 1000;
 
@@ -176,7 +174,7 @@ fn note_change(context: &Context, request: &v1::SetQuotaRequest) {
 /// Sets or removes a quota.
 ///
 /// # Errors
-/// The caller is no admin, or the user does not exist; a node runs an older release; [`prkdb_types::ErrorCode::NotLeader`].
+/// The caller is no admin, or the user does not exist; [`prkdb_types::ErrorCode::NotLeader`].
 pub async fn set(
     context: &Context,
     request: v1::SetQuotaRequest,
@@ -194,7 +192,6 @@ pub async fn set(
     let name = name.map_err(invalid)?;
     note_change(context, &request);
     if *dry_run {
-        catalog::preview_level(node, LEVEL_OF_QUOTAS, "a quota").await?;
         let mut reply = v1::SetQuotaReply::default();
         if let Some(bytes @ 1..) = *space_bytes {
             let used = space::measure(node, &[&name]).await.pop().unwrap_or_default();
@@ -205,9 +202,6 @@ pub async fn set(
         return Ok(reply);
     }
     node.check_leads(0)?;
-    if [rates.write, rates.read, *space_bytes].iter().any(|bytes| *bytes > Some(0)) {
-        catalog::require_level(node, LEVEL_OF_QUOTAS, "a quota").await?;
-    }
     Users::create_collection(node).await?;
     match space_bytes {
         Some(bytes) => set_space(node, &name, *bytes, deadline).await,

@@ -21,10 +21,9 @@ use tracing::{info, warn};
 
 use super::{ask, backlog::Backlog, begin::begin_move, stuck::Cause};
 use crate::{
-    Node, VERSION,
-    catalog::{ShardChoice, Turn, levels::LEVEL_OF_KAFKA_JOBS, shards},
+    Node,
+    catalog::{ShardChoice, Turn, shards},
     outcome::Failure,
-    transactions,
 };
 
 /// Shortest time between two checks for a change of the catalogue.
@@ -57,8 +56,6 @@ struct Progress {
     failure: Option<Failure>,
     /// When its steps began to fail.
     failing_since: Option<Instant>,
-    /// Whether it has tried to raise the level of the cluster.
-    has_asked_for_level: bool,
     backlog: Backlog,
 }
 
@@ -125,12 +122,7 @@ async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) 
     let began = Instant::now();
     let result = match job {
         Job::Split(_, child) => Box::pin(split(node, &row, child, progress.failing_since)).await,
-        Job::Move(_, number) => {
-            if !std::mem::replace(&mut progress.has_asked_for_level, true) {
-                Box::pin(raise_level(node)).await;
-            }
-            Box::pin(copy(node, &row, number, &mut progress.backlog)).await
-        }
+        Job::Move(_, number) => Box::pin(copy(node, &row, number, &mut progress.backlog)).await,
         Job::Leftovers(_) => Box::pin(clear_leftovers(node, &row)).await,
     };
     if let Err(failure) = &result {
@@ -145,19 +137,6 @@ async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) 
     let cause = failure.map(|failure| Cause::Failure(failure.message.to_string()));
     node.stuck_jobs.set(job, cause.or_else(|| progress.backlog.lasting().map(Cause::Backlog)));
     (job, Progress { failure: result.err(), failing_since, ..progress })
-}
-
-/// Lets open transactions move, if all members can. A single node raises its level only when it needs to.
-async fn raise_level(node: &Node) {
-    let raising = async {
-        let turn = Turn::take(node).await?;
-        node.cluster().require_level(&turn, LEVEL_OF_KAFKA_JOBS, "a move of transactions").await
-    };
-    if !node.cluster().has_level(LEVEL_OF_KAFKA_JOBS)
-        && let Err(failure) = raising.await
-    {
-        info!(%failure, "a move will wait until its partition has no open Kafka transaction");
-    }
 }
 
 /// Returns the row of a collection, unless it is dropped.
@@ -282,17 +261,6 @@ async fn copy(
         && copy_some(node, row, places, false, backlog).await?.is_none()
     {
         return Ok(());
-    }
-    let takes_transactions = node.cluster().has_level(LEVEL_OF_KAFKA_JOBS);
-    if !is_restored && !takes_transactions && transactions::has_open(node, row.id, number)? {
-        // A seal of an earlier leader would keep the open transactions from ending.
-        if under_way.is_sealed {
-            unseal(node, row.id, number).await?;
-        }
-        let message = format!(
-            "it has an open Kafka transaction, which can move only with version {VERSION} on every node"
-        );
-        return Err(Failure::new(ErrorCode::Deadline, message));
     }
     reached(row, number, "the copy is near the end").await;
     // The lock is held from the seal to the commit, so that no other change makes the clients wait longer.

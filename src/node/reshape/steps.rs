@@ -17,9 +17,7 @@ use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::lineage;
-use crate::{
-    Node, catalog::levels::LEVEL_OF_KAFKA_JOBS, forward, outcome::Failure, shards::ShardHandle,
-};
+use crate::{Node, forward, outcome::Failure, shards::ShardHandle};
 
 /// A step ends with the first piece after this time, so that it notices a change of its plan.
 const STEP_TIME: Duration = Duration::from_secs(1);
@@ -165,8 +163,7 @@ async fn inherit(node: &Node, shard: &Shard, place: Place) -> Reply {
 
 fn read(node: &Node, place: Place, step: reshape_request::Read) -> Reply {
     let (term, handle) = (node.check_leads(place.0)?, node.shard(place.0)?);
-    let open = step.takes_transactions.then_some(step.open);
-    let cursor = PieceCursor { offset: step.offset, producer: step.producer, open };
+    let cursor = PieceCursor { offset: step.offset, producer: step.producer, open: step.open };
     let piece = handle.shard.piece(
         place.1,
         step.version,
@@ -200,16 +197,15 @@ async fn copy(node: &Node, shard: &Shard, place: Place, step: reshape_request::C
     while step.is_sealed
         || (Instant::now() < until && timeout_at(until, node.move_pace().wait()).await.is_ok())
     {
-        let cursor = shard.piece_cursor(partition, node.cluster().has_level(LEVEL_OF_KAFKA_JOBS));
+        let cursor = shard.piece_cursor(partition);
         let PieceCursor { offset, open, .. } = cursor.ok_or_else(|| not_ready(place))?;
-        let (version, takes_transactions, open) =
-            (step.version, open.is_some(), open.unwrap_or_default());
+        // Version 0.1.9 sends only committed records without `takes_transactions`.
         let wanted = reshape_request::Read {
-            version,
+            version: step.version,
             offset,
             producer,
             max_bytes,
-            takes_transactions,
+            takes_transactions: true,
             open,
         };
         let ReshapeReply { piece, term, .. } = match node.leader_elsewhere(source.0) {

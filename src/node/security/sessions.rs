@@ -1,12 +1,10 @@
 //! Sessions: tokens that end with the password, token or certificate that opened them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use super::{Login, Proof, TokenRow, UserRow, unauthenticated};
-use crate::{Node, catalog, outcome::Failure};
+use crate::outcome::Failure;
 
-/// The feature level that adds sessions. An older leader would turn them into independent tokens.
-pub const LEVEL: u32 = 9;
 /// The longest lifetime of a session: 12 hours.
 pub const LIFETIME_MS: u64 = 12 * 60 * 60 * 1000;
 /// The note that lists show for a session. It does not identify a session, because any token can have it.
@@ -48,15 +46,6 @@ impl Parent {
             Self::Certificate(expires_ms) => Some(*expires_ms),
         }
     }
-}
-
-/// Raises the feature level of the cluster to that of sessions.
-///
-/// # Errors
-/// A node runs an older version or does not respond, or this node is not the leader.
-pub async fn require_level(node: &Arc<Node>) -> Result<(), Failure> {
-    node.check_leads(0)?;
-    catalog::require_level(node, LEVEL, "a session").await
 }
 
 /// Stores a new token as a session of `login`, and returns its row.

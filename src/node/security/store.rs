@@ -34,14 +34,6 @@ pub const COLLECTION: &str = crate::rows::ACCESS;
 const USER_PREFIX: &str = "user/";
 /// After more changes than fit into this, all rows are read.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
-/// The level that adds the role `backup`. An older node would give its holder no right.
-const LEVEL_OF_BACKUP_ROLE: u32 = 2;
-
-/// Returns the level that the cluster needs to store some roles, and the role that needs it.
-fn needed_level(roles: &[String]) -> Option<(u32, &'static str)> {
-    let has_backup = roles.iter().any(|role| role.parse() == Ok(Role::Backup));
-    has_backup.then_some((LEVEL_OF_BACKUP_ROLE, "the role backup"))
-}
 
 /// The stored form of a user.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -229,25 +221,6 @@ impl Users {
         let mut rows =
             snapshot.range(route.collection.id, Bound::Included(prefix), Bound::Unbounded);
         rows.next().is_some_and(|(key, _)| key.starts_with(prefix))
-    }
-
-    /// Refuses roles that some node of the cluster would not understand.
-    ///
-    /// # Errors
-    /// A node runs an older release, or does not answer; [`ErrorCode::NotLeader`].
-    pub async fn check_level(node: &Node, roles: &[String]) -> Result<(), Failure> {
-        let Some((level, what)) = needed_level(roles) else { return Ok(()) };
-        let turn = Turn::take(node).await?;
-        Box::pin(node.cluster().require_level(&turn, level, what)).await
-    }
-
-    /// As [`Users::check_level`], for a dry run.
-    ///
-    /// # Errors
-    /// The same.
-    pub async fn preview_level(node: &Arc<Node>, roles: &[String]) -> Result<(), Failure> {
-        let Some((level, what)) = needed_level(roles) else { return Ok(()) };
-        catalog::preview_level(node, level, what).await
     }
 
     /// Returns the users with every change that was acknowledged.

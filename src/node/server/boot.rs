@@ -8,7 +8,12 @@ use tokio::runtime::Handle;
 
 use super::sync_time;
 use crate::{
-    Node, NodeError, catalog, clock_offset, cluster,
+    Node, NodeError,
+    catalog::{
+        self,
+        levels::{level_of, required_level},
+    },
+    clock_offset, cluster,
     fatal::Fatal,
     scrub::Scrubber,
     shards::{
@@ -37,6 +42,7 @@ pub(crate) async fn start(
 ) -> Result<Booted, NodeError> {
     let metadata = opened.first().expect("a data directory has the metadata shard");
     cluster::check_stored_level(&metadata.log.shard.catalog())?;
+    let level = level_of(&metadata.log.shard.catalog());
     if node.config().trusts_log {
         tracing::warn!(
             "--trust-log: this node votes even if its logs have lost entries; remove the option after this start"
@@ -81,7 +87,8 @@ pub(crate) async fn start(
         start_janitors: crate::janitor::start,
         limit_purge: crate::archive::keep_backlog,
     };
-    node.shards().start_all(node, host, opened).await?;
+    let awaits_level = level < required_level() && !begins && !is_only_member;
+    node.shards().start_all(node, host, opened, awaits_level).await?;
     crate::budget::warn_at_start(node);
     if begins || is_alone {
         for handle in node.shards().local().filter(|it| !it.group.is_truncated()) {
@@ -117,6 +124,7 @@ fn start_tasks(
     cluster::probe_links(&mut tasks);
     cluster::stay_member(&mut tasks, fatal.clone());
     cluster::probe_members(&mut tasks);
+    tasks.spawn(|node, stop| cluster::reach_previous_level(node, fatal.clone(), stop));
     cluster::keep_level(&mut tasks);
     catalog::announce_renames(&mut tasks);
     tasks.spawn(crate::reshape::finish_splits_and_moves);

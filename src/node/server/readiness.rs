@@ -113,7 +113,7 @@ fn begins(handle: &ShardHandle) -> bool {
 }
 
 fn missing(node: &Node) -> Option<String> {
-    if let Some(reason) = lost(node) {
+    if let Some(reason) = lost(node).or_else(|| cluster::level_obstacle(node)) {
         return Some(reason);
     }
     for handle in node.shards().local().filter(|handle| !node.shards().has_row(handle.number)) {
@@ -148,6 +148,11 @@ fn missing(node: &Node) -> Option<String> {
     let catalog = node.catalog();
     if catalog.collections.is_empty() {
         return Some("waiting for the catalogue".to_owned());
+    }
+    // A single node with a full disk serves reads meanwhile.
+    let is_full = node.shard(0).is_ok_and(|metadata| metadata.shard.disk_is_full());
+    if !(cluster::has_previous_level(node) || is_full && node.other_replicas().is_empty()) {
+        return Some(cluster::awaited_level(node));
     }
     let unhosted =
         catalog.live().find(|row| row.partitions.iter().any(|place| !hosts(node, place)));

@@ -34,7 +34,6 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Streaming;
 
-pub use puts::accepts_put_runs;
 use queues::Queues;
 use reads::{Read, Reads};
 use responder::{Outgoing, Responder, ResponseStream, Sender};

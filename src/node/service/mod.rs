@@ -24,7 +24,6 @@ mod txn;
 mod watch;
 
 pub use convert::limits as limits_message;
-pub use exchange::accepts_put_runs;
 pub use groups::GroupsService;
 pub(crate) use grpc::parse_timeout;
 pub use grpc::{AnswerBytes, Identified};

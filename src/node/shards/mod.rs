@@ -179,12 +179,14 @@ impl Shards {
         self.get(number).into_iter().chain(self.second(number))
     }
 
-    /// Starts the replicas of a data directory, which come by shard. Requests see all of them at once.
+    /// Starts the replicas of a data directory, which come by shard. Requests see all of them at once. With `awaits_level`,
+    /// they stay out of elections until the members are checked.
     pub(crate) async fn start_all(
         &self,
         node: &Arc<Node>,
         host: Host,
         opened: Vec<Found<Open>>,
+        awaits_level: bool,
     ) -> Result<(), NodeError> {
         let mut started = self.started.lock().await;
         assert!(!self.is_open(), "a node starts once");
@@ -200,7 +202,9 @@ impl Shards {
             // Other nodes answer for a shard that is being filled, unless the start waits for it.
             let is_second = number < count || (is_placed && number != 0 && found.filling.is_some());
             let list = if is_second { &mut started.seconds } else { &mut started.running };
-            let earlier = list.insert(number, Running::start(node, &started.host, found).await?);
+            let running = Running::start(node, &started.host, found).await?;
+            running.handle.group.set_awaits_level(awaits_level && !is_second);
+            let earlier = list.insert(number, running);
             assert!(earlier.is_none(), "a shard has at most two replicas on a node");
             count = number + 1;
         }

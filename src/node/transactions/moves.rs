@@ -42,10 +42,3 @@ pub(super) async fn settled_places(node: &Node, row: &Row) -> Vec<PartitionPlace
         tokio::time::sleep(INTERVAL).await;
     }
 }
-
-/// Returns whether a partition may have records of an open transaction.
-pub(crate) fn has_open(node: &Node, collection: u32, number: u32) -> Result<bool, Failure> {
-    let partition = Partition { collection, number };
-    let mut rows = store::all(node, true)?.into_iter();
-    Ok(rows.any(|(id, row)| node.transactions.shown(&id, row).partitions.contains(&partition)))
-}

@@ -42,7 +42,7 @@ impl Producer<'_> {
 /// Gives a producer the next epoch of its id, and aborts the open transaction of the one before.
 ///
 /// # Errors
-/// A [`Refusal`]; [`ErrorCode::MemberRefused`] while a node runs an older release.
+/// A [`Refusal`].
 pub async fn init(
     context: &Context,
     producer: Producer<'_>,

@@ -31,9 +31,8 @@ fn key(kind: u8, id: &[u8]) -> Bytes {
     [&[kind], id].concat().into()
 }
 
-/// Creates the collection, unless it exists. Older releases cannot join the cluster from then on.
+/// Creates the collection, unless it exists.
 pub(super) async fn prepare(node: &Arc<Node>) -> Result<(), Failure> {
-    catalog::require_kafka_level(node, "a Kafka transaction").await?;
     let settings =
         CollectionSettings { cleanup: Cleanup::Compact, ..CollectionSettings::with_partitions(1) };
     catalog::ensure_internal(node, COLLECTION, settings).await

@@ -36,8 +36,8 @@ pub struct PieceCursor {
     pub offset: u64,
     /// The first producer whose window it lacks.
     pub producer: i64,
-    /// The first offset of each of its open transactions. `None` below level 4: it takes only committed records.
-    pub open: Option<Vec<u64>>,
+    /// The first offset of each of its open transactions.
+    pub open: Vec<u64>,
 }
 
 /// A piece of a partition, as it travels to another shard. Field numbers are protocol.
@@ -128,7 +128,6 @@ fn transactions_of(
     (batches, end): (&[Batch], u64),
 ) -> CopiedTransactions {
     let (all, mut copied) = (state.transactions(), CopiedTransactions::default());
-    let Some(open_in_copy) = &cursor.open else { return copied };
     let runs = all.visibility.runs(partition, (cursor.offset, end)).into_iter();
     let runs = runs.map(|(from, to)| (from.max(cursor.offset), to.min(end)));
     copied.aborted = runs.filter(|(from, to)| from < to).collect();
@@ -140,7 +139,7 @@ fn transactions_of(
             copied.open.insert(batch.base_offset(), record.into());
         }
     }
-    for &first in open_in_copy.iter().filter(|first| **first < cursor.offset) {
+    for &first in cursor.open.iter().filter(|first| **first < cursor.offset) {
         if all.open_at(partition, first).is_none() {
             let is_commit = all.visibility.runs(partition, (first, first + 1)).is_empty();
             copied.ended.push(Outcome { first, is_commit });
@@ -170,11 +169,11 @@ fn list(
 }
 
 impl Shard {
-    /// Returns how far the copy of a partition is. `takes_transactions` needs level 4.
-    pub fn piece_cursor(&self, partition: u32, takes_transactions: bool) -> Option<PieceCursor> {
+    /// Returns how far the copy of a partition is.
+    pub fn piece_cursor(&self, partition: u32) -> Option<PieceCursor> {
         let state = self.state();
         let open = state.transactions().of_partition(partition).map(|open| open.head.first);
-        let open = Some(open.collect::<Vec<_>>()).filter(|it| takes_transactions || !it.is_empty());
+        let open = open.collect();
         Some(PieceCursor { offset: state.partition(partition)?.next_offset, producer: 0, open })
     }
 
@@ -197,14 +196,13 @@ impl Shard {
         let (Some(role), Some(put)) = (role, catalog.partitions.get(&partition)) else {
             return Ok(None);
         };
-        let (bounds, takes_all) = (self.stream_bounds(partition), cursor.open.is_some());
-        let end = if takes_all { self.log_end(partition) } else { bounds.high_watermark };
+        let (bounds, end) = (self.stream_bounds(partition), self.log_end(partition));
         // A replica that no longer leads may have less than the copy.
         if catalog.partition_version(partition) < version || end < cursor.offset {
             return Ok(None);
         }
-        let fetch = if takes_all { Self::fetch_uncommitted } else { Self::fetch };
-        let fetched = fetch(self, partition, cursor.offset.max(bounds.log_start), bytes_max)?;
+        let fetched =
+            self.fetch_uncommitted(partition, cursor.offset.max(bounds.log_start), bytes_max)?;
         let unreadable = unreadable(partition, cursor.offset);
         let batches: Vec<Batch> =
             Batches::new(fetched.parts.clone()).collect::<Result<_, _>>().map_err(unreadable)?;

@@ -24,7 +24,7 @@ impl Client {
         let attempts = self.attempts("list users", Effect::None);
         let call =
             |link: Arc<Link>, request| async move { link.access().list_users(request).await };
-        self.shared.call(attempts, wire::ListUsersRequest::default(), call).await
+        self.shared.call(attempts, wire::ListUsersRequest {}, call).await
     }
 
     /// Creates a user and their first token.
@@ -108,17 +108,6 @@ impl Client {
         let call =
             |link: Arc<Link>, request| async move { link.access().revoke_token(request).await };
         self.shared.call(attempts, message, call).await
-    }
-
-    /// Checks that every node of the cluster understands some roles.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn check_roles(&self, check_roles: Vec<String>) -> Result<(), ClientError> {
-        let attempts = self.attempts("check roles", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.access().list_users(request).await };
-        self.shared.call(attempts, wire::ListUsersRequest { check_roles }, call).await.map(drop)
     }
 
     /// Returns the client's token if the greeting of its connection has said that it expires soon. It sends no request.

@@ -15,7 +15,6 @@ use prkdb_types::ErrorCode;
 
 use crate::{
     Node, NodeError,
-    catalog::levels::LEVEL_OF_REPAIRS,
     cluster::{
         introduction::{PROTOCOL, data_shards_everywhere},
         join::{
@@ -281,7 +280,7 @@ impl Own {
 
     /// Returns whether a peer would rebuild the replicas of this node.
     fn is_repaired_by(&self, reply: &v1::IntroduceReply) -> bool {
-        self.repairs && reply.from.as_ref().is_some_and(|peer| peer.level >= LEVEL_OF_REPAIRS)
+        self.repairs && reply.from.is_some()
     }
 
     /// Returns whether a peer says that the cluster has counted on replicas of this node, and can rebuild them.
@@ -310,6 +309,10 @@ fn check(this: &Own, (id, address, reply): &Met) -> Result<(), NodeError> {
     let Own { said: own, replica, .. } = this;
     let Ok(reply @ v1::IntroduceReply { from: Some(peer), .. }) = reply else { return Ok(()) };
     check_protocol(peer)?;
+    // An empty node refuses before it is a member that the cluster would wait for.
+    if *replica == 0 && peer.replica != 0 {
+        crate::cluster::upgrade::check_peer(peer)?;
+    }
     if peer.node_id != *id {
         let reason = format!(
             "--peers lists node {id} at {address}, but the node at that address is node {}",

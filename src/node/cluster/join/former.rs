@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Node,
-    catalog::{Turn, levels::LEVEL_OF_FORMER_MEMBERS},
+    catalog::Turn,
     outcome::Failure,
     raft::Member,
     rows::{cluster_property, cluster_record},
@@ -56,9 +56,9 @@ impl Former {
         Self { cluster, recovery, nodes: former.nodes }
     }
 
-    /// Takes the catalogue's lock; `None` if the list cannot be written at this feature level, or during a recovery.
+    /// Takes the catalogue's lock; `None` during a recovery.
     pub(in crate::cluster) async fn lock(node: &Node) -> Result<Option<Turn<'_>>, Failure> {
-        if node.is_recovering() || !node.cluster().has_level(LEVEL_OF_FORMER_MEMBERS) {
+        if node.is_recovering() {
             return Ok(None);
         }
         Turn::take(node).await.map(Some)

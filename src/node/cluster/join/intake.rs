@@ -29,7 +29,8 @@ async fn admit(node: &Node) -> Step {
     // Skip this while an operator changes the members.
     let Ok(_turn) = node.cluster().member_changes.try_lock() else { return Ok(Next::Pause) };
     let candidates = unrecorded(node);
-    if candidates.is_empty() {
+    // A founder stores its feature level first, because a silent member would prevent that.
+    if candidates.is_empty() || !crate::cluster::has_previous_level(node) {
         return Ok(Next::Change);
     }
     let probes = candidates.into_iter().map(|candidate| checked(node, candidate));

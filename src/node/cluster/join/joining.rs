@@ -374,6 +374,9 @@ fn found(
     crate::cluster::join::bootstrap::check_protocol(from)?;
     let cluster_id = from.cluster_id.first_chunk().copied().map(ClusterId);
     let is_member = from.replica != 0 && from.data_shards > 0;
+    if is_member {
+        crate::cluster::upgrade::check_peer(from)?;
+    }
     Ok(cluster_id
         .filter(|_| is_member)
         .map(|cluster_id| (cluster_id, data_shards_everywhere(from))))

@@ -12,7 +12,7 @@ use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    catalog::{Turn, levels::LEVEL_OF_LEADERS},
+    catalog::Turn,
     cluster::{Cluster, changes::refused, introduction::Unanswered, lead::leaders::hand_over},
     core::Phase,
     forward::replica_address,
@@ -76,7 +76,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`prkdb_types::ErrorCode::NotLeader`]; [`prkdb_types::ErrorCode::MemberRefused`] if a node
-    /// does not answer, or runs an older release: it would undo this.
+    /// does not answer.
     pub async fn rebalance(
         self,
         asks: v1::RebalanceRequest,
@@ -97,7 +97,6 @@ impl Cluster<'_> {
         } else {
             let plan = plan(&leaders.iter().map(home).collect(), &nodes);
             if !asks.dry_run {
-                self.require_level(&turn, LEVEL_OF_LEADERS, "rebalance").await?;
                 turn.prefer(self.other_leaders(&plan)).await?;
             }
             plan
@@ -155,18 +154,12 @@ impl Cluster<'_> {
                         Unanswered::Failed(reason) => reason,
                     };
                     let message = format!("node {node} ({address}): {reason}");
-                    return Err(
-                        refused(message).with_hint("start the node, or remove it with: prkdb member remove")
-                    );
+                    return Err(refused(message)
+                        .with_hint("start the node, or remove it with: prkdb member remove"));
                 }
             };
             // A node that has just started would otherwise get no replica.
             self.node.peers().set_down(node, false);
-            if from.level < LEVEL_OF_LEADERS {
-                let message =
-                    format!("node {node} runs an older release, which would undo the transfers of leadership");
-                return Err(refused(message).with_hint("run the same release on all nodes"));
-            }
             Ok((from.ready_ms > 0).then_some(node))
         });
         let mut nodes = BTreeSet::new();

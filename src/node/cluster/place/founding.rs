@@ -12,7 +12,6 @@ use tracing::{info, warn};
 
 use crate::{
     Node, NodeError,
-    catalog::levels::LEVEL_OF_NEW_BEGINNINGS,
     cluster::{Cluster, Survey, place::moving, reports::serving},
     layout::{Founder, Layout},
     outcome::Failure,
@@ -77,7 +76,7 @@ impl Cluster<'_> {
         examined: &mut Examined,
     ) -> Result<(), Failure> {
         let due = examined.due(layout);
-        if due.is_empty() || !self.down().is_empty() || !self.has_level(LEVEL_OF_NEW_BEGINNINGS) {
+        if due.is_empty() || !self.down().is_empty() {
             return Ok(());
         }
         let turn = self.layout_turn().await?;

@@ -7,7 +7,7 @@ use prkdb_storage::kv::{catalog::CollectionEntry, layout::Activity};
 use prkdb_types::{ErrorCode, command::PreferredLeader};
 
 use crate::{
-    catalog::{Turn, levels::LEVEL_OF_ROWS},
+    catalog::Turn,
     cluster::{
         Cluster, Removal, VOTERS_MAX, Voters,
         changes::refused,
@@ -92,10 +92,8 @@ impl<'a> Cluster<'a> {
     /// written as a whole.
     pub(in crate::cluster) async fn layout_turn(self) -> Result<Turn<'a>, Failure> {
         let turn = Turn::take(self.node).await?;
-        if self.has_level(LEVEL_OF_ROWS) {
-            let node = self.node.catalog().leaders.get(&0).copied().unwrap_or(0);
-            turn.prefer(vec![PreferredLeader { shard: 0, node }]).await?;
-        }
+        let node = self.node.catalog().leaders.get(&0).copied().unwrap_or(0);
+        turn.prefer(vec![PreferredLeader { shard: 0, node }]).await?;
         Ok(turn)
     }
 
@@ -181,9 +179,6 @@ impl<'a> Cluster<'a> {
         let mut before = self.picture(&layout);
         for shard in layout.data_shards() + 1..=shards_wanted(&layout, &before, asks.shards)? {
             before.shards.insert(shard, Placed::default());
-        }
-        if !asks.dry_run {
-            self.require_level(turn, LEVEL_OF_ROWS, "rebalance --replicas").await?;
         }
         let after = before.balanced();
         let is_short = |placed: &Placed| {

@@ -9,8 +9,6 @@ use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 
 use crate::{
-    VERSION,
-    catalog::levels::LEVEL_OF_VOTES,
     cluster::{
         Cluster, VOTERS_MAX,
         changes::refused,
@@ -147,13 +145,7 @@ impl Cluster<'_> {
         let mut voters = self.node.voters_of_shard(0);
         // With fewer voters, every other node is about to get a vote.
         let hosts = after.hosts.keys().copied().filter(|_| voters.len() >= VOTERS_MAX).collect();
-        let mut moves = self.racks().spread(&mut voters, &hosts, self.node.node_id());
-        if !moves.is_empty() && !self.has_level(LEVEL_OF_VOTES) {
-            reply.warnings.push(format!(
-                "changing the voters of shard 0 needs version {VERSION} on every node"
-            ));
-            (moves, voters) = (Vec::new(), self.node.voters_of_shard(0));
-        }
+        let moves = self.racks().spread(&mut voters, &hosts, self.node.node_id());
         for (from, to) in moves.into_iter().filter(|_| !bug!(RacksOfVotesIgnored)) {
             if !is_dry_run {
                 self.pass_vote(from, to).await?;
@@ -183,7 +175,7 @@ impl Cluster<'_> {
     ) -> Result<(), Failure> {
         let mut voters = self.node.voters_of_shard(0);
         let from = voters.intersection(dead).next().copied();
-        let may_pass = voters.len() >= VOTERS_MAX && self.has_level(LEVEL_OF_VOTES);
+        let may_pass = voters.len() >= VOTERS_MAX;
         let Some(from) = from.filter(|_| may_pass) else { return Ok(()) };
         voters.remove(&from);
         match self.racks().next_voter(&voters, &now.hosts.keys().copied().collect()) {
@@ -193,7 +185,6 @@ impl Cluster<'_> {
     }
 
     async fn pass_vote(self, from: u64, to: u64) -> Result<(), Failure> {
-        assert!(self.has_level(LEVEL_OF_VOTES), "an older leader would remove the old voter");
         let _turn = self.take_turn().await?;
         let group = &self.node.shard(0)?.group;
         let passing = async {

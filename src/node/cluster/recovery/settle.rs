@@ -24,11 +24,8 @@ use super::{
 };
 use crate::{
     Node,
-    catalog::{
-        Turn,
-        levels::{self, LEVEL_OF_REWINDS},
-    },
-    cluster::Cluster,
+    catalog::{Turn, levels::required_level},
+    cluster::{Cluster, levels},
     fence, groups,
     layout::{Layout, Row},
     outcome::Failure,
@@ -38,18 +35,15 @@ use crate::{
 
 /// Returns what was changed, for the operator.
 pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
-    let (mut turn, cluster) = (Turn::for_recovery(node).await?, node.cluster());
+    let (mut turn, cluster) = (Turn::unchecked(node).await?, node.cluster());
     // No write of an earlier holder is pending afterwards.
     node.catch_up_catalog().await?;
     let (number, forced) = (node.fencing().number(), BTreeSet::from_iter(node.forced_shards()));
     if !node.is_recovering() {
         return Ok(Vec::new());
     }
-    // The recovery has compared the versions. A member without data would block `require_level`.
-    if !cluster.has_level(LEVEL_OF_REWINDS) {
-        let level = LEVEL_OF_REWINDS.to_string();
-        turn.write(vec![cluster_record(&node.catalog(), levels::PROPERTY, level)]).await?;
-    }
+    // The recovery has compared the versions of the remaining nodes.
+    levels::store(node, &turn, required_level()).await?;
     let survey = cluster.survey().await;
     let shards = 1..survey.shards();
     let lists =

@@ -4,7 +4,6 @@ use futures_util::future::join_all;
 use prkdb_proto::v1;
 
 use crate::{
-    catalog::levels::LEVEL_OF_REPAIRS,
     cluster::{
         Cluster,
         join::admission::node_of,
@@ -42,9 +41,6 @@ impl Cluster<'_> {
         from: &v1::Introduction,
         new: u64,
     ) -> Result<(), String> {
-        if !self.has_level(LEVEL_OF_REPAIRS) {
-            return Err("a node runs an older release".to_owned());
-        }
         // The leader must be able to fill the new replica afterwards.
         if !handle.shard.has_room_for_checkpoint() {
             return Err(format!(

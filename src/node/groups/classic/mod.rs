@@ -134,9 +134,6 @@ pub async fn ask(
     request: Request,
 ) -> Result<Answer, Refusal> {
     admit_member(context, group).await?;
-    if matches!(request, Request::Join(_)) {
-        topics::prepare_join(&context.node).await?;
-    }
     context.node.coordinator().classic.ask(&context.node, group, caller, request).await
 }
 

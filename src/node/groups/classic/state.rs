@@ -168,7 +168,7 @@ impl ClassicGroup {
         }
         for topic in assigned {
             if let Ok(route) = node.route(topic) {
-                topics::remember(node, &mut topics, topic, route.collection.id);
+                topics::remember(&mut topics, topic, route.collection.id);
             }
         }
         topics

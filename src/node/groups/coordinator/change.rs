@@ -15,7 +15,7 @@ use crate::{
     rows::Attempts,
 };
 
-/// A group after its last change. Before level 4, its roster has fields that the rows lack.
+/// A group after its last change.
 #[derive(Debug)]
 pub(super) struct Known {
     /// Version of the group's own row.

@@ -18,11 +18,7 @@ use super::{
     classic::{Refusal, admit_member},
     collections_of, store, topics,
 };
-use crate::{
-    catalog::{levels::LEVEL_OF_KAFKA_JOBS, require_kafka_level, require_level},
-    context::Context,
-    outcome::Failure,
-};
+use crate::{context::Context, outcome::Failure};
 
 /// The epoch with which a member joins.
 pub const JOINS: i32 = 0;
@@ -89,11 +85,6 @@ impl Polled {
         self.assigned == self.reported && self.assigned.len() == owned
     }
 
-    /// Removes what nodes before level 4 do not know.
-    pub(super) fn clear_level_4(&mut self) {
-        (self.assigned_in, self.assignor) = (BTreeMap::new(), None);
-    }
-
     /// A commit may have been sent before the last change of the assignment. It counts if the member has had its
     /// partitions ever since. As in Kafka, the current epoch counts for any partition: applications rely on that.
     pub(super) fn check_commit(
@@ -157,7 +148,6 @@ pub async fn heartbeat(
 ) -> Result<HeartbeatAnswer, Refusal> {
     let node = &context.node;
     admit_member(context, group).await?;
-    require_levels(context, heartbeat).await?;
     let partitions = |roster: &Roster| collections_of(&node.catalog(), roster);
     let world =
         || step::World { now_ms: node.clock().wall_ms(), subscribed, partitions: &partitions };
@@ -167,22 +157,4 @@ pub async fn heartbeat(
         step::step(roster, heartbeat, &world(), deleted_epoch)
     };
     node.coordinator().poll(node, (group, &heartbeat.member), without_news, event).await?
-}
-
-async fn require_levels(context: &Context, heartbeat: &Heartbeat) -> Result<(), Failure> {
-    let node = &context.node;
-    if heartbeat.epoch == JOINS {
-        topics::prepare_join(node).await?;
-    }
-    if node.cluster().has_level(LEVEL_OF_KAFKA_JOBS) {
-        return Ok(());
-    }
-    if heartbeat.assignor == Some(Assignor::Range) {
-        return require_level(node, LEVEL_OF_KAFKA_JOBS, "the assignor range").await;
-    }
-    // A cluster raises its level when its last node is upgraded, and a single node only when it uses a feature.
-    if node.is_single()? {
-        return require_level(node, LEVEL_OF_KAFKA_JOBS, "group.protocol=consumer").await;
-    }
-    require_kafka_level(node, "group.protocol=consumer").await
 }

@@ -55,17 +55,16 @@ pub(super) fn read(
     if found == count { Ok(roster) } else { Err(unreadable(&rows::group_key(name))) }
 }
 
-/// Returns a group's own row with all its members, and without what nodes before level 4 do not know.
+/// Returns a group's own row with all its members, which is the form of a classic group.
 pub(super) fn inline(roster: &Roster) -> GroupRow {
     let owner = |(key, member): (&CommitKey, &String)| OwnerRow {
         collection: key.collection,
         partition: key.partition,
         member: member.clone(),
     };
-    let member = |(id, member): (&String, &Member)| {
-        let mut row = MemberRow { released: BTreeMap::new(), ..row_of(id, member) };
-        row.polled.iter_mut().for_each(|state| state.clear_level_4());
-        row
+    let member = |(id, member): (&String, &Member)| MemberRow {
+        released: BTreeMap::new(),
+        ..row_of(id, member)
     };
     GroupRow {
         classic: roster.classic.clone(),

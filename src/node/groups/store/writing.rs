@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::{Change, CommitNote, Edit, Group, RowEdit, deleted_row, members};
 use crate::{
     Node,
-    catalog::levels::LEVEL_OF_KAFKA_JOBS,
     groups::{
         coordinator::collections_of,
         roster::Roster,
@@ -51,15 +50,10 @@ fn partitions_at_start(
 
 /// Returns a group's own row as far as it depends on the roster, and the rows of the members that change.
 fn rows_of(
-    node: &Node,
     (name, group): (&str, &Group),
     roster: &Roster,
 ) -> (GroupRow, Vec<(Bytes, Option<Bytes>)>) {
     assert!(roster.epoch > 0 || group.roster.epoch == 0, "a group keeps its epoch");
-    // The row may be newer than this node's catalogue.
-    if group.member_rows.is_none() && !node.cluster().has_level(LEVEL_OF_KAFKA_JOBS) {
-        return (members::inline(roster), Vec::new());
-    }
     let none = Roster::default();
     let before = if group.member_rows > Some(0) { &*group.roster } else { &none };
     let (inline, after) = if roster.classic.is_some() { (roster, &none) } else { (&none, roster) };
@@ -181,7 +175,7 @@ pub(in crate::groups) fn changes(
         let catalog = node.catalog();
         let partitions_at_start =
             partitions_at_start(group, (&begun, &edit.forgotten), &roster, &catalog);
-        let (row, of_members) = rows_of(node, (name, group), &roster);
+        let (row, of_members) = rows_of((name, group), &roster);
         let row = GroupRow { created_ms, resets, dismissed_until_ms, partitions_at_start, ..row };
         // First, so that the write returns its version.
         values.insert(0, (rows::group_key(name), Some(row.encode_to_vec().into())));

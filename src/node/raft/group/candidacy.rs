@@ -17,6 +17,8 @@ struct Reasons {
     stands_in: bool,
     /// The node has a bad disk or bad links, and the shard has another leader.
     avoids_leading: bool,
+    /// The catalogue is below the lowest feature level of this release, and a member may not support that level.
+    awaits_level: bool,
 }
 
 impl Group {
@@ -25,13 +27,16 @@ impl Group {
         // Held to the end, so that the last change is the one that stays.
         let reasons = lock(&self.candidacy.0);
         let is_willing = !reasons.avoids_leading
+            && !reasons.awaits_level
             && (reasons.stands_in || !(reasons.is_drained || self.is_damaged()));
         self.raft.runtime_config().elect(is_willing && !self.is_in_doubt() && !self.abstains());
     }
 
     /// Returns why this replica declines a leadership that is handed to it.
     pub(crate) fn reluctance(&self) -> Option<&'static str> {
+        let awaits_level = lock(&self.candidacy.0).awaits_level;
         let reasons = [
+            (awaits_level, "it waits for the feature level of the cluster"),
             (self.is_drained(), "the node is drained"),
             (self.is_damaged(), "its log is damaged"),
             (self.is_truncated(), "its log was truncated"),
@@ -64,6 +69,13 @@ impl Group {
     /// Sets whether this replica stays out of elections because of its node's disk or links.
     pub(crate) fn set_avoids_leading(&self, avoids: bool) {
         if std::mem::replace(&mut lock(&self.candidacy.0).avoids_leading, avoids) != avoids {
+            self.update_candidacy();
+        }
+    }
+
+    /// Sets whether this replica stays out of elections because of the feature level.
+    pub(crate) fn set_awaits_level(&self, awaits: bool) {
+        if std::mem::replace(&mut lock(&self.candidacy.0).awaits_level, awaits) != awaits {
             self.update_candidacy();
         }
     }

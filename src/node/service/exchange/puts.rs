@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::{Reader, Ready, Responder, deadline_of, share};
 use crate::{
     Node,
-    catalog::levels::LEVEL_OF_PUT_RUNS,
     core::Submission,
     limits::HeldBytes,
     metrics::Method,
@@ -28,11 +27,6 @@ use crate::{
         rates::cost,
     },
 };
-
-/// Returns whether every node that may get a run of puts, or its retry, accepts it.
-pub fn accepts_put_runs(node: &Node) -> bool {
-    node.cluster().has_level(LEVEL_OF_PUT_RUNS) || node.is_alone()
-}
 
 /// Returns the put of a request, if the node may combine it with others.
 fn as_plain_put((request, size): &(v1::ExchangeRequest, usize)) -> Option<&v1::PutRequest> {

@@ -164,7 +164,7 @@ impl World {
     fn copy_piece(&mut self, source: PartitionPlace, target: PartitionPlace) -> Option<Piece> {
         let (shard, mut producer) = (target.shard as usize, 0);
         loop {
-            let cursor = self.shards[shard].shard.piece_cursor(target.partition, true)?;
+            let cursor = self.shards[shard].shard.piece_cursor(target.partition)?;
             let (offset, cursor) = (cursor.offset, PieceCursor { producer, ..cursor });
             let from = &self.shards[source.shard as usize].shard;
             let piece = from.piece(source.partition, self.row.version, &cursor, 2000).unwrap()?;

@@ -45,7 +45,7 @@ impl World {
     /// Copies one piece, and returns it.
     fn copy(&mut self, target: &mut Engine, partition: u32, bytes: usize) -> Piece {
         self.engine.commit();
-        let cursor = target.shard.piece_cursor(partition, true).unwrap();
+        let cursor = target.shard.piece_cursor(partition).unwrap();
         let piece = self.engine.shard.piece(partition, 0, &cursor, bytes).unwrap().unwrap();
         let piece = Piece::decode(piece.encode_to_vec().as_slice()).unwrap();
         if let Some(write) = piece.write(partition, cursor.offset).unwrap() {

@@ -7,6 +7,7 @@ use super::*;
 fn node(node_id: u64, cluster: Option<u8>) -> v1::Introduction {
     v1::Introduction {
         protocol: PROTOCOL,
+        level: crate::catalog::levels::PREVIOUS_LEVEL,
         node_id,
         address: format!("host{node_id}:1"),
         cluster_id: cluster.map(|id| Bytes::from(vec![id; 16])).unwrap_or_default(),
@@ -120,7 +121,7 @@ fn of_nodes_that_start_with_directories_of_different_clusters_one_goes_on() {
 #[test]
 fn a_node_whose_directory_is_gone_is_rebuilt_if_both_sides_repair() {
     let known = v1::Member { replica: 55, node_id: 3, is_voter: true, ..Default::default() };
-    let from = v1::Introduction { level: LEVEL_OF_REPAIRS, ..node(1, Some(7)) };
+    let from = node(1, Some(7));
     let peers = [(
         1,
         "host1:1".into(),
