@@ -12,7 +12,7 @@ use prkdb_documents::{
     values::{self, Parsed},
 };
 
-use self::nodes::{Nodes, is_too_old};
+use self::nodes::Nodes;
 use crate::support::{
     output::{Cell, Column, Kind, Listing},
     session::{self, Session},
@@ -123,13 +123,7 @@ async fn set_level(session: &mut Session, args: &LevelArgs) -> Result {
         let level = if is_default { String::new() } else { args.level.clone() };
         let client = nodes.connect(node).await?;
         let set = client.set_log_level(wire::SetLogLevelRequest { level, duration_ms });
-        set.await.map_err(|error| {
-            if !is_too_old(&error) {
-                return session::failure(&error);
-            }
-            Failure::of(ErrorCode::Unsupported, "its version does not support this command")
-                .hint("set log_level in the node's configuration file, and reload the node")
-        })
+        set.await.map_err(|error| session::failure(&error))
     });
     let (mut rows, mut failures) = (Vec::new(), Vec::new());
     for (node, set) in chosen.iter().zip(join_all(setting).await) {

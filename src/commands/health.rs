@@ -61,7 +61,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     if let Err(Stop::Failed(failure)) = session.read_credentials() {
         session.stderr.warning(&format!("connecting without credentials: {}", failure.message()));
     }
-    let mut options = session.options.clone();
+    // The package replaces this command while the old node still runs.
+    let mut options = ClientOptions { accepts_old_nodes: true, ..session.options.clone() };
     if let Some(node) = &args.node {
         options = options.for_server(&Endpoint::parse(node)?);
     }

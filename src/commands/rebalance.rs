@@ -63,7 +63,7 @@ pub struct Args {
 /// Runs `rebalance`.
 ///
 /// # Errors
-/// 7 if a node does not answer or runs an older release, or the replicas do not fit; 5 if `--wait` ends first.
+/// 7 if a node does not answer, or the replicas do not fit; 5 if `--wait` ends first.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     session.output.begin(MOVES)?;

@@ -76,7 +76,7 @@ async fn safe_to_stop(session: &mut Session, mut nodes: Vec<u64>) -> Result {
     nodes.sort_unstable();
     nodes.dedup();
     let client = session.client().await?;
-    let shards = client.list_voters().await.map_err(|it| session::failure_of_new_call(&it))?;
+    let shards = client.list_voters().await.map_err(|it| session::failure(&it))?;
     // The client now talks to the leader, which knows the current members.
     let first = client.status().await?;
     let asked = ask_others(&session.options, &client, first).await;

@@ -211,7 +211,7 @@ async fn print(
     let limit = args.count.into_iter().chain(session.output.take_limit()).min();
     let mut left = limit.unwrap_or(u64::MAX);
     let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
-    let (mut was_interrupted, mut was_compacted, mut has_lacked_ttl) = (false, false, false);
+    let (mut was_interrupted, mut was_compacted) = (false, false);
     while left > 0 && !(args.exit_at_end && stream.is_synced()) {
         // Lets signals through while events keep coming.
         tokio::task::coop::consume_budget().await;
@@ -238,12 +238,6 @@ async fn print(
             session.stderr.warning(
                 "compaction has removed replaced values; the last change of each key is still printed",
             );
-        }
-        if session.output.options.format.is_json()
-            && event.as_ref().is_some_and(prkdb_documents::keys::lacks_ttl)
-            && !std::mem::replace(&mut has_lacked_ttl, true)
-        {
-            session.stderr.warning("the node is older than 0.1.6, and reports no times to live");
         }
         let row_type = match event.as_ref().map(WatchEvent::event_type) {
             Some(EventType::Put) => RowType::Put,

@@ -123,11 +123,10 @@ pub fn event_name(event: Option<&WatchEvent>) -> &'static str {
     }
 }
 
-/// Returns the row of a change of a key; without an event, that of progress. The row of a put has no time to live if
-/// the node is too old to report it, because null would mean that the value never expires.
+/// Returns the row of a change of a key; without an event, that of progress.
 pub fn change_row(event: Option<&WatchEvent>, token: &str) -> Vec<Cell> {
     let cell = |make: fn(&WatchEvent) -> Option<Cell>| event.and_then(make).unwrap_or(Cell::Absent);
-    let mut row = vec![
+    vec![
         Cell::Text(event_name(event).to_owned()),
         cell(|event| Some(Cell::Bytes(event.key.to_vec()))),
         cell(|event| {
@@ -139,14 +138,6 @@ pub fn change_row(event: Option<&WatchEvent>, token: &str) -> Vec<Cell> {
         Cell::Text(token.to_owned()),
         cell(|event| Some(Cell::Time(event.timestamp_ms))),
         cell(|event| Some(Cell::Flag(event.initial))),
-    ];
-    if !event.is_some_and(lacks_ttl) {
-        row.push(cell(|event| event.ttl_ms.filter(|ms| *ms != u64::MAX).map(Cell::Duration)));
-    }
-    row
-}
-
-/// Returns whether an event is a put from a node that reports no time to live.
-pub fn lacks_ttl(event: &WatchEvent) -> bool {
-    event.event_type() == EventType::Put && event.ttl_ms.is_none()
+        cell(|event| event.ttl_ms.filter(|ms| *ms != u64::MAX).map(Cell::Duration)),
+    ]
 }

@@ -108,7 +108,7 @@ impl Asked {
         }
     }
 
-    /// Asks for the certificates, too. A node of an earlier release does not know that call.
+    /// Asks for the certificates, too.
     async fn with_certificates(mut self, client: &Client) -> Self {
         self.certificates.extend(client.who_am_i().await.unwrap_or_default().certificates);
         self

@@ -260,13 +260,6 @@ impl Source for NativeSource {
                 .filter_map(|it| it.collection)
                 .map(|it| (it.name.clone(), it))
                 .collect();
-            if collections.values().any(|collection| collection.version == 0) {
-                return Err(Failure::of(
-                    ErrorCode::Unsupported,
-                    "the source is too old to report all settings of its collections",
-                )
-                .hint("upgrade the source first"));
-            }
             let leader = Leader { broker: 0, epoch: metadata.last_recovery.cast_signed() };
             let topic = |it: &wire::Collection| Topic {
                 name: it.name.clone(),

@@ -251,7 +251,11 @@ fn status_and_metrics_and_health_answer() {
     assert!(node.run("metrics -o prometheus").text().ends_with("# EOF\n"));
     assert_eq!(node.run("metrics names").text(), "NAME\tTYPE\tHELP\nprkdb_keys\tgauge\tKeys.\n");
     let version = node.command("version").args(["--server", &node.address]).output().unwrap();
-    assert!(String::from_utf8(version.stdout).unwrap().contains("server 0.1.0"));
+    assert!(
+        String::from_utf8(version.stdout)
+            .unwrap()
+            .contains(concat!("server ", env!("CARGO_PKG_VERSION")))
+    );
 }
 
 #[test]

@@ -154,15 +154,14 @@ fn the_options_in_effect_are_a_configuration_file_with_every_key() {
 }
 
 #[test]
-fn of_an_earlier_release_the_bundle_has_status_and_metrics_and_names_the_rest() {
+fn bundle_lists_the_parts_that_a_node_does_not_provide() {
     let node = Fake::new();
     wait_until("the node answers in time", || {
         let said = node.run("debug bundle -");
         node.write("bundle", &said.stdout);
-        said.code == 8 && said.stderr.contains("node-1: its version does not provide logs")
+        said.code == 8 && said.stderr.contains("node-1: ")
     });
-    assert!(part(&node.home, "node-1/metrics.txt").contains("prkdb_keys"));
-    assert!(part(&node.home, "status.json").contains("0.1.0"));
+    assert!(part(&node.home, "status.json").contains(env!("CARGO_PKG_VERSION")));
     let errors = part(&node.home, "errors.txt");
     assert!(errors.contains("node-1: ") && errors.contains("clients.json: "), "{errors}");
     let mut printed = Vec::new();
@@ -173,8 +172,4 @@ fn of_an_earlier_release_the_bundle_has_status_and_metrics_and_names_the_rest() 
     let document: Value = serde_json::from_slice(&printed).unwrap();
     assert_eq!([&document["schema"], &document["file"]], ["prkdb.debug-bundle/1", "file"]);
     assert_ne!(document["errors"].as_array().unwrap().len(), 0);
-    wait_until("the level is refused", || {
-        let said = node.run("debug log-level debug");
-        said.code != 0 && said.stderr.contains("set log_level")
-    });
 }

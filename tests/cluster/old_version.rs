@@ -1,4 +1,4 @@
-//! Commands at a node that seems to run version 0.1.5, because a proxy changes the version in its diagnostics.
+//! Commands at a node that seems to run version 0.1.8, because a proxy changes the version that it reports.
 
 use std::{
     convert::Infallible,
@@ -25,23 +25,24 @@ use tower::ServiceExt as _;
 
 use crate::nodes::Cluster;
 
-const LABEL: &[u8] = b"prkdb_build_info{version=";
-const OLD_VERSION: &[u8] = b"\"0.1.5\"";
+const VERSION: &[u8] = env!("CARGO_PKG_VERSION").as_bytes();
+const OLD_VERSION: &[u8] = b"0.1.8";
 
 async fn forward(
     node: Channel,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, tonic::transport::Error> {
-    let has_version = request.uri().path().ends_with("/Diagnose");
+    let has_version = ["/Metadata", "/Version"].iter().any(|it| request.uri().path().ends_with(it));
     let response = node.oneshot(request.map(Body::new)).await?;
-    if !has_version {
+    // A refusal has no body.
+    if !has_version || response.headers().contains_key("grpc-status") {
         return Ok(response);
     }
     let (head, body) = response.into_parts();
     let body = body.collect().await.unwrap();
     let trailers = body.trailers().unwrap().clone();
     let mut message = body.to_bytes().to_vec();
-    let start = message.windows(LABEL.len()).position(|it| it == LABEL).unwrap() + LABEL.len();
+    let start = message.windows(VERSION.len()).rposition(|it| it == VERSION).unwrap();
     message[start..start + OLD_VERSION.len()].copy_from_slice(OLD_VERSION);
     let frames = [Frame::data(Bytes::from(message)), Frame::trailers(trailers)];
     let body = StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)));
@@ -61,21 +62,40 @@ async fn accept(listener: TcpListener, node: SocketAddr) {
     }
 }
 
-/// That version recovers a shard without a gap, so new records got the offsets of the lost records.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn recover_refuses_a_node_of_version_0_1_5_and_changes_nothing() {
-    let mut cluster = Cluster::start(2);
-    cluster.insist(0, "put k kept");
-    cluster.insist(1, "scan --count --consistency follower");
-    cluster.kill(&[0]);
-    let confirmed = cluster.planned(1, "--lost 1");
-
+/// Returns the address of a proxy of the first node.
+async fn proxy(cluster: &Cluster) -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let proxy = listener.local_addr().unwrap();
-    let _serving = AbortOnDropHandle::new(tokio::spawn(accept(listener, cluster.addresses[1])));
-    for line in ["recover --lost 1 --dry-run", confirmed.as_str()] {
-        let refusal = cluster.says(1, 7, &format!("{line} --server {proxy}"));
-        assert!(refusal.contains("the nodes run version 0.1.5"), "{refusal}");
+    let address = listener.local_addr().unwrap();
+    (address, AbortOnDropHandle::new(tokio::spawn(accept(listener, cluster.addresses[0]))))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn client_refuses_an_old_node_except_for_its_health_and_its_backup() {
+    let mut cluster = Cluster::new(2);
+    cluster.start_alone(0, &[]);
+    cluster.must(0, "put k kept");
+    let (proxy, _serving) = proxy(&cluster).await;
+    // The second address has no node.
+    for servers in [proxy.to_string(), format!("{},{proxy}", cluster.addresses[1])] {
+        for line in ["put k changed", "get k", "scan", "collection create c", "member list"] {
+            let refusal = cluster.says(0, 14, &format!("{line} --server {servers}"));
+            assert!(refusal.contains("runs version 0.1.8"), "{refusal}");
+            assert!(refusal.contains("upgrade every node to version 0.1.9 first"), "{refusal}");
+        }
     }
-    assert_eq!(cluster.planned(1, "--lost 1"), confirmed, "the recovery is still needed");
+    assert_eq!(cluster.must(0, "get k").trim(), "kept");
+    for line in ["health --ready", "backup create backup", "backup rotate backups --keep 1"] {
+        cluster.must(0, &format!("{line} --server {proxy}"));
+    }
+    cluster.must(0, "backup verify backup");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn client_refuses_an_old_node_that_is_starting() {
+    let mut cluster = Cluster::new(2);
+    cluster.spawn(0, &[]);
+    prkdb_testkit::wait_until("the node waits", || cluster.has_logged(0, "not ready yet"));
+    let (proxy, _serving) = proxy(&cluster).await;
+    let refusal = cluster.says(0, 14, &format!("put k v --server {proxy}"));
+    assert!(refusal.contains("runs version 0.1.8"), "{refusal}");
 }

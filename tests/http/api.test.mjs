@@ -161,7 +161,7 @@ test("numbers of a collection that was made again are refused with its id", asyn
     ["collections/c/records?after=0:1", { headers }],
     ["collections/c/records", { headers: { ...EVENTS, "Last-Event-ID": event.id } }],
     [`collections/c/records?after=${event.id}`, {}],
-    ["collections/c/keys?after=azA=", { headers }],
+    ["collections/c/keys?from=k1", { headers }],
     ["collections/c/keys/k1", { method: "PUT", headers: { ...headers, "If-Match": '"1"' }, body: "new" }],
     ["collections/c/keys/k2", { method: "DELETE", headers }],
     ["groups/g/offsets", { ...commit("0:1"), headers }],

@@ -157,6 +157,8 @@ pub(crate) struct NotOpened {
     pub(crate) attempt: Attempt,
     /// Set if the server and the credentials do not fit together: a retry cannot help.
     pub(crate) mismatch: Option<ClientError>,
+    /// The refusal of a server that is too old. Only another server can help.
+    pub(crate) too_old: Option<ClientError>,
     /// The server belongs to another cluster than the client.
     pub(crate) is_foreign: bool,
     /// The failure came before the end of the TLS handshake.
@@ -168,6 +170,7 @@ impl NotOpened {
         Self {
             attempt: Attempt::new(endpoint, reason),
             mismatch: None,
+            too_old: None,
             is_foreign: false,
             is_early: false,
         }
@@ -179,6 +182,9 @@ impl NotOpened {
 
     /// Returns the fault of an operation that has no other server to try.
     pub(crate) fn into_fault(self) -> Fault {
+        if let Some(refusal) = self.too_old {
+            return Fault::Final(refusal);
+        }
         if !self.is_foreign {
             return Fault::Unreachable(vec![self.attempt]);
         }
@@ -205,7 +211,9 @@ impl NotOpened {
 
     /// Names the reason if the server has closed the connection because of the client's certificate.
     pub(crate) async fn explained(self, target: &Target) -> Self {
-        let shown = target.credentials().filter(|it| !it.is_token() && !self.is_early);
+        let shown = target
+            .credentials()
+            .filter(|it| !it.is_token() && !self.is_early && self.too_old.is_none());
         let Some(connector) = target.connector(shown.as_ref()) else { return self };
         let endpoint = &target.endpoint;
         let Some(why) = connector.refusal(&endpoint.to_string()).await else { return self };

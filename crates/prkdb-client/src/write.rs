@@ -378,11 +378,9 @@ fn check_size(link: &Link, write: &Write, operation: &Operation) -> Result<(), F
 /// Checks a key and the size of a value against the server's limits.
 pub(crate) fn check_record(link: &Link, key: &[u8], value_bytes: usize) -> Result<(), Fault> {
     if let Some(limits) = link.greeting().and_then(|greeting| greeting.limits) {
-        // 0: an older server does not send its limit.
-        let limit = |bytes| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
-        let (key_max, value_max) = (limit(limits.max_key_bytes), limit(limits.max_value_bytes));
-        check_key(key, key_max.unwrap_or(usize::MAX))
-            .and_then(|()| check_value(value_bytes, value_max.unwrap_or(usize::MAX)))
+        let limit = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        check_key(key, limit(limits.max_key_bytes))
+            .and_then(|()| check_value(value_bytes, limit(limits.max_value_bytes)))
             .map_err(|error| Fault::Final(error.into()))?;
     }
     Ok(())

@@ -63,15 +63,10 @@ pub(crate) struct Settings {
 /// Returns the collections that the caller may see, sorted by name.
 ///
 /// # Errors
-/// 14 if the node is too old to report all settings.
+/// Those of the request.
 pub(crate) async fn collections(client: &Client) -> Result<Vec<wire::Collection>> {
     let states = client.list_collections(Listing::Named).await?;
     let mut all: Vec<_> = states.into_iter().filter_map(|state| state.collection).collect();
-    if all.iter().any(|collection| collection.version == 0) {
-        let message = format!("the node at {} is too old to report all settings", client.server());
-        let hint = concat!("upgrade it to version ", env!("CARGO_PKG_VERSION"));
-        return Err(Failure::of(ErrorCode::Unsupported, message).hint(hint).into());
-    }
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
 }

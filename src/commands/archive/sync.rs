@@ -130,9 +130,9 @@ impl RestorePointArg {
     }
 }
 
-/// Prints why the archive is behind, according to a report. Nodes of version 0.1.5 send other causes, and no URL.
+/// Prints why the archive is behind, according to a report.
 pub(super) fn warn_if_behind(session: &Session, report: &wire::SyncArchiveReply) {
-    if !report.cause.is_empty() && !report.url.is_empty() {
+    if !report.cause.is_empty() {
         session.stderr.warning(&report.cause);
     }
 }
@@ -161,9 +161,8 @@ pub(crate) async fn point_before(
     let (time_ms, cause) = match hasty.sync_archive(request).await {
         Ok(reply) => (reply.time_ms, reply.cause),
         Err(error) => match error.code() {
-            // An older node has no archive. The change itself reports the others.
-            ErrorCode::Unsupported
-            | ErrorCode::PermissionDenied
+            // The change itself reports these errors.
+            ErrorCode::PermissionDenied
             | ErrorCode::Unauthenticated
             | ErrorCode::Unreachable
             | ErrorCode::Replaying => (None, String::new()),

@@ -122,7 +122,7 @@ async fn creation(
     let wire::Collection { compaction, movable, .. } = described.collection.unwrap_or_default();
     let keys = partitions.range_starts().skip(1).map(|(key, _)| key.to_vec().into()).collect();
     let ranges = partitions.has_ranges().then_some(wire::SplitKeys { keys });
-    // Others are movable without the mark, which older nodes lack.
+    // Others are movable without the mark.
     let movable = movable
         && (settings.placement() == wire::Placement::Colocated
             || (ranges.is_none() && settings.key_index() == wire::KeyIndex::On));

@@ -60,6 +60,9 @@ enum Command {
 /// # Errors
 /// 7 if the file exists, 9 if the directory is not empty, 12 for a damaged backup, 14 for one of a newer version.
 pub fn run(session: &mut Session, args: &Args) -> Result {
+    // The package replaces this command while the old node still runs, and the nightly backup must continue.
+    session.options.accepts_old_nodes =
+        matches!(args.command, Command::Create(_) | Command::Rotate(_));
     match &args.command {
         // A slow reader of stdout must not block the connection, and a signal must end the command at any time.
         Command::Create(args) if args.is_stdout() => {

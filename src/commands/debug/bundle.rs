@@ -17,7 +17,7 @@ use prkdb_documents::{
 };
 use serde_json::json;
 
-use super::nodes::{Nodes, is_too_old};
+use super::nodes::Nodes;
 use crate::{
     access::files,
     support::{
@@ -47,8 +47,8 @@ pub(super) async fn run(session: &mut Session, path: &Path) -> Result {
     let asking = join_all(nodes.all().iter().map(|node| ask(&nodes, node)));
     let (answers, ()) = join(asking, Box::pin(bundle.add_lists(&nodes))).await;
     let (asked, diagnoses): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
-    // A node of an earlier release names the others to any user. One node that knows the caller as an admin is enough.
-    let is_admin = diagnoses.iter().flatten().any(|reply| !reply.nodes.is_empty());
+    // One node that knows the caller as an admin is enough.
+    let is_admin = diagnoses.iter().any(std::result::Result::is_ok);
     let mut failures = diagnoses.iter().filter_map(|diagnosis| diagnosis.as_ref().err());
     if !is_admin
         && let Some(refusal) =
@@ -100,25 +100,15 @@ async fn ask(nodes: &Nodes, node: &wire::Node) -> Answers {
         Ok(client) => client,
         Err(failure) => return (asked(Err(failure.clone())), Err(failure)),
     };
-    let (status, identity, diagnosis) =
-        tokio::join!(client.status(), client.who_am_i(), diagnose(&client));
+    let (status, identity, diagnosis) = tokio::join!(
+        client.status(),
+        client.who_am_i(),
+        client.diagnose(wire::DiagnoseRequest { only_nodes: false })
+    );
     let failed = |error| session::failure(&error);
     let mut asked = asked(status.map_err(failed));
     asked.certificates.extend(identity.unwrap_or_default().certificates);
     (asked, diagnosis.map_err(failed))
-}
-
-/// Of a node of an earlier release, returns a reply with only the metrics, which names no nodes.
-async fn diagnose(client: &Client) -> std::result::Result<wire::DiagnoseReply, ClientError> {
-    match client.diagnose(wire::DiagnoseRequest { only_nodes: false }).await {
-        Err(error) if is_too_old(&error) => {
-            let lacking =
-                "its version does not provide logs, history, options or files: upgrade the node";
-            let (metrics, errors) = (client.metrics().await?, vec![lacking.to_owned()]);
-            Ok(wire::DiagnoseReply { metrics, errors, ..Default::default() })
-        }
-        answer => answer,
-    }
 }
 
 impl Bundle {
@@ -160,12 +150,6 @@ impl Bundle {
     fn add_list(&mut self, name: &str, list: std::result::Result<Object, ClientError>) {
         match list {
             Ok(document) => self.add(name, &document),
-            Err(error) if is_too_old(&error) => {
-                self.lacks(
-                    name,
-                    "the version of a node does not provide this list: upgrade the nodes",
-                );
-            }
             Err(error) => self.lacks(name, &session::failure(&error).message()),
         }
     }

@@ -112,15 +112,8 @@ impl Reached {
         let client = Client::connect(options).await?;
         let client = client.with_deadline(Some(deadline));
         let request = wire::DiagnoseRequest { only_nodes: true };
-        let answer = match client.diagnose(request).await {
-            Ok(reply) => Ok((reply.node_id, reply.cluster_id, reply.nodes)),
-            Err(error) if is_too_old(&error) => {
-                let status = client.status().await;
-                status.map(|it| (it.node.unwrap_or_default().id, it.cluster_id, it.nodes))
-            }
-            Err(error) => Err(error),
-        };
-        let (node_id, cluster_id, nodes) = answer?;
+        let wire::DiagnoseReply { node_id, cluster_id, nodes, .. } =
+            client.diagnose(request).await?;
         let cluster = cluster_id.iter().any(|byte| *byte != 0).then(|| hex::encode(&cluster_id));
         Ok(Self { client, server: server.clone(), node_id, cluster, nodes })
     }
@@ -132,9 +125,4 @@ impl Reached {
 
 fn deadline() -> Instant {
     Instant::now() + ANSWER_TIME_MAX
-}
-
-/// Returns whether a node lacks the call that has failed.
-pub(super) fn is_too_old(error: &ClientError) -> bool {
-    error.code() == ErrorCode::Unsupported
 }

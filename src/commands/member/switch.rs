@@ -64,7 +64,7 @@ pub(super) async fn run(
 }
 
 fn failure(error: &ClientError) -> Failure {
-    let failure = session::failure_of_new_call(error);
+    let failure = session::failure(error);
     if error.outcome() == Some(Outcome::Unknown) {
         return failure
             .hint("the switch may be unfinished: run the command again when all nodes respond");

@@ -243,14 +243,6 @@ impl Session {
     }
 }
 
-/// Returns the failure of a call that older nodes do not have.
-pub(crate) fn failure_of_new_call(error: &ClientError) -> Failure {
-    if error.code() != ErrorCode::Unsupported {
-        return failure(error);
-    }
-    failure(error).hint("a node runs an older version; upgrade all nodes to use this option")
-}
-
 fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions> {
     if settings.time.value == TimeStyle::Local {
         zone::check_local()

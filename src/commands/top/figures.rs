@@ -164,7 +164,7 @@ impl Figures {
         };
         let totals: Vec<_> =
             ["puts", "gets", "in", "out"].into_iter().zip(NODES).enumerate().map(total).collect();
-        // No node may have all of a collection. Older releases, and shards without a leader, have no sum.
+        // No node may have all of a collection. Shards without a leader have no sum.
         let mut sizes = largest("prkdb_collection_size_bytes", "collection");
         let led = readings.iter().flat_map(|it| it.values("prkdb_collection_led_bytes"));
         for (name, sum) in join(led, "collection", |a, b| a + b) {

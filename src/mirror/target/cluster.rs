@@ -208,15 +208,7 @@ impl Target for ClusterTarget {
     fn list(&self) -> Call<'_, wire::ListMirrorsReply> {
         Box::pin(async {
             let listed = self.client.list_mirrors(wire::ListMirrorsRequest {}).await;
-            listed.map_err(|error| match error.code() {
-                ErrorCode::Unsupported => {
-                    let message =
-                        format!("the node at {} is too old for mirrors", self.client.server());
-                    Failure::of(ErrorCode::Unsupported, message)
-                        .hint("upgrade every node to version 0.1.9 or later")
-                }
-                _ => failure(&error),
-            })
+            listed.map_err(|error| failure(&error))
         })
     }
 

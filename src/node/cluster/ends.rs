@@ -39,7 +39,7 @@ impl Short {
 /// Returns the logs of a starting node that end before the entries in `known`.
 pub(super) fn short_logs(asks: &v1::AdmitRequest, known: &[v1::ReplicaEnd]) -> Vec<Short> {
     let node_id = asks.from.as_ref().map_or(0, |from| from.node_id);
-    let short = logs_of(asks).into_iter().filter_map(|log| {
+    let short = asks.logs.iter().filter_map(|log| {
         let v1::ReplicaEnd { shard, replica, entry: last } = log;
         let ends = known.iter().filter(|end| (end.shard, end.replica) == (shard, replica));
         let acknowledged = ends.map(|end| end.entry).max().filter(|end| *end > last)?;
@@ -51,19 +51,6 @@ pub(super) fn short_logs(asks: &v1::AdmitRequest, known: &[v1::ReplicaEnd]) -> V
         Some(Short { shard, replica, failure })
     });
     short.collect()
-}
-
-/// Returns where the logs of a starting node end. Before level 2 they have one id, and come in the order of the shards.
-fn logs_of(asks: &v1::AdmitRequest) -> Vec<v1::ReplicaEnd> {
-    if !asks.logs.is_empty() {
-        return asks.logs.clone();
-    }
-    let log = |(shard, entry): (u32, &u64)| v1::ReplicaEnd {
-        shard,
-        replica: asks.replica,
-        entry: *entry,
-    };
-    (0..).zip(&asks.last).map(log).collect()
 }
 
 /// Asks the other nodes, before this one votes, whether it is still a member, and which of its logs are too short.
@@ -85,12 +72,6 @@ pub(crate) async fn check_directory(
     if request.logs.iter().all(|log| log.entry == 0) {
         return Ok(Vec::new());
     }
-    let is_first =
-        |(shard, log): (u32, &v1::ReplicaEnd)| (log.shard, log.replica) == (shard, request.replica);
-    if (0..).zip(&request.logs).all(is_first) {
-        // As an older release reads it.
-        request.last = request.logs.iter().map(|log| log.entry).collect();
-    }
     request.replica =
         request.logs.first().filter(|log| log.shard == 0).map_or(0, |log| log.replica);
     match node.cluster().ask_for_admission(others.to_vec(), request).await {
@@ -109,7 +90,7 @@ pub(crate) async fn check_directory(
 impl Cluster<'_> {
     /// Returns how far the replicas of a starting node have come, as this node knows from leading or from a leader.
     pub(super) fn acknowledged(self, asks: &v1::AdmitRequest) -> Vec<v1::ReplicaEnd> {
-        let known = logs_of(asks).into_iter().filter_map(|log| {
+        let known = asks.logs.iter().filter_map(|log| {
             let own = self.node.shards().get(log.shard);
             let replicas = own.map(|handle| handle.group.replicas()).unwrap_or_default();
             let matched = replicas.iter().find(|it| it.id == log.replica).and_then(|it| it.matched);

@@ -46,7 +46,7 @@ impl Cluster<'_> {
             member.is_voter |= replica.is_voter;
             member.last = self.introduction_of(id).and_then(|said| {
                 let report = said.replicas.iter().find(|report| report.shard == 0)?;
-                // Older releases report no index.
+                // An empty replica has no entry.
                 (report.last_index > 0).then_some((report.last_index, said.wall_ms))
             });
         }

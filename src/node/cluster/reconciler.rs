@@ -136,14 +136,7 @@ fn observe(
 fn reported_replicas(node: &Node, members: &[Replica], shard: u32) -> BTreeMap<u64, u64> {
     let reported = members.iter().filter_map(|member| {
         let report = node.peers().report(member.member.node_id)?;
-        // Before feature level 2, a node does not report its replicas, and they all have one ID.
-        let id_in = |shard| {
-            if report.replicas.is_empty() {
-                Some(report.replica)
-            } else {
-                serving(&report.replicas, shard)
-            }
-        };
+        let id_in = |shard| serving(&report.replicas, shard);
         (id_in(0)? == member.id).then_some((report.node_id, id_in(shard)?))
     });
     reported.collect()

@@ -68,22 +68,14 @@ pub(crate) async fn definition(
     }
 }
 
-/// Lets the leader of the metadata shard note a repeat. An older release notes none.
+/// Lets the leader of the metadata shard note a repeat.
 pub(crate) async fn repeat(
     node: &Node,
     leader: &Leader,
     request: v1::NoteRepeatRequest,
 ) -> Result<(), Failure> {
     let mut client = of_peer(connect(node, leader)?);
-    let noted = async {
-        match client.note_repeat(super::in_cluster(node.cluster_id(), Request::new(request))).await
-        {
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(Response::new(v1::NoteRepeatReply {}))
-            }
-            reply => reply,
-        }
-    };
+    let noted = client.note_repeat(super::in_cluster(node.cluster_id(), Request::new(request)));
     answer(leader, node.timeouts().of(COMMAND_TIME_MAX), noted).await.map(drop)
 }
 

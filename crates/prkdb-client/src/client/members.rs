@@ -120,7 +120,7 @@ impl Client {
     /// leader. With `is_dry_run`, it changes nothing.
     ///
     /// # Errors
-    /// `MemberRefused` if a node does not answer, or runs an older release. See [`ClientError`].
+    /// `MemberRefused` if a node does not answer. See [`ClientError`].
     pub async fn rebalance(&self, is_dry_run: bool) -> Result<Vec<wire::LeaderMove>, ClientError> {
         let asks = wire::RebalanceRequest { dry_run: is_dry_run, replicas: 0, shards: 0 };
         Ok(self.rebalance_with(asks).await?.moves)

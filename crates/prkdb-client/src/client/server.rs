@@ -213,7 +213,7 @@ impl Client {
         Ok(status.map(|status| status == Health::Serving))
     }
 
-    /// Returns whether the node is still catching up in its shards after its start. An older node never says so.
+    /// Returns whether the node is still catching up in its shards after its start.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -106,7 +106,7 @@ impl Ancestor {
         if known.committed.get(partition) >= Some(&self.split) {
             return Ok(true);
         }
-        let at = known.start(*partition, None).unwrap_or(self.start);
+        let at = known.start(*partition).unwrap_or(self.start);
         if let Some((_, checks)) =
             behind_at.as_mut().filter(|(was, checks)| *was == at && *checks < CHECKS_MAX)
         {

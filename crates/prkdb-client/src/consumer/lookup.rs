@@ -85,18 +85,17 @@ impl GroupOffsets {
     }
 
     /// Returns the committed offset, or else the first offset that an added partition ever had. Otherwise, the member's own
-    /// settings decide. `first` is that first offset if the client knows it, because older nodes do not report it.
-    pub(super) fn start(&self, partition: u32, first: Option<u64>) -> Option<StartAt> {
+    /// settings decide.
+    pub(super) fn start(&self, partition: u32) -> Option<StartAt> {
         let known = self.committed.get(&partition).or_else(|| self.starts.get(&partition));
         let is_added = (1..=partition).contains(&self.partitions_at_start);
-        let added = is_added.then(|| first.map_or(StartAt::Earliest, StartAt::Offset));
-        known.copied().map(StartAt::Offset).or(added)
+        known.copied().map(StartAt::Offset).or(is_added.then_some(StartAt::Earliest))
     }
 
     /// Returns whether the group has no position in a partition, and `from` selects its oldest record. The first fetch must
     /// then request the oldest record and not its offset, which a retention may have removed by then.
     fn starts_at_oldest(&self, bound: &Bound, from: StartAt) -> bool {
-        self.start(bound.partition, None).is_none()
+        self.start(bound.partition).is_none()
             && matches!(from, StartAt::Earliest | StartAt::TimestampMs(_))
             && bound.offset == bound.log_start
     }
@@ -201,10 +200,7 @@ impl Asker {
         for hold in holds.values_mut() {
             hold.ancestors.retain(|(ancestor, split)| known.committed.get(ancestor) < Some(split));
         }
-        let ask = |partition: &u32| {
-            let first = holds.get(partition).map_or(Some(0), |hold| hold.first_offset);
-            item(*partition, known.start(*partition, first).unwrap_or(from))
-        };
+        let ask = |partition: &u32| item(*partition, known.start(*partition).unwrap_or(from));
         let items = partitions.iter().map(ask).collect();
         let bounds = self.client.list_offsets(collection, items).await?;
         Ok((known, holds, bounds))

@@ -6,6 +6,8 @@ use tonic::{Request, Response, Status};
 
 use super::{Call, Fake, Replies};
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 #[tonic::async_trait]
 impl admin_server::Admin for Fake {
     type BackupStream = Replies<v1::BackupReply>;
@@ -71,7 +73,7 @@ impl admin_server::Admin for Fake {
             nodes: std::iter::once(own).chain(state.peers.iter().cloned()).collect(),
             limits: Some(state.limits),
             collections: collections.collect::<Result<_, _>>()?,
-            version: "0.1.0".to_owned(),
+            version: VERSION.to_owned(),
             last_recovery: 0,
             accepts_put_runs: state.accepts_put_runs,
             expiring_token: None,
@@ -86,7 +88,7 @@ impl admin_server::Admin for Fake {
         let mut node = v1::NodeStatus {
             id: 1,
             address: self.address.clone(),
-            version: "0.1.0".to_owned(),
+            version: VERSION.to_owned(),
             shards: 2,
             leads: 2,
             disk_used_bytes: 1 << 30,
@@ -150,7 +152,7 @@ impl admin_server::Admin for Fake {
         &self,
         _: Request<v1::VersionRequest>,
     ) -> Result<Response<v1::VersionReply>, Status> {
-        let version = "0.1.0".to_owned();
+        let version = VERSION.to_owned();
         let target = "x86_64-linux".to_owned();
         Ok(Response::new(v1::VersionReply { version, commit: String::new(), target }))
     }

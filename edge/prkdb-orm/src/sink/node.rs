@@ -263,8 +263,6 @@ async fn read_goal(client: &Client, route: &Route, recovery: u64) -> Result<Goal
             "producers choose the partitions of this collection; if a key has records in two partitions, the sink may store an older one"
         );
     }
-    // Older nodes report neither their time nor their recoveries.
-    let is_current_node = state.log_time_ms.is_some();
     let is_splitting = state
         .partitions
         .iter()
@@ -279,7 +277,7 @@ async fn read_goal(client: &Client, route: &Route, recovery: u64) -> Result<Goal
         let child = collection.ranges.get(item.partition as usize).filter(|it| it.parent.is_some());
         let first = match child.map(|range| range.first_offset) {
             // The node does not report the first offset yet.
-            Some(0) if is_splitting || !is_current_node => item.log_start,
+            Some(0) if is_splitting => item.log_start,
             first => first.unwrap_or(0),
         };
         let bounds =
@@ -292,7 +290,7 @@ async fn read_goal(client: &Client, route: &Route, recovery: u64) -> Result<Goal
     let retention_ms = collection.compaction.and_then(|it| it.tombstone_retention_ms);
     Ok(Goal {
         collection_id: collection.id,
-        recovery: is_current_node.then_some(recovery),
+        recovery: Some(recovery),
         time_ms: state.log_time_ms,
         tombstone_retention_ms: is_compacted
             .then_some(retention_ms.unwrap_or(DEFAULT_TOMBSTONE_RETENTION_MS)),

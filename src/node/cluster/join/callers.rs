@@ -108,11 +108,9 @@ impl Cluster<'_> {
     /// Returns whether the process that bootstrapped the cluster has not restarted, and no client has written to any member.
     fn is_unused(self) -> bool {
         let reports = self.node.peers().reports();
-        // An older release does not report writes.
-        let may_have_writes = |it: &v1::Introduction| it.has_client_writes || it.health.is_none();
         (self.has_bootstrapped() || reports.iter().any(|it| it.has_bootstrapped))
             && !self.has_client_writes()
-            && !reports.iter().any(|it| may_have_writes(it))
+            && !reports.iter().any(|it| it.has_client_writes)
     }
 
     /// Notes the request of a node that introduces itself.
