@@ -60,6 +60,9 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let mut asks = RecoverRequest { lost, give_up, dry_run: true, ..RecoverRequest::default() };
     let (client, plan) = find_plan(session, &asks).await?;
     Box::pin(check_lost(&session.options, &client.server(), &plan.removed)).await?;
+    if !plan.shards.is_empty() {
+        check_version(session, &client).await?;
+    }
     session.output.list(PLAN, plan.shards.iter().map(row).collect(), &session.stderr)?;
     if plan.is_unchanged {
         session.stderr.notice("nothing is left to do");
@@ -147,6 +150,21 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
     }
     Err(failure
         .map_or_else(|| Failure::usage("no server is specified"), |error| session::failure(&error))
+        .into())
+}
+
+/// Refuses the one version that recovers a shard without a gap in its offsets. The client does not check a starting node.
+async fn check_version(session: &Session, client: &Client) -> Result {
+    // A node that has started without a quorum reports its version only in its diagnostics.
+    let diagnosed = client.diagnose(DiagnoseRequest::default()).await.inspect_err(|error| {
+        session.stderr.warning(&format!("cannot check that the nodes are newer than version 0.1.5, which reuses offsets: {error}"));
+    });
+    if !diagnosed.is_ok_and(|it| it.metrics.contains("\nprkdb_build_info{version=\"0.1.5\"")) {
+        return Ok(());
+    }
+    let message = "cannot recover: the nodes run version 0.1.5, which would reuse the offsets of the lost records";
+    Err(Failure::of(ErrorCode::MemberRefused, message)
+        .hint("restart all remaining nodes with this version of prkdb, and run the command again")
         .into())
 }
 

@@ -122,12 +122,11 @@ pub(super) async fn commit(call: Call) -> Result {
         collection_id = id.number;
     }
     let continues = continues.as_deref().map(Position::parse).transpose()?.map(|(it, _)| it.0);
-    if let Some(continues) = &continues {
-        if let Some(missing) = position.0.keys().find(|it| !continues.contains_key(it)) {
-            let failure =
-                invalid(format!("'after' has partition {missing}, but 'continues' does not"));
-            return Err(failure.hint("send 'next' and 'continues' of the same page").into());
-        }
+    if let Some(continues) = &continues
+        && let Some(missing) = position.0.keys().find(|it| !continues.contains_key(it))
+    {
+        let failure = invalid(format!("'after' has partition {missing}, but 'continues' does not"));
+        return Err(failure.hint("send 'next' and 'continues' of the same page").into());
     }
     let offsets = position.0.into_iter().map(|(partition, offset)| {
         let continues = continues.as_ref().and_then(|it| it.get(&partition).copied());

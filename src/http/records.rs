@@ -15,10 +15,7 @@ use prkdb_documents::{
     values,
 };
 use prkdb_node::{
-    groups::{
-        continues,
-        start::{Start, first_offset},
-    },
+    groups::start::{Start, first_offset},
     read::is_in_range,
 };
 use tokio::time::{Instant, timeout};

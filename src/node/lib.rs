@@ -75,6 +75,7 @@ pub mod watch;
 pub use clock_offset::log_time_ms;
 pub use cluster::{
     Added, Best, Cluster, Quorum, QuorumMember, Removal, Retirement, Survey, Voters, recover,
+    unfinished_upgrade,
 };
 pub use config::{Config, KafkaConfig};
 pub use core::Node;

@@ -10,7 +10,7 @@ mod reports;
 
 use prkdb_proto::v1;
 use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, mirror::Mirror};
-use prkdb_types::{CollectionName, ErrorCode};
+use prkdb_types::CollectionName;
 
 pub(crate) use self::reports::{stalled, unpromoted};
 pub use self::{

@@ -26,5 +26,5 @@ build() (
 
 [ -x "$old" ] || build
 echo "upgrading from $commit"
-"$project/tests/checks/upgrade-check.sh" "$old" "$new"
+"$project/tests/checks/upgrade-check.sh" "$old" "$new" --standby
 PRKDB_OLD=$old "$project/tests/kafka/run.sh" "$new" upgrade.py

@@ -43,7 +43,8 @@ mkdir "$work/disk"
 mount "$loop" "$work/disk"
 fallocate -l 60M "$work/disk/filler"
 
-"$binary" serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --data-dir "$work/disk/data" \
+# It acts as an old release, so that the next start must store the feature level on the full disk.
+PRKDB_PLANTED_BUG=StaysBelowPreviousLevel "$binary" serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --data-dir "$work/disk/data" \
   --segment-bytes 16MiB >"$work/ready" 2>"$work/log" &
 node=$!
 until_ready "the node did not start"
@@ -87,6 +88,7 @@ for n in $(seq 100); do
   sleep 0.1
 done
 [ "$(prkdb get after | cut -d' ' -f1)" = room ] || fail "the write after it is not there"
+grep -q 'older releases cannot join.*level.*10' "$work/log" || fail "the node accepts writes without feature level 10"
 start_again "the node did not start again"
 prkdb get "key-$last" --raw | cmp - "$work/value" || fail "an acknowledged value is gone"
 echo "space came back: writes went on by themselves; all there after kill -9"

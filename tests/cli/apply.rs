@@ -80,12 +80,8 @@ create collection shop.users split_keys - m
     let checked = node.apply(SHOP, "--check --dry-run");
     assert_eq!((checked.code, checked.text().replace('\t', " ").as_str()), (7, plan));
     assert_eq!(node.must("export"), empty);
-    // A single node can go back to an older release until a change needs a newer level.
-    let is_raised = || node.log().contains("the level of the cluster is raised");
-    assert!(!is_raised());
 
     assert_eq!(node.plan(SHOP, ""), plan);
-    prkdb_testkit::wait_until("the level is logged", is_raised);
     assert_eq!(node.must("export"), format!("{empty}\n{SHOP}"));
     node.must("partition split shop.users:1 --at t --wait --yes");
     assert_eq!(node.plan(SHOP, "--check"), "");
@@ -297,9 +293,7 @@ fn quotas_are_planned_after_their_users_and_none_removes_one() {
     let plan = "create user shop roles - none\ncreate quota shop.* space - 200GiB\n\
                 create quota * read_rate - 50MiB\ncreate quota shop write_rate - 10MiB\n";
     assert_eq!(node.plan(text, "--dry-run"), plan);
-    assert!(!node.log().contains("the level of the cluster is raised"));
     assert_eq!(node.plan(text, ""), plan);
-    prkdb_testkit::wait_until("the level is logged", || node.log().contains(r#""level":5"#));
     assert!(node.must("export").ends_with(text));
     let changed = "users.shop.read_rate = '1MB/s'\nspace = { 'SHOP.*' = 'none', other = 'none' }";
     let plan = "alter quota shop.* space 200GiB none\nalter quota shop read_rate none 1MB\n";

@@ -155,17 +155,12 @@ fn mirror_refuses_changes_until_it_is_promoted_without_its_source() {
 }
 
 #[test]
-fn single_node_raises_its_level_only_for_its_first_mirror() {
+fn dry_run_prints_the_plan_and_creates_no_mirror() {
     let sites = Sites::new();
-    let has_level_10 = |node: &Node| node.log().contains("\"level\":10");
     let plan = sites.mirror("run orders --dry-run -o csv", 0).text();
     let settings = "2 partitions, cleanup expire, retention 3d 0h, no key index";
     assert!(plan.contains(&format!("topic,orders,create,7,\"{settings}\"")), "{plan}");
     assert_eq!(sites.listed("collection"), "");
-    assert!(!has_level_10(&sites.target));
-    sites.mirror("run orders --exit-at-end", 0);
-    wait_until("the level is raised", || has_level_10(&sites.target));
-    assert!(!has_level_10(&sites.source));
 }
 
 #[test]

@@ -51,11 +51,8 @@ async fn a_collection_whose_creation_was_interrupted_is_finished() {
 }
 
 #[test]
-fn a_new_kind_of_row_needs_only_a_majority_once_the_level_is_stored() {
+fn a_new_kind_of_row_needs_only_a_majority() {
     let mut cluster = Cluster::start(3);
-    let is_raised =
-        || (0..3).any(|node| cluster.has_logged(node, "the level of the cluster is raised"));
-    prkdb_testkit::wait_until("the level is stored", is_raised);
     cluster.kill(&[0, 1, 2]);
     cluster.start_again(&[0, 1]);
     let alter = ["collection", "alter", "default", "--partitioner", "client"];

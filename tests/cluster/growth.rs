@@ -197,8 +197,6 @@ fn a_new_shard_whose_first_node_is_lost_begins_again() {
     let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB"]);
     cluster.start_alone(0, &[]);
     join(&mut cluster, &[1, 2]);
-    let is_raised = |node| cluster.has_logged(node, "older releases cannot join");
-    wait_until("the cluster has its level", || (0..3).any(is_raised));
     cluster.must(0, "put k kept");
 
     // The new shard stops halfway: one node votes, and the others have replicas that cannot elect a leader.

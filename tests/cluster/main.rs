@@ -33,6 +33,7 @@ mod layout;
 #[expect(dead_code, reason = "the tests of one node use all of it")]
 #[path = "../kill/ledger.rs"]
 mod ledger;
+mod levels;
 mod links;
 mod moved;
 #[path = "../kill/moves.rs"]

@@ -22,9 +22,6 @@ fn with_marker(nodes: &[usize], options: &[&'static str]) -> Cluster {
     let mut cluster = Cluster::new(nodes.len()).with(&["--segment-bytes", "1MiB"]).with(options);
     cluster.start_again(nodes);
     cluster.write_marker();
-    // Repairs need the level, and it is not raised while a node is down.
-    let is_raised = |node| cluster.has_logged(node, r#"older releases cannot join","level":10"#);
-    wait_until("the cluster has its level", || nodes.iter().copied().any(is_raised));
     cluster
 }
 

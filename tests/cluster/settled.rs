@@ -13,10 +13,20 @@ impl Cluster {
     pub(crate) fn await_formed(&self) {
         let all: Vec<usize> = (0..self.addresses.len()).collect();
         // The leader exchanges reports with every member just before it raises the level.
-        wait_until("the feature level is raised", || {
-            all.iter().any(|node| self.has_logged(*node, "the level of the cluster is raised"))
-        });
+        self.await_level(11);
         self.await_settled(&all);
+    }
+
+    /// Returns whether a node has raised the feature level to this one.
+    pub(crate) fn has_raised(&self, level: u32) -> bool {
+        let line = format!(r#"older releases cannot join","level":{level}"#);
+        (0..self.addresses.len()).any(|node| self.has_logged(node, &line))
+    }
+
+    /// Waits until a node has raised the feature level to this one.
+    #[track_caller]
+    pub(crate) fn await_level(&self, level: u32) {
+        wait_until(&format!("the feature level is {level}"), || self.has_raised(level));
     }
 
     /// Waits until each of these nodes knows a leader for each of its shards, and no leadership is being transferred.

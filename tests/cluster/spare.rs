@@ -81,8 +81,6 @@ fn after_a_rebalance_the_catalogue_survives_the_rack_of_the_first_nodes() {
     let mut cluster =
         in_racks(RACKS, |rack| ["--replace-after", if rack == 'a' { "0" } else { "5s" }]);
     cluster.await_reason(0, "rack_majority", "rack 'a' would stop shards 0, 1");
-    let is_raised = |node| cluster.has_logged(node, "older releases cannot join");
-    wait_until("the cluster has its level", || (0..7).any(is_raised));
     cluster.insist(0, "rebalance --replicas 3 --shards 1 --dry-run");
     assert_eq!(voting_racks(&cluster, 0, RACKS), "aaabb");
     wait_until("the votes are spread", || {

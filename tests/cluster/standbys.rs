@@ -71,9 +71,6 @@ fn removing_an_unknown_address_lists_the_standbys() {
 #[test]
 fn a_replaced_standby_stays_a_standby_if_it_returns_with_join() {
     let mut cluster = node_with_standby();
-    wait_until("the feature level has risen", || {
-        cluster.has_logged(0, "the level of the cluster is raised")
-    });
     cluster.kill(&[1]);
     cluster.insist(0, "member replace 2 --yes");
     std::fs::remove_dir_all(cluster.data(1)).unwrap();

@@ -1,11 +1,8 @@
 """Topics and groups that an earlier release has stored. It needs that release: PRKDB_OLD=BINARY run.sh BINARY upgrade.py."""
 
-import contextlib
 import os
 
 import nodes
-import pytest
-from confluent_kafka import KafkaException
 from test_compaction import SMALL, churn, compact_until, stored, write
 from test_groups import share
 
@@ -36,22 +33,6 @@ def test_a_stored_topic_opens_whole_and_follows_the_new_rules(start, monkeypatch
     assert (stored(node), stored(node, topic="lag")) == ([("a", "2")], [("k", "1"), ("k", "2")])
 
 
-def test_new_settings_wait_for_the_last_node(start, monkeypatch):
-    monkeypatch.setattr(nodes, "PRKDB", OLD)
-    cluster = start(3)
-    both = {"cleanup.policy": "compact,delete"}
-    with contextlib.suppress(KafkaException):
-        cluster.create("probe", 1, both)
-        pytest.skip("the earlier release already supports this setting; the test needs a release of feature level 1")
-    for node in (1, 2):
-        restart(cluster, node, monkeypatch)
-    nodes.until("an upgraded leader", lambda: cluster.prkdb("leader transfer --to 1 -o json", code=None))
-    with pytest.raises(KafkaException, match="needs version .* on every node"):
-        cluster.create("t", 1, both)
-    restart(cluster, 3, monkeypatch)
-    cluster.create("t", 1, both)
-
-
 def test_a_group_keeps_its_members_at_old_and_new_coordinators(start, monkeypatch):
     def settle_at(node):
         nodes.until("the leader", lambda: cluster.prkdb(f"leader transfer --to {node} -o json", code=None))
@@ -79,7 +60,6 @@ def test_a_group_keeps_its_members_at_old_and_new_coordinators(start, monkeypatc
     shares = join("c", 3)
     restart(cluster, 3, monkeypatch)
     assert settle_at(2) == shares
-    # This assignor waits for the level.
     share([cluster.member("t", {"group.id": "other", "group.protocol": "consumer", "group.remote.assignor": "range"})], 12)
     shares = join("d", 2)
     assert settle_at(3) == shares

@@ -28,7 +28,7 @@ use crate::{
     address::Endpoint,
     attempts::Fault,
     credentials::Credentials,
-    error::{Attempt, ClientError},
+    error::{Attempt, ClientError, Refusal},
     options::ClientOptions,
 };
 
@@ -158,7 +158,7 @@ pub(crate) struct NotOpened {
     /// Set if the server and the credentials do not fit together: a retry cannot help.
     pub(crate) mismatch: Option<ClientError>,
     /// The refusal of a server that is too old. Only another server can help.
-    pub(crate) too_old: Option<ClientError>,
+    pub(crate) too_old: Option<Box<Refusal>>,
     /// The server belongs to another cluster than the client.
     pub(crate) is_foreign: bool,
     /// The failure came before the end of the TLS handshake.
@@ -183,7 +183,7 @@ impl NotOpened {
     /// Returns the fault of an operation that has no other server to try.
     pub(crate) fn into_fault(self) -> Fault {
         if let Some(refusal) = self.too_old {
-            return Fault::Final(refusal);
+            return Fault::Final(ClientError::Refused(refusal));
         }
         if !self.is_foreign {
             return Fault::Unreachable(vec![self.attempt]);

@@ -6,7 +6,6 @@ use prkdb_types::ErrorCode;
 use crate::{
     channel::{NotOpened, Target},
     detail,
-    error::ClientError,
 };
 
 /// The oldest version of a node that this client uses.
@@ -17,10 +16,10 @@ fn numbers(version: &str) -> Vec<u64> {
     version.split(['.', '-', '+']).take(3).map(|part| part.parse().unwrap_or(0)).collect()
 }
 
-/// Checks the version that a node has reported.
-pub(crate) fn check(Target { endpoint, options }: &Target, version: &str) -> Result<(), NotOpened> {
+/// Returns the refusal of a node that has reported this version, if it is too old.
+pub(crate) fn refusal(Target { endpoint, options }: &Target, version: &str) -> Option<NotOpened> {
     if options.accepts_old_nodes || numbers(version) >= numbers(OLDEST) {
-        return Ok(());
+        return None;
     }
     let reason =
         format!("runs version {}, but this client needs at least {OLDEST}", version.escape_debug());
@@ -34,6 +33,6 @@ pub(crate) fn check(Target { endpoint, options }: &Target, version: &str) -> Res
         ..Default::default()
     };
     let mut failed = NotOpened::new(endpoint, reason);
-    failed.too_old = Some(ClientError::Refused(Box::new(detail::refusal(refusal, None))));
-    Err(failed)
+    failed.too_old = Some(Box::new(detail::refusal(refusal, None)));
+    Some(failed)
 }

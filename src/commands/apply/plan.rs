@@ -48,14 +48,6 @@ impl Step {
         }
     }
 
-    fn granted(&self) -> &[String] {
-        match &self.request {
-            Request::Define(_) | Request::SetQuota(_) => &[],
-            Request::CreateUser(request) => &request.roles,
-            Request::AlterUser(request) => &request.grant,
-        }
-    }
-
     pub(super) fn sets_space(&self) -> bool {
         matches!(&self.request, Request::SetQuota(request) if request.space_bytes > Some(0))
     }

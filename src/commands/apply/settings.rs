@@ -4,12 +4,8 @@ use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _,
 
 use clap::ValueEnum;
 use prkdb_client::{Client, Listing, Ttl, wire};
-use prkdb_documents::{
-    collections::RetentionArg,
-    failure::{Failure, Result},
-    values,
-};
-use prkdb_types::{ErrorCode, Partitioner, Retention};
+use prkdb_documents::{collections::RetentionArg, failure::Result, values};
+use prkdb_types::{Partitioner, Retention};
 use serde_json::Value;
 
 use crate::collection::{

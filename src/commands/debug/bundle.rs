@@ -4,9 +4,7 @@ use std::{io, path::Path};
 
 use flate2::{Compression, write::GzEncoder};
 use futures_util::future::{join, join_all};
-use prkdb_client::{
-    Client, ClientError, Clock as _, ErrorCode, Listing as Which, SystemClock, wire,
-};
+use prkdb_client::{ClientError, Clock as _, ErrorCode, Listing as Which, SystemClock, wire};
 use prkdb_documents::{
     collections,
     escape::{one_line, without_user_data},

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, io::IsTerminal as _, rc::Rc, str::FromStr as _, time::Duration};
 
-use prkdb_client::{Client, ClientError, ClientOptions};
+use prkdb_client::{Client, ClientOptions};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;

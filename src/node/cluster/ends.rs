@@ -39,7 +39,7 @@ impl Short {
 /// Returns the logs of a starting node that end before the entries in `known`.
 pub(super) fn short_logs(asks: &v1::AdmitRequest, known: &[v1::ReplicaEnd]) -> Vec<Short> {
     let node_id = asks.from.as_ref().map_or(0, |from| from.node_id);
-    let short = asks.logs.iter().filter_map(|log| {
+    let short = asks.logs.iter().copied().filter_map(|log| {
         let v1::ReplicaEnd { shard, replica, entry: last } = log;
         let ends = known.iter().filter(|end| (end.shard, end.replica) == (shard, replica));
         let acknowledged = ends.map(|end| end.entry).max().filter(|end| *end > last)?;
@@ -90,7 +90,7 @@ pub(crate) async fn check_directory(
 impl Cluster<'_> {
     /// Returns how far the replicas of a starting node have come, as this node knows from leading or from a leader.
     pub(super) fn acknowledged(self, asks: &v1::AdmitRequest) -> Vec<v1::ReplicaEnd> {
-        let known = asks.logs.iter().filter_map(|log| {
+        let known = asks.logs.iter().copied().filter_map(|log| {
             let own = self.node.shards().get(log.shard);
             let replicas = own.map(|handle| handle.group.replicas()).unwrap_or_default();
             let matched = replicas.iter().find(|it| it.id == log.replica).and_then(|it| it.matched);

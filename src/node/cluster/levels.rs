@@ -60,7 +60,7 @@ pub(crate) fn check_stored_level(catalog: &Catalog) -> Result<(), NodeError> {
 #[derive(Debug)]
 pub(super) enum Obstacle {
     /// It supports only a lower level.
-    Older(v1::Introduction),
+    Older(Box<v1::Introduction>),
     /// It does not respond, so it may return with an older release, and skip the records that this release writes.
     Silent(Member),
 }
@@ -68,7 +68,7 @@ pub(super) enum Obstacle {
 /// Requests the level of every other member. Earlier reports do not count, because a node may have been downgraded since.
 pub(super) async fn check_support(node: &Node, level: u32) -> Result<(), Obstacle> {
     let ask = async |member: Member| match node.cluster().ask_member(&member).await {
-        Some(from) => (from.level < level).then_some(Obstacle::Older(from)),
+        Some(from) => (from.level < level).then(|| Obstacle::Older(Box::new(from))),
         None => Some(Obstacle::Silent(member)),
     };
     let asked = node.other_replicas().into_iter().map(|replica| ask(replica.member));

@@ -23,6 +23,7 @@ use crate::{
     catalog::{
         Turn,
         levels::{PREVIOUS_LEVEL, PREVIOUS_VERSION, level_of, required_level},
+        to_the_end,
     },
     fatal::Fatal,
     outcome::Failure,
@@ -108,7 +109,6 @@ pub(crate) async fn reach_previous_level(node: Arc<Node>, fatal: Fatal, stop: Ca
             wakeups.wait(std::time::Duration::ZERO).await;
         }
     };
-    // No other change takes the catalogue's lock below the level, so a pending entry needs no lock.
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
@@ -117,7 +117,7 @@ pub(crate) async fn reach_previous_level(node: Arc<Node>, fatal: Fatal, stop: Ca
     }
 }
 
-async fn store_when_supported(node: &Node) -> NodeError {
+async fn store_when_supported(node: &Arc<Node>) -> NodeError {
     loop {
         let members = other_ids(node);
         // A recovery has compared the versions of the remaining nodes, and needs leaders.
@@ -135,7 +135,7 @@ async fn store_when_supported(node: &Node) -> NodeError {
             }
             Ok(()) => {
                 set_awaits_level(node, false, None);
-                if let Err(failure) = store_as_leader(node, &members).await {
+                if let Err(failure) = to_the_end(store_as_leader(Arc::clone(node), members)).await {
                     tracing::debug!(%failure, "cannot store the feature level; will retry");
                 }
             }
@@ -149,7 +149,8 @@ fn other_ids(node: &Node) -> Vec<u64> {
 }
 
 /// Stores the level if this node leads shard 0 now or in a moment, which a single node does.
-async fn store_as_leader(node: &Node, checked: &[u64]) -> Result<(), Failure> {
+async fn store_as_leader(node: Arc<Node>, checked: Vec<u64>) -> Result<(), Failure> {
+    let node = node.as_ref();
     let mut leading = node.shard(0)?.leading();
     let _elected = timeout(PAUSE, leading.wait_for(|term| *term != 0)).await.map(drop);
     let turn = Turn::unchecked(node).await?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prkdb_proto::v1::{self, collections_client::CollectionsClient};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
-use tonic::{Code, Request, Response};
+use tonic::Request;
 
 use super::{answer, connect, mark, replica_address};
 use crate::{

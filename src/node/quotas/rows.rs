@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{Direction, space};
 use crate::{
-    Node, catalog,
+    Node,
     context::Context,
     forward::parts::Part,
     outcome::{Failure, invalid},

@@ -309,14 +309,6 @@ async fn copy(
     term.map(drop).ok_or(last)
 }
 
-/// Lets the source of a move take writes again, from the next step on.
-async fn unseal(node: &Node, id: u32, number: u32) -> Result<(), Failure> {
-    let turn = Turn::take(node).await?;
-    let Some(mut row) = stored(node, id) else { return Ok(()) };
-    row.set_sealed(number, false);
-    write(&turn, &mut row).await
-}
-
 /// Tells the shards on both sides of a move how it has ended, and then removes it from the row.
 async fn clear_leftovers(node: &Node, row: &CollectionEntry) -> Result<(), Failure> {
     let leftovers = &row.layout.leftovers;

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     Node,
-    catalog::{self, Turn},
+    catalog::{self},
     outcome::Failure,
     quotas::{self, Quotas},
     rows::{Attempts, RowChanges},

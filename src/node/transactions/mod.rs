@@ -29,7 +29,6 @@ pub use connections::ClientConnection;
 pub(crate) use coordinator::{Coordinator, end_here};
 pub use coordinator::{Pause, pause};
 pub(crate) use holders::Holders;
-pub(crate) use moves::has_open;
 pub(crate) use owners::release;
 pub use requests::{Producer, add_group, add_partitions, describe, end, init, list};
 pub(crate) use requests::{abort, unfinished};

@@ -8,8 +8,8 @@ use std::time::Duration;
 use prkdb_storage::kv::catalog::{Catalog, CollectionEntry};
 use prkdb_types::command::PartitionPlace;
 
-use super::{Partition, Row, store};
-use crate::{Node, outcome::Failure};
+use super::{Partition, Row};
+use crate::Node;
 
 /// Interval of the checks for the end of a seal.
 const INTERVAL: Duration = Duration::from_millis(10);

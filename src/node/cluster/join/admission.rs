@@ -310,7 +310,7 @@ fn decide(
     own_ids: &[u64],
 ) -> Result<Decision, Failure> {
     let id = from.node_id;
-    let has_started = asks.replica != 0 && asks.last.is_empty() && asks.logs.is_empty();
+    let has_started = asks.replica != 0 && asks.logs.is_empty();
     let accepted = if has_started { Decision::Record } else { Decision::Confirm };
     // The address of a member is not checked, because two members may be exchanging their addresses.
     if own_ids.contains(&asks.replica) {

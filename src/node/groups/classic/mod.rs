@@ -23,7 +23,7 @@ pub use offsets::{Offset, commit, delete_offsets, read};
 pub(super) use state::read_by;
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};
 
-use super::{COLLECTION, check_coordinates, commits::admit, settings, topics};
+use super::{COLLECTION, check_coordinates, commits::admit, settings};
 use crate::{catalog, context::Context, outcome::Failure, security::Action};
 
 /// How a member names itself.

@@ -16,9 +16,9 @@ use prost::Message;
 use super::{
     Assignor, CommitKey, Roster,
     classic::{Refusal, admit_member},
-    collections_of, store, topics,
+    collections_of, store,
 };
-use crate::{context::Context, outcome::Failure};
+use crate::context::Context;
 
 /// The epoch with which a member joins.
 pub const JOINS: i32 = 0;
