@@ -16,12 +16,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     Cluster, Survey,
     changes::refused,
+    levels::has_current_level,
     survey::{Goal, has_log},
     voters::{self, Evidence, Fault, Faults, awaited_disks, matters},
 };
-use crate::{
-    forward, health::Standing, outcome::Failure, timeouts::PeerTimeout,
-};
+use crate::{forward, health::Standing, outcome::Failure, timeouts::PeerTimeout};
 
 /// How long the leader of shard 0 may take to survey the voters for another node.
 const SURVEY_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(8);
@@ -204,7 +203,7 @@ impl<'a> Cluster<'a> {
     fn may_have_bad_links(self, survey: &Survey<'_>, node: u64) -> bool {
         let is_located = survey.unlinked(node).contains(&self.node.node_id())
             || self.node.health.standing() != Standing::Normal;
-        survey.loses_large(node) && !(is_located && has_current_level(&self.node))
+        survey.loses_large(node) && !(is_located && has_current_level(self.node))
     }
 
     /// Lists the voters of all shards, and why each is unavailable.
@@ -226,7 +225,7 @@ impl<'a> Cluster<'a> {
             // After the voters: those of a change that is not applied yet must not look final.
             let is_changing = is_pending
                 || self.node.shards().get(shard).is_some_and(|it| it.group.is_changing());
-            let has_links = has_current_level(&self.node);
+            let has_links = has_current_level(self.node);
             Some(v1::ShardVoters {
                 is_changing,
                 has_links,
@@ -248,7 +247,7 @@ impl<'a> Cluster<'a> {
     /// Returns the voters of all shards as the leader of shard 0 finds them, so that `drain` agrees with `--safe-to-stop`. This node
     /// alone could not tell whether the voters that it does not reach are a quorum.
     async fn votes_of_leader(self) -> Option<Vec<Votes>> {
-        let leader = self.node.leader_elsewhere(0).filter(|_| has_current_level(&self.node))?;
+        let leader = self.node.leader_elsewhere(0).filter(|_| has_current_level(self.node))?;
         if self.node.peers().is_down(leader.node_id) || self.has_bad_link_to(leader.node_id) {
             return None;
         }
