@@ -53,6 +53,11 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let shown =
         if session.output.options.format.is_json() { CLIENTS.columns.len() } else { USUAL_COLUMNS };
     session.output.list_first(CLIENTS, shown, rows, &session.stderr)?;
+    for (node, count) in &listed.unlisted_connections {
+        session.stderr.warning(&format!(
+            "node {node} is at its limit of connections, and {count} of them are not listed, because they have not sent a request as a user; find them with ss -tn on its machine"
+        ));
+    }
     check_answered(&listed.silent_nodes, "clients")
 }
 

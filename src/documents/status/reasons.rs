@@ -77,8 +77,15 @@ fn is_needed_for_removal(shard: &wire::ShardVoters, node: u64) -> bool {
 /// Returns whether `drain` would refuse a node, because too few other voters work.
 fn is_needed_for_quorum(node: &Asked, asked: &[Asked]) -> bool {
     let voters = roles(asked).map_or(&[][..], |reply| &reply.voters);
-    let others =
-        asked.iter().filter(|it| it.id != node.id && voters.contains(&it.id) && it.is_working());
+    let is_faulty = |other: &Asked| {
+        let mut reasons = other.answer.iter().flat_map(|reply| &reply.reasons);
+        reasons.any(|it| {
+            ["drained", "disk_stalled", "disk_full"].contains(&it.code.as_str())
+                && it.node == Some(other.id)
+        })
+    };
+    let others = asked.iter().filter(|it| it.id != node.id && voters.contains(&it.id));
+    let others = others.filter(|it| it.is_working() && !is_faulty(it));
     voters.len() > 2 && !is_quorum(others.count(), voters.len())
 }
 

@@ -13,13 +13,12 @@ use std::{
 use futures_util::future::join_all;
 use prkdb_proto::tally::is_quorum;
 use prkdb_proto::v1;
-use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::introduction::Unanswered;
 use crate::{
-    Node, NodeError,
+    Config, Node, NodeError,
     raft::Replica,
     tasks::{Next, Step, Task, Tasks},
 };
@@ -57,23 +56,21 @@ pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -
 /// nodes would keep reaching it at its old address, but would send clients to the new one.
 ///
 /// # Errors
-/// [`NodeError::Cluster`].
+/// [`NodeError::Config`].
 pub(crate) fn check_advertised(
-    node: &Node,
+    config: &Config,
     logged: &str,
     others: &[String],
 ) -> Result<(), NodeError> {
-    let advertised = node.advertised();
-    if node.config().listen.ip().is_loopback() || !is_hidden_by(advertised, logged, others) {
+    let advertised = config.advertise.as_deref().unwrap_or_default();
+    if config.listen.ip().is_loopback() || !is_hidden_by(advertised, logged, others) {
         return Ok(());
     }
-    Err(NodeError::Cluster {
-        code: ErrorCode::InvalidArgument,
-        reason: format!(
-            "this node would advertise {advertised}, which other machines cannot reach, although its cluster knows it as {logged}"
-        ),
-        hint: format!("pass --advertise {logged}, or set PRKDB_ADVERTISE"),
-    })
+    let problem = format!(
+        "this node would advertise {advertised}, which other machines cannot reach, although its cluster knows it as {logged}"
+    );
+    let hint = "pass its address with --advertise, or set PRKDB_ADVERTISE";
+    Err(NodeError::Config { problems: vec![problem], hint })
 }
 
 fn is_hidden_by(advertised: &str, logged: &str, others: &[String]) -> bool {
@@ -174,6 +171,17 @@ async fn search_for(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_address_is_a_usage_error_unless_the_node_listens_only_on_loopback() {
+        let exit_code = |listen: &str| {
+            let (listen, advertise) = (listen.parse().unwrap(), Some("127.0.0.1:9090".to_owned()));
+            let config = Config { listen, advertise, ..Config::new("unused".into(), 1 << 30) };
+            check_advertised(&config, "n1:9090", &["n2:9090".to_owned()])
+                .map_err(|it| it.exit_code())
+        };
+        assert_eq!(["0.0.0.0:9090", "127.0.0.1:9090"].map(exit_code), [Err(2), Ok(())]);
+    }
 
     #[test]
     fn loopback_address_is_refused_only_in_place_of_a_remote_one_among_remote_members() {

@@ -517,8 +517,9 @@ impl<'a> Cluster<'a> {
             if !self.answers(replica).await {
                 let address = self.node.connections().address(&replica.member);
                 let message = format!("node {node_id} ({address}) does not respond");
-                return Err(Failure::new(ErrorCode::NodeUnreachable, message)
-                    .with_hint("start the node, and then promote it"));
+                return Err(Failure::new(ErrorCode::NodeUnreachable, message).with_hint(
+                    "start the node, or repair its links, and then promote it: prkdb status",
+                ));
             }
         }
         // The node has just responded, so its last probe does not matter.

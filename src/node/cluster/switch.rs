@@ -176,8 +176,9 @@ impl Cluster<'_> {
         }
         let Some(report) = survey.of(new) else {
             let message = format!("node {new} does not respond");
-            return Err(Failure::new(ErrorCode::NodeUnreachable, message)
-                .with_hint("start the node, and run the command again"));
+            return Err(Failure::new(ErrorCode::NodeUnreachable, message).with_hint(
+                "start the node, or repair its links, and run the command again: prkdb status",
+            ));
         };
         self.check_successor(report, old)?;
         check_links(&survey, rest, old)?;

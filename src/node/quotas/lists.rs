@@ -1,6 +1,6 @@
 //! The lists of quotas and of clients. The node that is asked adds the parts of all other nodes.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
@@ -66,11 +66,20 @@ pub async fn list_clients(context: &Context) -> Result<v1::ListClientsReply, Fai
     let call = |mut client: AccessClient<Channel>, it| async move { client.list_clients(it).await };
     let (answers, silent_nodes) = ask_others(context, v1::ListClientsRequest {}, call).await;
     let mut clients = node.quotas().clients.describe(node.node_id(), only);
+    let mut unlisted_connections = HashMap::new();
+    if only.is_none() {
+        let open = node.limits().open_connections();
+        let listed = clients.iter().filter(|it| it.protocol != "http").count() as u64;
+        if open >= node.config().max_connections as u64 && open > listed {
+            unlisted_connections.insert(node.node_id(), open - listed);
+        }
+        unlisted_connections.extend(answers.iter().flat_map(|it| it.unlisted_connections.clone()));
+    }
     clients.extend(answers.into_iter().flat_map(|answer| answer.clients));
     // A node that has no cluster key yet answers with all its clients.
     clients.retain(|client| only.is_none_or(|user| user == client.user));
     clients.sort_by(|a, b| (a.node, &a.user).cmp(&(b.node, &b.user)));
-    Ok(v1::ListClientsReply { clients, silent_nodes })
+    Ok(v1::ListClientsReply { clients, silent_nodes, unlisted_connections })
 }
 
 /// Lists the quotas that the caller may see.

@@ -20,7 +20,7 @@ use prkdb_storage::{
 };
 
 use super::directory;
-use crate::{Config, NodeError, fence, shards::files};
+use crate::{Config, NodeError, cluster, fence, raft::membership_from_bytes, shards::files};
 
 /// The result of a check.
 #[derive(Debug)]
@@ -66,7 +66,9 @@ pub fn check(config: &Config) -> Result<Checked, NodeError> {
         };
     let disk = config.file_pool().disk(Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk))));
     let dirs = files::existing_shards(&RealDisk, &config.data_dir)?;
-    let logs = dirs.iter().map(|dir| check_log(config, &disk, identity.cluster_id.0, dir));
+    let logs = dirs
+        .iter()
+        .map(|dir| check_log(config, &disk, (identity.cluster_id.0, identity.node_id), dir));
     Ok(Checked::Read(logs.collect::<Result<_, _>>()?))
 }
 
@@ -82,7 +84,7 @@ pub fn check_fence(data_dir: &Path) -> Result<(), NodeError> {
 fn check_log(
     config: &Config,
     disk: &Arc<dyn Disk>,
-    cluster_id: [u8; 16],
+    (cluster_id, node_id): ([u8; 16], u64),
     replica: &ReplicaDir,
 ) -> Result<CheckedLog, NodeError> {
     let (shard, dir) = (replica.shard(), replica.path());
@@ -94,6 +96,9 @@ fn check_log(
             Err(NodeError::Shard { shard, source: replica.lost_log() })
         }
         Ok(judged) => {
+            if let Some(membership) = judged.membership().filter(|_| shard == 0) {
+                check_address(config, (cluster_id, node_id), membership)?;
+            }
             let (read, damaged) = judged.read_for_damage();
             Ok(CheckedLog { shard, read, damaged: named(damaged), refused: None })
         }
@@ -106,6 +111,22 @@ fn check_log(
         }
         Err(source) => Err(NodeError::Shard { shard, source }),
     }
+}
+
+/// Checks the advertised address against the membership of shard 0, as a start does.
+fn check_address(
+    config: &Config,
+    (cluster_id, node_id): ([u8; 16], u64),
+    membership: &bytes::Bytes,
+) -> Result<(), NodeError> {
+    if prkdb_proto::membership::is_of_other(membership, cluster_id) {
+        return Ok(());
+    }
+    let Ok(members) = membership_from_bytes(membership) else { return Ok(()) };
+    let (own, others): (Vec<_>, Vec<_>) =
+        members.nodes().map(|(_, member)| member).partition(|it| it.node_id == node_id);
+    let others: Vec<String> = others.iter().map(|it| it.address.clone()).collect();
+    own.first().map_or(Ok(()), |own| cluster::check_advertised(config, &own.address, &others))
 }
 
 fn named(damaged: Vec<(PathBuf, Damaged)>) -> Vec<String> {

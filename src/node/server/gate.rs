@@ -169,7 +169,8 @@ fn other_cluster(node: &Node) -> Failure {
 fn no_place(node: &Node) -> Failure {
     let limit = node.config().max_connections;
     let message = format!(
-        "the node has {limit} connections, and does not accept more ({})",
+        "node {} has {limit} connections, and does not accept more ({})",
+        node.node_id(),
         names::CONNECTIONS
     );
     Failure::new(ErrorCode::Overloaded, message).with_hint(

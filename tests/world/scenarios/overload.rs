@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prkdb_client::{Client, ClientOptions, ErrorCode, Put, wire};
 use prkdb_documents::status;
-use tokio::time::sleep;
+use tokio::{net::TcpStream, time::sleep};
 
 use super::{half::client_of, half_reports::status_from, start_with_shards};
 use crate::{hosts, network, run::Run};
@@ -30,6 +30,7 @@ async fn use_all_connections(host: u8) -> Vec<Client> {
 /// The client stopped at the first address that responded with `overloaded`.
 pub(super) async fn full_follower(run: &Run) {
     start(run).await;
+    let _idle = TcpStream::connect(hosts::address(2)).await.unwrap();
     let held = use_all_connections(2).await;
     let connect = async |servers: &[u8]| {
         let servers: Vec<String> = servers.iter().copied().map(hosts::address).collect();
@@ -39,11 +40,14 @@ pub(super) async fn full_follower(run: &Run) {
     client.put(Put::new("default", "key", "value")).await.unwrap();
     let listed = client.list_clients().await.unwrap();
     assert!(listed.clients.iter().any(|it| it.node == 2), "{listed:?}");
+    assert_eq!(listed.unlisted_connections.keys().collect::<Vec<_>>(), [&2]);
     let [reason] = &status_from(3).await[..] else { panic!("one reason") };
     assert!(reason.message.contains("is running") && reason.hint.contains("--max-connections"));
 
     let alone = connect(&[2]).await;
-    assert_eq!(alone.status().await.unwrap_err().code(), ErrorCode::Overloaded);
+    let refusal = alone.status().await.unwrap_err();
+    assert_eq!(refusal.code(), ErrorCode::Overloaded);
+    assert!(refusal.to_string().starts_with("node 2 has"), "{refusal}");
     drop(held);
     sleep(Duration::from_secs(1)).await;
     alone.status().await.expect("a retry uses a new connection");
