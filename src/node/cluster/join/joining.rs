@@ -13,6 +13,7 @@ use tracing::warn;
 
 use crate::{
     Node, NodeError,
+    catalog::levels::LEVEL,
     cluster::{
         Cluster,
         ends::{Short, short_logs},
@@ -21,6 +22,7 @@ use crate::{
             bootstrap::{Own, Role, refuse, refuse_twin},
             duplicates,
         },
+        upgrade::check_peer,
     },
     fatal::Fatal,
     outcome::Failure,
@@ -323,6 +325,7 @@ pub(in crate::cluster) async fn find_cluster(
                     let former = duplicates::holder(&reply.members, node.advertised(), 0);
                     let node_id = former.filter(|_| node_id == 0).map_or(node_id, |it| it.node_id);
                     refuse_twin(node, std::iter::once(&reply)).await?;
+                    check_other_members(node, &reply).await?;
                     let needs_entries = Own::of(node).with_id(node_id).needs_entries(&reply);
                     let mut request = node.cluster().asks();
                     if let Some(from) = &mut request.from {
@@ -359,6 +362,25 @@ pub(in crate::cluster) async fn find_cluster(
     }
 }
 
+/// Refuses to join through a node of the previous release whose cluster has an older member. The cluster would count on this
+/// node's vote after it has exited.
+async fn check_other_members(node: &Node, reply: &v1::IntroduceReply) -> Result<(), NodeError> {
+    let Some(first) = reply.from.as_ref().filter(|it| it.level < LEVEL) else { return Ok(()) };
+    let ask = async |member: &v1::Member| {
+        let from = Some(node.cluster().introduction());
+        let request = v1::IntroduceRequest { from, ..Default::default() };
+        let time_max = node.timeouts().of(ANSWER_TIME_MAX);
+        let asked = node
+            .cluster()
+            .call(&member.address, time_max, async |mut peer| peer.introduce(request).await);
+        asked.await.ok()?.from
+    };
+    let others = reply.members.iter().filter(|it| it.node_id != first.node_id);
+    let answers = futures_util::future::join_all(others.map(ask)).await;
+    let mut members = answers.iter().flatten().filter(|it| it.cluster_id == first.cluster_id);
+    members.try_for_each(check_peer)
+}
+
 /// Returns the cluster of a node that introduced itself, and its data shards.
 fn found(
     node: &Node,
@@ -375,7 +397,7 @@ fn found(
     let cluster_id = from.cluster_id.first_chunk().copied().map(ClusterId);
     let is_member = from.replica != 0 && from.data_shards > 0;
     if is_member {
-        crate::cluster::upgrade::check_peer(from)?;
+        check_peer(from)?;
     }
     Ok(cluster_id
         .filter(|_| is_member)
