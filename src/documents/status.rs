@@ -138,10 +138,10 @@ fn has_cluster(reply: &wire::StatusReply) -> bool {
 /// the first one.
 ///
 /// # Errors
-/// That of the client's node, unless it is starting and another member responds.
+/// That of the client's node, unless it is starting and another member responds. The refusal of a node that is too old.
 pub async fn ask_all(options: &ClientOptions, client: &Client) -> Result<Vec<Asked>, Failure> {
     let waiting = match client.status().await {
-        Ok(first) => return Ok(ask_others(options, client, first).await),
+        Ok(first) => return refuse_old_nodes(ask_others(options, client, first).await),
         Err(error) if error.code() == prkdb_client::ErrorCode::Replaying => Failure::from(error),
         Err(error) => return Err(error.into()),
     };
@@ -155,12 +155,21 @@ pub async fn ask_all(options: &ClientOptions, client: &Client) -> Result<Vec<Ask
         asked.iter().find(|it| Some(it.id) != own && it.is_working() && it.answer.is_ok())
         && let Ok((client, first)) = ask(options, &other.address).await
     {
-        return Ok(Box::pin(ask_others(options, &client, first)).await);
+        return refuse_old_nodes(Box::pin(ask_others(options, &client, first)).await);
     }
     Err(match reasons(&asked).into_iter().find(|it| it.lacks_voters) {
         Some(cause) => waiting.hint(cause.hint),
         None => waiting,
     })
+}
+
+/// Fails if the client has refused a node because of its version, since that node would be reported as down.
+fn refuse_old_nodes(asked: Vec<Asked>) -> Result<Vec<Asked>, Failure> {
+    let mut failures = asked.iter().filter_map(|it| it.answer.as_ref().err());
+    match failures.find(|it| it.code() == prkdb_client::ErrorCode::Unsupported.name()) {
+        Some(refusal) => Err(refusal.clone()),
+        None => Ok(asked),
+    }
 }
 
 /// Asks all nodes that the first one named, at the same time.
@@ -341,4 +350,19 @@ pub fn document(
         document.add("archive", object);
     }
     document
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_client::ErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn node_that_is_too_old_fails_the_status_but_an_unreachable_one_does_not() {
+        let failed = |code| Asked::new(2, "b:1".to_owned(), Err(Failure::of(code, "no")));
+        assert!(refuse_old_nodes(vec![failed(ErrorCode::Unreachable)]).is_ok());
+        let asked = vec![failed(ErrorCode::Unreachable), failed(ErrorCode::Unsupported)];
+        assert_eq!(refuse_old_nodes(asked).err().map(|it| it.code()), Some("unsupported"));
+    }
 }
