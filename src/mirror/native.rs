@@ -130,6 +130,7 @@ impl NativeSource {
             Some(ErrorCode::PermissionDenied) => {
                 "the user at the source needs the role reader for the collections and groups"
             }
+            Some(ErrorCode::Unsupported) => "upgrade the nodes of the source",
             _ => "check the source, and its credentials in --source-token-file or --source-profile",
         };
         cause

@@ -105,6 +105,8 @@ async fn client_refuses_an_old_node_except_for_its_health_and_its_backup() {
             assert!(refusal.contains("upgrade every node to version 0.1.9 first"), "{refusal}");
         }
     }
+    let refusal = cluster.says(0, 14, &format!("mirror run default --source-server {proxy}"));
+    assert!(refusal.contains("upgrade the nodes of the source"), "{refusal}");
     assert_eq!(cluster.must(0, "get k").trim(), "kept");
     for line in ["health --ready", "backup create backup", "backup rotate backups --keep 1"] {
         cluster.must(0, &format!("{line} --server {proxy}"));
