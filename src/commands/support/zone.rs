@@ -56,7 +56,10 @@ fn is_zone(path: &Path) -> bool {
 fn is_rule(text: &str) -> bool {
     // Without directories, the library reads no file of that name.
     let settings = tz::TimeZoneSettings::new(&[], |_| Err("no files".into()));
-    settings.parse_posix_tz(text).is_ok()
+    let Ok(zone) = settings.parse_posix_tz(text) else { return false };
+    // The library for times panics or uses UTC at an offset of a day.
+    let offsets = zone.as_ref().local_time_types().iter().map(tz::LocalTimeType::ut_offset);
+    offsets.map(chrono::FixedOffset::east_opt).all(|offset| offset.is_some())
 }
 
 #[cfg(test)]
@@ -78,6 +81,9 @@ mod tests {
             ["Europe/Berln", "Berlin", "EST5EDT", "CET-1CEST,M3.5.0", "UTC+99", "", "5", "X1"]
         {
             assert!(!is_rule(other), "{other}");
+        }
+        for a_day in ["AAA-24", "AAA24:30", "AAA-23BBB,M3.5.0,M10.5.0"] {
+            assert!(!is_rule(a_day), "{a_day}");
         }
     }
 }
