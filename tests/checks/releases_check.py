@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Opens the data directory, the backup, the archive and a cluster of released commits, and compares them with what each release read.
+"""Opens the directory, backup, archive and cluster of each released commit, and compares them with what that release read.
 
 usage: releases_check.py PRKDB-BINARY
        releases_check.py RELEASED-BINARY --record COMMIT
