@@ -1,5 +1,5 @@
-//! `consume --exec`: runs a shell command for each record, and commits the record after the command has succeeded, or
-//! after its dead letter is stored.
+//! `consume --exec`: runs a shell command for each record or batch, and commits the records after the command has
+//! succeeded, or after a dead letter is stored.
 
 use std::{ffi::OsStr, time::Duration};
 
@@ -14,7 +14,7 @@ use super::{
     dead_letters::DeadLetters,
     group,
     retries::{DEAD_LETTERS_IN_A_ROW_MAX, Fault, Next, Retries},
-    runner::{Delivery, Input, Runner, TOMBSTONE},
+    runner::{Delivery, Input, Runner, TOMBSTONE, Task},
     source::{Outages, PAUSE, Source, open},
 };
 use crate::support::{
@@ -118,10 +118,23 @@ impl Handler<'_> {
                 self.commit().await?;
                 return Ok(true);
             };
-            let Handled::Done(signal) = self.handle(&record).await? else { continue };
-            left -= 1;
-            self.commit().await?;
-            if let Some(code) = signal.or_else(|| self.signals.next().now_or_never()) {
+            let (size, mut error) = (self.args.batch.unwrap_or(1).min(left), None);
+            let task = self.runner.task(record, size, || {
+                self.source.next_record().now_or_never()??.map_err(|it| error = Some(it)).ok()
+            })?;
+            let handled = self.handle(&task).await?;
+            if let Handled::Done(signal) = handled {
+                left -= task.count;
+                self.commit().await?;
+                if let Some(code) = signal {
+                    return Err(Stop::Quiet(code));
+                }
+            }
+            // The next read repeats a retryable error, but reports any other error as the end of the records.
+            if let Some(error) = error.filter(|it| !it.is_retryable()) {
+                return Err(session::failure(&error).into());
+            }
+            if let Some(code) = self.signals.next().now_or_never() {
                 return Err(Stop::Quiet(code));
             }
         }
@@ -152,13 +165,14 @@ impl Handler<'_> {
     }
 
     /// Delivers a record until its command succeeds, or until it has had its last delivery.
-    async fn handle(&mut self, record: &ConsumedRecord) -> Result<Handled> {
-        let place =
-            format!("offset {} of {}/{}", record.offset, record.collection(), record.partition);
-        self.report_first_tombstone(record, &place);
+    async fn handle(&mut self, task: &Task) -> Result<Handled> {
+        let (record, place) = (&task.first, task.place());
+        if self.args.batch.is_none() {
+            self.report_first_tombstone(record, &place);
+        }
         let mut number = 1;
         loop {
-            let fault = match self.runner.deliver(&mut self.signals, record, &place, number).await?
+            let fault = match self.runner.deliver(&mut self.signals, task, &place, number).await?
             {
                 Delivery::Succeeded(signal) => {
                     self.retries.note_success();
@@ -177,7 +191,7 @@ impl Handler<'_> {
                     self.stderr.notice(&format!(
                         "{place} failed ({fault}); delivery {number} follows in {delay}"
                     ));
-                    if !self.pause(record, pause).await? {
+                    if !self.pause(task, pause).await? {
                         self.check_collection_exists().await?;
                         self.stderr.warning(&format!(
                             "this member has lost the partition, so it does not retry or commit {place}"
@@ -206,17 +220,20 @@ impl Handler<'_> {
         }
     }
 
-    /// Waits before the next delivery. Returns false as soon as the member has lost the record's partition.
+    /// Waits before the next delivery. Returns false as soon as the member has lost all partitions of the task. If it
+    /// keeps any, the whole task is delivered again, because the next commit would skip its records there.
     ///
     /// The member can release a partition only here, and never while a command of that partition runs.
-    async fn pause(&mut self, record: &ConsumedRecord, pause: Duration) -> Result<bool> {
-        let partition = CollectionPartition {
-            collection: record.collection().into(),
-            partition: record.partition,
+    async fn pause(&mut self, task: &Task, pause: Duration) -> Result<bool> {
+        let named = |partition: &u32| CollectionPartition {
+            collection: task.first.collection().into(),
+            partition: *partition,
         };
         if let Source::Group(member) = &mut self.source {
-            // From here on, the member counts this record as unprocessed.
-            member.mark_done_before(&partition, record.offset);
+            // From here on, the member counts these records as unprocessed.
+            for (partition, offset) in &task.starts {
+                member.mark_done_before(&named(partition), *offset);
+            }
         }
         let started = Instant::now();
         loop {
@@ -232,7 +249,7 @@ impl Handler<'_> {
                 {
                     return Err(session::failure(&error).into());
                 }
-                if !member.has_unprocessed(&partition) {
+                if !task.starts.keys().any(|partition| member.has_unprocessed(&named(partition))) {
                     return Ok(false);
                 }
             }
@@ -299,6 +316,9 @@ impl Handler<'_> {
             }
         };
         let hint = match &self.args.group {
+            _ if self.args.batch.is_some() => {
+                "no record of the batch is committed; to find the record that fails, run the command without --batch".to_owned()
+            }
             Some(group) if matches!(self.source, Source::Group(_)) => {
                 let options =
                     format!("--topic {collection}:{partition} --to-offset {}", record.offset + 1);

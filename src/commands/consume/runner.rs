@@ -1,7 +1,7 @@
-//! Runs the command of `consume --exec` for one record. It knows neither where records come from, nor how they are committed.
+//! Runs the command of `consume --exec` for one record or one batch. It knows neither where records come from, nor how they are committed.
 
 use std::{
-    cell::RefCell,
+    cell::RefCell, collections::BTreeMap,
     ffi::OsStr,
     fs::File,
     io::{self, Write},
@@ -26,8 +26,7 @@ use crate::support::{
     output::{Format, Output, OutputOptions},
     runtime::Signals,
     session::Session,
-    stderr::Stderr,
-};
+    stderr::Stderr,  };
 
 /// Longest key that is passed in a variable.
 const KEY_BYTES_MAX: usize = 64 << 10;
@@ -35,6 +34,27 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 pub(super) const TOMBSTONE: &str = "PRKDB_RECORD_TOMBSTONE";
 /// The exit codes with which a shell reports that it could not run a program.
 const NOT_RUN: [u8; 2] = [126, 127];
+
+/// A batch ends with the record that reaches this size.
+const BATCH_BYTES_MAX: u64 = 64 << 20;
+
+/// The records that one command gets.
+pub(super) struct Task {
+    pub(super) first: ConsumedRecord,
+    pub(super) count: u64,
+    /// The first offset in each partition.
+    pub(super) starts: BTreeMap<u32, u64>,
+    input: Bytes,
+}
+
+impl Task {
+    /// Describes the records for messages.
+    pub(super) fn place(&self) -> String {
+        let Self { first, count, .. } = self;
+        let place = format!("offset {} of {}/{}", first.offset, first.collection(), first.partition);
+        if *count == 1 { place } else { format!("the batch of {count} records from {place}") }
+    }
+}
 
 /// How a command has ended.
 pub(super) enum Delivery {
@@ -71,18 +91,43 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Makes a task of a record, and of up to `limit - 1` further records that `more` returns.
+    pub(super) fn task(
+        &self,
+        first: ConsumedRecord,
+        limit: u64,
+        mut more: impl FnMut() -> Option<ConsumedRecord>,
+    ) -> Result<Task> {
+        let starts = BTreeMap::from([(first.partition, first.offset)]);
+        let mut task = Task { input: first.value.clone().unwrap_or_default(), first, count: 1, starts };
+        let Input(Some(options)) = &self.input else { return Ok(task) };
+        let buffer = Buffer::default();
+        let mut output = Output::to(Box::new(buffer.clone()), options.clone());
+        let mut printer = Printer::begin(&mut output, &self.args.collection, self.args.format.clone())?;
+        printer.record(&mut output, task.first.partition, &task.first.view())?;
+        while task.count < limit
+            && output.position() < BATCH_BYTES_MAX
+            && let Some(record) = more()
+        {
+            task.count += 1;
+            task.starts.entry(record.partition).or_insert(record.offset);
+            printer.record(&mut output, record.partition, &record.view())?;
+        }
+        printer.end(&mut output, Stderr { is_quiet: true, ..Stderr::plain() })?;
+        output.warn_of_formulas(self.session.stderr);
+        Ok(Task { input: buffer.0.take().into(), ..task })
+    }
+
     /// Runs the command once.
     pub(super) async fn deliver(
         &mut self,
         signals: &mut Signals,
-        record: &ConsumedRecord,
-        place: &str,
-        number: u32,
+        task: &Task, place: &str, number: u32,
     ) -> Result<Delivery> {
         let input =
-            file_in_memory(&self.input.of_record(self.args, record, self.session.stderr)?)
+            file_in_memory(&task.input)
                 .map_err(|error| Failure::io("start the command of --exec", &error))?;
-        let command = self.command(record, number);
+        let command = self.command(&task.first, number);
         let job = match self.job.take() {
             Some(job) => self.job.insert(job),
             None => self.job.insert(Job::start(self.session.stderr).await?),
@@ -152,20 +197,23 @@ impl<'a> Runner<'a> {
 
     fn command(&self, record: &ConsumedRecord, delivery: u32) -> Command {
         let key = record.key.as_ref().filter(|it| it.len() <= KEY_BYTES_MAX && !it.contains(&0));
-        let variables = [
-            ("PRKDB_RECORD_COLLECTION", Some(record.collection().into())),
+        let of_record = [
             ("PRKDB_RECORD_PARTITION", Some(record.partition.to_string().into())),
             ("PRKDB_RECORD_OFFSET", Some(record.offset.to_string().into())),
             ("PRKDB_RECORD_TIMESTAMP", Some(record.timestamp_ms.to_string().into())),
-            ("PRKDB_RECORD_DELIVERY", Some(delivery.to_string().into())),
             ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
             (TOMBSTONE, record.value.is_none().then(|| "1".into())),
-            self.session.settings.for_children(),
         ];
+        let of_record = of_record.map(|(name, value)| (name, value.filter(|_| self.args.batch.is_none())));
+        let variables = of_record.into_iter().chain([
+            ("PRKDB_RECORD_COLLECTION", Some(record.collection().into())),
+            ("PRKDB_RECORD_DELIVERY", Some(delivery.to_string().into())),
+            self.session.settings.for_children(),
+        ]);
         Command {
             program: "/bin/sh".into(),
             arguments: vec!["-c".into(), self.command.to_owned()],
-            variables: variables.map(|(name, value)| (name.to_owned(), value)).into(),
+            variables: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
         }
     }
 }
@@ -188,6 +236,11 @@ impl Write for Buffer {
 
 impl Input {
     pub(super) fn of(session: &mut Session, args: &Args) -> Result<Self> {
+        let has_format = args.format.as_ref().map_or(session.is_format_named, |it| !it.is_empty());
+        if args.batch.is_some() && !has_format {
+            let failure = Failure::usage("--batch: needs -o or -f, because bare values have no separator");
+            return Err(failure.hint("pass -o ndjson, or -f '%v\\n' for values without line breaks").into());
+        }
         // A format from the environment or a profile is meant for people, and must not change what a command reads.
         if !session.is_format_named {
             if args.format.is_none() {
@@ -201,16 +254,6 @@ impl Input {
         Ok(Self(Some(OutputOptions { has_headers: false, is_coloured: false, ..options })))
     }
 
-    fn of_record(&self, args: &Args, record: &ConsumedRecord, stderr: Stderr) -> Result<Bytes> {
-        let Some(options) = &self.0 else { return Ok(record.value.clone().unwrap_or_default()) };
-        let buffer = Buffer::default();
-        let mut output = Output::to(Box::new(buffer.clone()), options.clone());
-        let mut printer = Printer::begin(&mut output, &args.collection, args.format.clone())?;
-        printer.record(&mut output, record.partition, &record.view())?;
-        printer.end(&mut output, Stderr { is_quiet: true, ..Stderr::plain() })?;
-        output.warn_of_formulas(stderr);
-        Ok(buffer.0.take().into())
-    }
 }
 
 /// Returns a file with the whole input of a command. A pipe would end early if this process were killed while it writes, and

@@ -146,14 +146,13 @@ pub(super) struct Outages {
 
 impl Outages {
     pub(super) fn new(args: &Args, client: &Client, stderr: Stderr) -> Self {
-        let is_member = args.group.is_some() && !args.no_commit;
         let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
         Self {
             patience,
             reachability: Reachability::watch(
                 client,
                 &args.collection,
-                args.reconnect_timeout.filter(|_| is_member),
+                args.reconnect_timeout.filter(|_| args.is_member()),
             ),
             is_interrupted: false,
             skips_trimmed: args.skip_trimmed,
