@@ -92,9 +92,6 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     // Read before the signal handlers are installed, so that Ctrl-C ends a wait for standard input.
     let file = File::open(&args.file)?;
     let wanted = read::parse(&file)?;
-    for warning in &wanted.warnings {
-        session.stderr.warning(warning);
-    }
     block_on(session, async |session| {
         let client = session.client().await?;
         let steps = plan::make(session, &client, &file, &wanted).await?;

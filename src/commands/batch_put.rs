@@ -15,7 +15,7 @@ use crate::load::{
     column,
     read::{ColumnName, ObjectFields, Shape},
 };
-use crate::support::{collection_arg::CollectionArg, session::Session, warnings::Warned};
+use crate::support::{collection_arg::CollectionArg, session::Session};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -60,7 +60,7 @@ pub struct Args {
     /// null, this option or the default of the collection applies. In a line that PrkDB has printed, null means that
     /// the value does not expire unless you pass this option.
     #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::ttl))]
+    #[arg(long, value_name = "DUR", value_parser = values::ttl)]
     ttl: Option<Ttl>,
     /// Write only keys that do not exist, and reject deletions; sends one request per record. With --atomic, write
     /// nothing if one of the keys exists

@@ -31,7 +31,6 @@ use crate::support::{
     input::Encoding,
     output::{Cell, Format, Object, TimeStyle, UnitStyle},
     session::{self, Session},
-    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -110,12 +109,12 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_enum)]
     pub(crate) cleanup: Option<CleanupArg>,
     /// Retention of each partition: an age such as 7d, or a size such as 10GiB; repeat the option to set both
-    #[arg(long, value_name = "DUR|SIZE", value_parser = Warned(collections::retention))]
+    #[arg(long, value_name = "DUR|SIZE", value_parser = collections::retention)]
     pub(crate) retention: Vec<RetentionArg>,
     #[command(flatten)]
     pub(crate) compaction: CompactionArgs,
     /// Default time to live of values, such as 30s or 1h
-    #[arg(long, value_name = "DUR", value_parser = Warned(ttl))]
+    #[arg(long, value_name = "DUR", value_parser = ttl)]
     pub(crate) ttl: Option<Ttl>,
     /// Do not create a key index. Use this for events that are only read in order
     #[arg(long)]
@@ -186,11 +185,11 @@ struct AlterArgs {
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
     /// Default time to live of values written from now on, such as 1h, or none
-    #[arg(long, value_name = "DUR", value_parser = Warned(ttl_or_none))]
+    #[arg(long, value_name = "DUR", value_parser = ttl_or_none)]
     ttl: Option<Ttl>,
     /// Retention of each partition: an age such as 7d, a size such as 10GiB, or none; repeat the option to set both an
     /// age and a size
-    #[arg(long, value_name = "DUR|SIZE", value_parser = Warned(retention_or_none))]
+    #[arg(long, value_name = "DUR|SIZE", value_parser = retention_or_none)]
     retention: Vec<RetentionArg>,
     /// Cleanup policy for old records [default: derived from --retention]
     #[arg(long, value_enum)]

@@ -9,14 +9,13 @@ use futures_util::future::join_all;
 use prkdb_client::{ErrorCode, wire};
 use prkdb_documents::{
     failure::{Failure, Result, Stop},
-    values::{self, Parsed},
+    values,
 };
 
 use self::nodes::{Nodes, is_too_old};
 use crate::support::{
     output::{Cell, Column, Kind, Listing},
     session::{self, Session},
-    warnings::Warned,
 };
 
 const LEVELS: Listing = Listing {
@@ -82,15 +81,15 @@ struct LevelArgs {
     #[arg(value_parser = ["info", "debug", "trace", DEFAULT])]
     level: String,
     /// How long the level applies, up to 24h
-    #[arg(long = "for", value_name = "DUR", default_value = "10m", value_parser = Warned(level_time))]
+    #[arg(long = "for", value_name = "DUR", default_value = "10m", value_parser = level_time)]
     duration: Duration,
     /// Only the node with this ID [default: all nodes]
     #[arg(long, value_name = "NODE")]
     node: Option<u64>,
 }
 
-fn level_time(text: &str) -> std::result::Result<Parsed<Duration>, String> {
-    values::duration(text)?.try_map(|time| {
+fn level_time(text: &str) -> std::result::Result<Duration, String> {
+    values::duration(text).and_then(|time| {
         let is_allowed = (Duration::from_millis(1)..=LEVEL_TIME_MAX).contains(&time);
         is_allowed.then_some(time).ok_or_else(|| "the duration must be from 1ms to 24h".to_owned())
     })

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     access::credentials::Source,
-    support::{diagnosis, output::Object, session::Session, settings::UNLIMITED, warnings::Warned},
+    support::{diagnosis, output::Object, session::Session, settings::UNLIMITED},
 };
 
 const EXAMPLES: &str = "\
@@ -38,7 +38,7 @@ pub struct Args {
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     /// Retry for this long, and then exit with code 5; 0 makes one attempt
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     wait: Option<Duration>,
 }
 

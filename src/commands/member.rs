@@ -22,7 +22,6 @@ use crate::{
     support::{
         output::{Cell, Column, Kind, Listing, Object},
         session::Session,
-        warnings::Warned,
     },
 };
 
@@ -84,7 +83,7 @@ struct AddArgs {
     #[arg(value_name = "[ID=]ADDR", value_parser = address)]
     node: (u64, String),
     /// Wait up to this long until the node has caught up and is a voter [default: 1h]
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
     /// Run all checks and print the resulting voters without changing anything
     #[arg(long)]
@@ -119,7 +118,7 @@ struct RemoveArgs {
     #[arg(long, value_name = "N", conflicts_with = "node", value_parser = clap::value_parser!(u64).range(1..))]
     above: Option<u64>,
     /// Wait up to this long until the replicas have moved and the node is removed [default: 1h]
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
     /// Run all checks and print the resulting voters without changing anything
     #[arg(long)]
@@ -135,7 +134,7 @@ struct ReplaceArgs {
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
     /// Wait up to this long until the node has rejoined and caught up [default: 1h]
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
     /// Run all checks and print the voters during the replacement, without changing anything
     #[arg(long)]

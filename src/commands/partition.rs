@@ -17,7 +17,6 @@ use crate::support::{
     input::{self, Encoding},
     output::Object,
     session::{self, Session},
-    warnings::Warned,
 };
 
 /// Interval at which `--wait` checks the partition.
@@ -63,7 +62,7 @@ struct SplitArgs {
     #[arg(long, value_enum, requires = "at")]
     key_encoding: Option<Encoding>,
     /// Wait up to this long until the split has finished and the new partition is in its target shard
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
 }
 
@@ -79,7 +78,7 @@ struct MoveArgs {
     #[arg(long, value_name = "SHARD")]
     to_shard: u32,
     /// Wait up to this long until the destination shard serves the partition
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
 }
 

@@ -14,7 +14,7 @@ use crate::load::{
     column,
     read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
 };
-use crate::support::{complete, session::Session, warnings::Warned};
+use crate::support::{complete, session::Session};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -97,7 +97,7 @@ pub struct Args {
         value_parser = clap::value_parser!(u32).range(1..=BATCH_SIZE_MAX))]
     batch_size: u32,
     /// How long to wait for more records from a pipe before sending a batch
-    #[arg(long, value_name = "DUR", default_value = "0ms", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "0ms", value_parser = values::duration)]
     linger: Duration,
     /// Maximum unacknowledged batches per partition, up to 16; records stay in order
     #[arg(long, value_name = "N", default_value_t = 4,
@@ -237,8 +237,8 @@ impl Args {
         let Some(text) = &self.timestamp else { return Ok(None) };
         let time = self.times().read(text.as_bytes())?;
         let zone = InputZone::of(&session.settings);
-        if let Some(warning) = zone.warning(time, "--timestamp") {
-            session.stderr.warning(&warning);
+        if let Some((why, _)) = zone.doubt(time) {
+            return Err(why.to_owned());
         }
         zone.ms(time).map(Some)
     }

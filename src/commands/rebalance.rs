@@ -13,7 +13,6 @@ use crate::{
     support::{
         output::{Cell, Column, Kind, Listing},
         session::Session,
-        warnings::Warned,
     },
 };
 
@@ -55,7 +54,7 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Wait up to this long until the rebalance has finished [default: 1m, or 1h if it places replicas]
-    #[arg(long, value_name = "DUR", num_args = 0..=1, value_parser = Warned(values::duration), conflicts_with = "dry_run")]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, value_parser = values::duration, conflicts_with = "dry_run")]
     #[expect(clippy::option_option, reason = "clap reads an option with an optional value so")]
     wait: Option<Option<Duration>>,
 }

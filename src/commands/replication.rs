@@ -14,7 +14,6 @@ use crate::{
     support::{
         output::{Cell, Column, Kind, Listing, Object},
         session::{self, Session},
-        warnings::Warned,
     },
 };
 
@@ -71,7 +70,7 @@ struct AddArgs {
     #[arg(value_name = "ADDR")]
     target: String,
     /// Wait up to this long until the standby has caught up
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
     /// Run all checks without changing anything
     #[arg(long)]

@@ -91,21 +91,21 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         None => Form::Rows(session.output.begin_first(listing, columns)?),
     };
     let client = session.client().await?;
+    if args.collection.collection.is_none() {
+        Box::pin(refuse_collection_name(&client, &args, &collection)).await?;
+    }
     let mut stream = client.scan(scan).await?;
-    let count = match form {
+    match form {
         _ if args.count => print_count(session, &mut stream).await?,
         Form::Rows(rows) => print_rows(session, rows, &mut stream).await?,
         Form::Template(printer) => {
             print_formatted(session, printer, &collection, &mut stream).await?
         }
-    };
+    }
     if !args.count && stream.revisions().len() > 1 {
         session.stderr.hint(
             "each shard was read at its own revision, so the result is not a single snapshot",
         );
-    }
-    if count == 0 && args.collection.collection.is_none() {
-        warn_of_collection(session, &client, &args, &collection).await;
     }
     Ok(())
 }
@@ -115,25 +115,27 @@ enum Form {
     Template(TemplatePrinter),
 }
 
-/// Warns if the prefix is the name of another collection, because `consume` takes a collection in that place.
-async fn warn_of_collection(session: &Session, client: &Client, args: &Args, scanned: &str) {
+/// Refuses a prefix that no key has and that is the name of another collection, because `consume` takes a collection in
+/// that place.
+async fn refuse_collection_name(client: &Client, args: &Args, scanned: &str) -> Result {
     let prefix = args.prefix.as_ref().and_then(|it| it.to_str());
-    let Some(name) = prefix
-        .filter(|it| it.parse::<CollectionName>().is_ok() && !it.eq_ignore_ascii_case(scanned))
-    else {
-        return;
+    let is_name = |it: &&str| it.parse::<CollectionName>().is_ok() && !it.eq_ignore_ascii_case(scanned);
+    let Some(name) = prefix.filter(is_name).filter(|_| args.key_encoding.is_none()) else {
+        return Ok(());
     };
-    // A request for that name alone would be recorded as a refusal if the user may not see the collection.
-    let Ok(all) = client.list_collections(Listing::Named).await else { return };
-    if all
-        .iter()
-        .filter_map(|it| it.collection.as_ref())
-        .any(|it| it.name.eq_ignore_ascii_case(name))
-    {
-        session.stderr.warning(&format!(
-            "no key of collection '{scanned}' begins with '{name}'; to scan the collection of that name, pass -c {name}"
-        ));
+    let first = Scan::new(scanned).consistency(args.consistency.into()).prefix(name.as_bytes().to_vec());
+    if client.scan(first.keys_only().limit(1)).await?.next_row().await?.is_some() {
+        return Ok(());
     }
+    // A request for that name alone would be recorded as a refusal if the user may not see the collection.
+    let Ok(all) = client.list_collections(Listing::Named).await else { return Ok(()) };
+    let mut names = all.iter().filter_map(|it| it.collection.as_ref()).map(|it| &it.name);
+    if !names.any(|it| it.eq_ignore_ascii_case(name)) {
+        return Ok(());
+    }
+    let message = format!("no key of collection '{scanned}' begins with '{name}', which is the name of another collection");
+    let hint = format!("pass -c {name} to scan that collection, or add -c {scanned} to search for the prefix");
+    Err(Failure::usage(message).hint(hint).into())
 }
 
 fn request(session: &Session, args: &Args, collection: &str) -> Result<Scan> {
@@ -144,10 +146,9 @@ fn request(session: &Session, args: &Args, collection: &str) -> Result<Scan> {
     }
     let from = args.from.as_ref().map(|key| input::key(key, encoding)).transpose()?;
     let to = args.to.as_ref().map(|key| input::key(key, encoding)).transpose()?;
-    if to.is_some() && from > to {
-        session.stderr.warning(
-            "the range is empty, because --from is after --to; --from is the lower bound, also with --reverse",
-        );
+    if args.reverse && to.is_some() && from > to {
+        let failure = Failure::usage("scan --reverse: the range is empty, because --from is after --to");
+        return Err(failure.hint("swap them: --from is the lower bound, also with --reverse").into());
     }
     if let Some(from) = from {
         scan = scan.from(from);
@@ -163,16 +164,14 @@ fn request(session: &Session, args: &Args, collection: &str) -> Result<Scan> {
     Ok(if args.count { scan.count_only() } else { scan })
 }
 
-/// Returns the number of keys, like the other functions that print.
 async fn print_formatted(
     session: &mut Session,
     mut printer: TemplatePrinter,
     collection: &str,
     stream: &mut ScanStream,
-) -> Result<u64> {
+) -> Result {
     // The request has applied the limit.
     session.output.take_limit();
-    let mut count = 0;
     while let Some(row) = stream.next_row_view().await? {
         let fields = Fields {
             collection,
@@ -184,13 +183,11 @@ async fn print_formatted(
             ..Fields::default()
         };
         printer.print(&mut session.output, &fields)?;
-        count += 1;
     }
-    Ok(count)
+    Ok(())
 }
 
-async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result<u64> {
-    let mut count = 0;
+async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result {
     if matches!(session.output.options.format, Format::Plain | Format::Csv) {
         while let Some(row) = stream.next_row_view().await? {
             // The cells of `keys::row`, without its copies of the key and the value.
@@ -201,24 +198,22 @@ async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStre
                 3 => line.number(row.partition.into()),
                 _ => line.cell(&row.ttl_ms.map_or(Cell::Absent, Cell::Duration)),
             })?;
-            count += 1;
         }
     } else {
         while let Some(row) = stream.next_row().await? {
             rows.row(&mut session.output, &keys::row(&row))?;
-            count += 1;
         }
     }
     rows.end(&mut session.output, &session.stderr)?;
-    Ok(count)
+    Ok(())
 }
 
-async fn print_count(session: &mut Session, stream: &mut ScanStream) -> Result<u64> {
+async fn print_count(session: &mut Session, stream: &mut ScanStream) -> Result {
     let count = stream.finish().await?;
     if session.output.options.format.is_json() {
         session.output.document(&keys::count(count))?;
     } else {
         session.output.line(&count.to_string())?;
     }
-    Ok(count)
+    Ok(())
 }

@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use crate::support::{
     output::{Cell, Column, Kind, Listing, Object},
     session::{self, Session},
-    warnings::Warned,
 };
 
 /// Interval at which `--wait` checks the shards.
@@ -82,7 +81,7 @@ struct MoveArgs {
     #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     to: u64,
     /// Wait up to this long until the replica has moved [default: 1h]
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
 }
 

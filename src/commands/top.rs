@@ -23,7 +23,7 @@ use self::{
     screen::View,
     terminal::{Key, Terminal},
 };
-use crate::support::{output::Format, session::Session, warnings::Warned};
+use crate::support::{output::Format, session::Session};
 
 const EXAMPLES: &str = "\
 Keys: q quits, s sorts by the next column, p pauses, space refreshes now.
@@ -45,7 +45,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Refresh interval, over which rates are computed; at least 100ms
-    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     interval: Duration,
 }
 

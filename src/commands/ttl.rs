@@ -15,7 +15,6 @@ use crate::support::{
     input::{self, Encoding},
     output::{Cell, Column, Kind, Object, escape_bytes},
     session::{self, Session},
-    warnings::Warned,
 };
 
 const EXPIRES_AT: Column = Column::new("EXPIRES-AT", "expires_at", Kind::Time);
@@ -47,7 +46,7 @@ pub struct ExpireArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Time to live, such as 30s or 1h [default: expire now]
-    #[arg(long = "in", value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long = "in", value_name = "DUR", value_parser = values::duration)]
     after: Option<Duration>,
     /// Change the time to live only if the value has this version
     ///

@@ -20,7 +20,6 @@ use crate::support::{
     runtime::{Signals, end_a_stuck_process, reader_gone, threaded_runtime},
     session::{self, RECONNECT_TIMEOUT, Session},
     template::{Fields, Template, TemplatePrinter},
-    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -75,13 +74,13 @@ pub struct Args {
     #[arg(short = 'n', long, value_name = "N", value_parser = values::limit)]
     count: Option<u64>,
     /// Stop after this time
-    #[arg(long = "for", value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long = "for", value_name = "DUR", value_parser = values::duration)]
     duration: Option<Duration>,
     /// Stop after the changes that were written before the command started
     #[arg(long)]
     exit_at_end: bool,
     /// How long to keep trying to reconnect. If given, it also applies to the first connection [default: 5m]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     reconnect_timeout: Option<Duration>,
 }
 

@@ -6,7 +6,7 @@ use super::{
     Listing,
     cell::{Cell, Column, Kind, TimeStyle, readable_duration, readable_size},
     object::Object,
-    values::{self, Parsed},
+    values,
 };
 
 pub const LISTING: Listing = Listing {
@@ -125,34 +125,31 @@ pub enum RetentionArg {
     Size(u64),
 }
 
-/// Parses an age or a size. If the text could mean either, the warning states how it is read.
-pub fn retention(text: &str) -> Result<Parsed<RetentionArg>, String> {
+/// Parses an age or a size. Refuses a text that could mean either.
+pub fn retention(text: &str) -> Result<RetentionArg, String> {
     let above_0 = |number: u64| match number {
         0 => Err("a retention must be greater than 0".to_owned()),
         number => Ok(number),
     };
-    let (limit, unit) = if let Ok(age) = values::duration(text) {
-        let ms = age.try_map(|age| above_0(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))?;
-        (ms.map(RetentionArg::Age), "months")
-    } else {
-        let bytes = values::size(text)
-            .map_err(|_| "write an age, such as 12h or 7d, or a size, such as 10GiB")?;
-        (Parsed::plain(RetentionArg::Size(above_0(bytes)?)), "bytes")
-    };
-    Ok(match ambiguity(text) {
-        Some(advice) => {
-            limit.with_warning(format!("retention is read as a number of {unit}; {advice}"))
-        }
-        None => limit,
-    })
+    let text = text.trim();
+    if let Some(advice) = ambiguity(text).filter(|_| text != "0") {
+        return Err(advice);
+    }
+    if let Ok(age) = values::duration(text) {
+        return above_0(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)).map(RetentionArg::Age);
+    }
+    // A size with a unit is read as a float, which rounds the largest ones.
+    let exact = text.strip_suffix('B').and_then(|bytes| bytes.parse().ok());
+    let bytes = exact.or_else(|| values::size(text).ok());
+    above_0(bytes.ok_or("write an age, such as 12h or 7d, or a size, such as 10GiB")?).map(RetentionArg::Size)
 }
 
 /// Returns advice for a text that could mean either an age or a size.
-pub fn ambiguity(text: &str) -> Option<String> {
+fn ambiguity(text: &str) -> Option<String> {
     let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
     match text.trim() {
         // Kafka counts a retention in milliseconds: as bytes, such a number would remove records.
-        text if is_number(text) => Some(format!("add a unit, such as {text}ms or {text}B")),
+        text if is_number(text) => Some(format!("add a unit, such as {text}d, {text}ms or {text}B")),
         text if text.strip_suffix('M').is_some_and(is_number) => {
             Some(format!("{text} may be a size or an age: write {text}B, or days such as 30d"))
         }
@@ -161,12 +158,12 @@ pub fn ambiguity(text: &str) -> Option<String> {
 }
 
 /// Parses a time to live; 0 is refused.
-pub fn ttl(text: &str) -> Result<Parsed<Ttl>, String> {
+pub fn ttl(text: &str) -> Result<Ttl, String> {
     if matches!(text, "never" | "none") {
         return Err("write a duration such as 1h, or omit the setting if values should not expire"
             .to_owned());
     }
-    values::duration(text)?.try_map(|time| match Ttl::of(time) {
+    values::duration(text).and_then(|time| match Ttl::of(time) {
         Ttl::Ms(0) => Err("a collection's time to live must be greater than 0".to_owned()),
         ttl => Ok(ttl),
     })

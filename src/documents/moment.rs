@@ -12,12 +12,18 @@ use chrono::{
 
 use super::{
     timestamp::{civil, digits, zoned},
-    values::{self, Parsed},
+    values,
 };
 
 /// Description of the forms, for messages.
-pub const FORMS: &str =
+const FORMS: &str =
     "write 2013-06-01T10:00:00Z, 2013-06-01, -2h, 'yesterday 14:00', or 10 or 13 digits";
+
+/// Returns how to correct a text that is not a time.
+pub fn advice(text: &str) -> String {
+    let age = text.trim_start_matches('@').strip_prefix('-').filter(|age| age.contains('M'));
+    age.and_then(|age| values::duration(age).err()).unwrap_or_else(|| FORMS.to_owned())
+}
 
 /// A point in time as it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,10 +101,10 @@ impl Moment {
     }
 
     /// Parses a time; `None` if it has no known form.
-    pub fn parse(text: &str) -> Option<Parsed<Self>> {
+    pub fn parse(text: &str) -> Option<Self> {
         match text.strip_prefix('-') {
-            Some(ago) => Some(values::duration(ago).ok()?.map(Self::Ago)),
-            None => Self::parse_date_or_time(text).map(Parsed::plain),
+            Some(ago) => values::duration(ago).ok().map(Self::Ago),
+            None => Self::parse_date_or_time(text),
         }
     }
 
@@ -170,7 +176,6 @@ mod tests {
             ("yesterday 14:00", east, NOON - 22 * HOUR - of_east),
         ] {
             let moment = Moment::parse(text).unwrap_or_else(|| panic!("{text}"));
-            let moment = moment.report(|warning| panic!("{warning}"));
             assert_eq!(moment.ms(NOON, zone), Some(expected), "{text}");
         }
         for text in ["", "-", "soon", "now 10:00", "yesterday noon", "15829776", "2020-02-30"] {

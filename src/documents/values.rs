@@ -7,56 +7,14 @@ use std::{num::NonZeroU64, str::FromStr as _, time::Duration};
 
 use prkdb_types::headers::Ttl;
 
-/// A value, with a warning if its text is probably a mistake. Such texts are accepted, because scripts may rely on them.
-///
-/// It is deliberately not `Clone`, so that clap does not accept a parser that would omit the warning.
-#[derive(Debug, PartialEq, Eq)]
-#[must_use = "the user must see the warning"]
-pub struct Parsed<T> {
-    value: T,
-    warning: Option<String>,
-}
-
-impl<T> Parsed<T> {
-    /// Returns a value without a warning.
-    pub fn plain(value: T) -> Self {
-        Self { value, warning: None }
-    }
-
-    pub(crate) fn with_warning(self, warning: String) -> Self {
-        Self { warning: Some(warning), ..self }
-    }
-
-    /// Converts the value, and keeps the warning.
-    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Parsed<U> {
-        Parsed { value: convert(self.value), warning: self.warning }
-    }
-
-    /// Checks or converts the value, and keeps the warning.
-    pub fn try_map<U, E>(self, convert: impl FnOnce(T) -> Result<U, E>) -> Result<Parsed<U>, E> {
-        Ok(Parsed { value: convert(self.value)?, warning: self.warning })
-    }
-
-    /// Passes the warning to `warn`, if there is one, and returns the value.
-    pub fn report(&self, warn: impl FnOnce(String)) -> T
-    where
-        T: Copy,
-    {
-        if let Some(warning) = &self.warning {
-            warn(warning.clone());
-        }
-        self.value
-    }
-}
-
-/// Parses a duration, or `0`. Warns of the unit `M`, which looks like minutes and means months.
+/// Parses a duration, or `0`. Refuses the unit `M`, which looks like minutes and would mean months.
 ///
 /// # Errors
 /// A message that names the missing part.
-pub fn duration(text: &str) -> Result<Parsed<Duration>, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if text == "0" {
-        return Ok(Parsed::plain(Duration::ZERO));
+        return Ok(Duration::ZERO);
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("add a unit, such as {text}s or {text}ms"));
@@ -68,37 +26,34 @@ pub fn duration(text: &str) -> Result<Parsed<Duration>, String> {
         }
         error => error.to_string(),
     })?;
-    let warning = text.contains('M').then(|| {
-        format!("the M in '{text}' means months; write {} for minutes", text.replace('M', "m"))
-    });
-    Ok(Parsed { value, warning })
+    if text.contains('M') {
+        let [minutes, months] = ["m", "months"].map(|unit| text.replace('M', unit));
+        return Err(format!("M can mean minutes or months; write {minutes} or {months}"));
+    }
+    Ok(value)
 }
 
 /// Parses two durations, such as `500ms..800ms`.
 ///
 /// # Errors
 /// As [`duration`].
-pub fn duration_range(text: &str) -> Result<Parsed<(Duration, Duration)>, String> {
+pub fn duration_range(text: &str) -> Result<(Duration, Duration), String> {
     let (min, max) = text.split_once("..").ok_or("expected two durations, such as 500ms..800ms")?;
-    let (min, max) = (duration(min)?, duration(max)?);
-    Ok(Parsed { value: (min.value, max.value), warning: min.warning.or(max.warning) })
+    Ok((duration(min)?, duration(max)?))
 }
 
-/// Parses the time to live of a value: a duration, or `never`. Warns of 0, which means "never" in other systems.
+/// Parses the time to live of a value: a duration, or `never`. Refuses 0, which means "never" in other systems.
 ///
 /// # Errors
 /// As [`duration`].
-pub fn ttl(text: &str) -> Result<Parsed<Ttl>, String> {
+pub fn ttl(text: &str) -> Result<Ttl, String> {
     if text == "never" {
-        return Ok(Parsed::plain(Ttl::Never));
+        return Ok(Ttl::Never);
     }
-    let ttl = duration(text)?.map(Ttl::of);
-    if ttl.value == Ttl::Ms(0) {
-        let warning =
-            "a time to live of 0 makes the value expire immediately; write 'never' to keep it";
-        return Ok(ttl.with_warning(warning.to_owned()));
+    match Ttl::of(duration(text)?) {
+        Ttl::Ms(0) => Err("a time to live of 0 can mean now or never; write 'never' to keep the value, or use expire to remove it".to_owned()),
+        ttl => Ok(ttl),
     }
-    Ok(ttl)
 }
 
 /// Parses a number of bytes.
@@ -157,10 +112,12 @@ mod tests {
 
     #[test]
     fn durations_need_a_unit_but_for_zero() {
-        assert_eq!(duration("250ms"), Ok(Parsed::plain(Duration::from_millis(250))));
+        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(duration("1h 30m"), duration("1h30m"));
-        assert_eq!(duration("0"), Ok(Parsed::plain(Duration::ZERO)));
+        assert_eq!(duration("0"), Ok(Duration::ZERO));
         assert!(duration("5").unwrap_err().contains("add a unit"));
+        assert!(duration("30M").unwrap_err().contains("30m or 30months"));
+        assert!(duration("30months").is_ok() && ttl("0s").is_err() && ttl("1ms").is_ok());
         for wrong in ["", "-1s", "99999999999999999999h", "s"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }

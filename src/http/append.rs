@@ -83,6 +83,7 @@ pub(super) async fn append(call: Call) -> Result {
             client_error::failure(&error).context(format!("line {}", line.number))
         })?;
     }
+    check_copies(&partitions, &lines)?;
     let collection = (partitions.collection().id, call.name.clone());
     let mut writer = match writers.take(&collection) {
         Some(writer) if writer.0.slot(0).await.is_ok() => writer,
@@ -102,9 +103,6 @@ pub(super) async fn append(call: Call) -> Result {
         partitions = after_splits.ok_or_else(|| failure(worst, &lines))?;
     }
     writers.keep(collection, writer);
-    if let Some(warning) = copy_warning(&partitions, &lines) {
-        call.warnings.add(warning);
-    }
     let rows = lines.into_iter().map(|Line { record, partition, offset, .. }| {
         offset_row(
             partition,
@@ -116,16 +114,15 @@ pub(super) async fn append(call: Call) -> Result {
     Ok(call.done(&OFFSETS.document(rows)))
 }
 
-/// Returns a warning if a copied record is not in the partition that later writes of its key will use.
-fn copy_warning(partitions: &Partitions, lines: &[Line]) -> Option<String> {
+/// Refuses a copied record that is not in the partition that later writes of its key will use.
+fn check_copies(partitions: &Partitions, lines: &[Line]) -> Result<()> {
     let mut copied =
         lines.iter().filter(|line| line.record.is_printed && !partitions.has_client_partitioner());
-    let Line { number, partition, .. } = copied.find(|line| {
-        line.record.key.as_ref().is_some_and(|key| partitions.of(key) != line.partition)
-    })?;
-    Some(format!(
-        "line {number} was stored in partition {partition}, but later writes of its key go to another partition; remove the field \"partition\" to place records by key"
-    ))
+    let is_misplaced = |line: &&Line| line.record.key.as_ref().is_some_and(|key| partitions.of(key) != line.partition);
+    let Some(Line { number, partition, .. }) = copied.find(is_misplaced) else { return Ok(()) };
+    let message = format!("line {number} is for partition {partition}, but its key belongs to another partition; nothing was appended");
+    let hint = "remove the field \"partition\" to place records by key, or the field \"schema\" to keep their partitions";
+    Err(invalid(message).hint(hint).into())
 }
 
 fn read(call: &Call) -> Result<Vec<Line>> {

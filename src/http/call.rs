@@ -21,7 +21,6 @@ use super::{
     page::Page,
     pool::Ticket,
     reply::{self, EVENTS, JSON, invalid},
-    warnings::Warnings,
 };
 
 pub(super) struct Call {
@@ -39,15 +38,8 @@ pub(super) struct Call {
     pub(super) has_int_strings: bool,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    pub(super) warnings: Warnings,
 }
 
-#[derive(Serialize)]
-struct WithWarning<T> {
-    #[serde(flatten)]
-    document: T,
-    warning: String,
-}
 
 /// JSON lines have no registered media type, and several usual ones.
 fn is_json_lines(kind: &str) -> bool {
@@ -141,16 +133,7 @@ impl Call {
 
     fn encode(&self, document: &impl Serialize) -> Bytes {
         let mut text = Vec::new();
-        match self.warnings.text() {
-            Some(warning) => {
-                reply::add_line(
-                    &mut text,
-                    &WithWarning { document, warning },
-                    self.has_int_strings,
-                );
-            }
-            None => reply::add_line(&mut text, document, self.has_int_strings),
-        }
+        reply::add_line(&mut text, document, self.has_int_strings);
         text.into()
     }
 

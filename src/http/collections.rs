@@ -6,15 +6,15 @@ use hyper::{
     StatusCode,
     header::{IF_MATCH, IF_NONE_MATCH},
 };
-use prkdb_client::{Listing, Ttl, wire};
+use prkdb_client::{ErrorCode, Listing, Ttl, wire};
 use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
-    mirrors::{self, MIRRORS},
+    failure::Failure, mirrors::{self, MIRRORS},
 };
 use serde::Deserialize;
 
-use super::{Call, Result, reply::invalid};
+use super::{Call, Error, Result, reply::invalid};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -45,6 +45,11 @@ pub(super) async fn describe(call: Call) -> Result {
 }
 
 pub(super) async fn create(call: Call) -> Result {
+    let must_be_new = call.header(IF_NONE_MATCH).is_some();
+    if call.header(IF_MATCH).is_some() || call.header(IF_NONE_MATCH).is_some_and(|it| it.trim() != "*") {
+        let failure = invalid("a collection has no ETag; nothing was changed");
+        return Err(failure.hint("remove the header, or send If-None-Match: * to create only a new collection").into());
+    }
     let Settings { partitions, ttl, retention, key_index, split_keys } = call.json_body()?;
     if partitions.is_some() && split_keys.is_some() {
         return Err(invalid(
@@ -56,12 +61,12 @@ pub(super) async fn create(call: Call) -> Result {
     let mut settings = wire::CollectionSettings { partitions, ..Default::default() };
     let ttl = ttl.as_deref().map(collections::ttl).transpose();
     let ttl = ttl.map_err(|why| invalid(format!("ttl: {why}")))?;
-    if let Some(Ttl::Ms(ms)) = ttl.map(|ttl| call.warnings.accept(&ttl)) {
+    if let Some(Ttl::Ms(ms)) = ttl {
         settings.ttl_ms = ms;
     }
     let retention = retention.as_deref().map(collections::retention).transpose();
     let retention = retention.map_err(|why| invalid(format!("retention: {why}")))?;
-    match retention.map(|retention| call.warnings.accept(&retention)) {
+    match retention {
         Some(RetentionArg::Age(ms)) => settings.retention_ms = ms,
         Some(RetentionArg::Size(bytes)) => settings.retention_bytes = bytes,
         Some(RetentionArg::None) | None => {}
@@ -77,13 +82,14 @@ pub(super) async fn create(call: Call) -> Result {
         ranges,
         ..Default::default()
     };
-    let reply = call.client().create_collection_with(request).await?;
-    // A new collection fulfils `If-None-Match`.
-    if call.headers.contains_key(IF_MATCH)
-        || call.headers.contains_key(IF_NONE_MATCH) && !reply.changed
-    {
-        call.warnings.add("a collection has no conditions, so the header was ignored; status 201 shows that it was created".to_owned());
+    let reply = call.client().create_collection_with(request).await;
+    let exists = reply.as_ref().map_or_else(|it| it.code() == ErrorCode::CollectionExists, |it| !it.changed);
+    if must_be_new && exists {
+        let failure = Failure::of(ErrorCode::CollectionExists, format!("collection '{}' already exists", call.name));
+        let failure = failure.hint("omit If-None-Match to accept an existing collection with the same settings");
+        return Err(Error::from(failure).with_status(StatusCode::PRECONDITION_FAILED));
     }
+    let reply = reply?;
     let document = collections::created(&reply.collection.unwrap_or_default(), reply.changed);
     let mut response = call.done(&document);
     if reply.changed {

@@ -43,13 +43,13 @@ pub(super) fn next(call: &Call, last: &[u8]) -> String {
     }
 }
 
-/// Warns if a parameter that is read as a key is the `next` of this list.
-pub(super) fn warn_if_cursor(call: &Call, parameter: &str, key: &[u8]) {
-    if decode(&list(call), key).is_some() {
-        call.warnings.add(format!(
-            "'{parameter}' was read as a key, but it is the 'next' of a page: pass it as 'after'"
-        ));
+/// Refuses the `next` of this list in a parameter that is read as a key.
+pub(super) fn refuse_as_key(call: &Call, parameter: &str, key: &[u8]) -> Result<()> {
+    if decode(&list(call), key).is_none() {
+        return Ok(());
     }
+    let failure = invalid(format!("'{parameter}' takes a key, but this is the 'next' of a page"));
+    Err(failure.hint("pass it as 'after'").into())
 }
 
 pub(super) fn refusal() -> Error {

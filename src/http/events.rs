@@ -118,6 +118,5 @@ where
         Some((Ok::<_, Infallible>(Frame::data(chunk)), (received, kept)))
     });
     let response = reply::streamed(reply::EVENTS, StreamBody::new(body).boxed_unsync());
-    let response = call.warnings.add_header(response);
     Ok(reply::with_header(response, HeaderName::from_static("x-accel-buffering"), "no"))
 }

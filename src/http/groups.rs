@@ -154,7 +154,8 @@ pub(super) async fn reset(call: Call) -> Result {
     match call.json_body()? {
         Reset { plan: Some(plan), collection, to } if plan.group == group => {
             if collection.is_some() || to.is_some() {
-                call.warnings.add("the plan was executed, so 'collection' and 'to' had no effect; to plan another reset, omit 'plan'".to_owned());
+                let failure = invalid("'plan' cannot be combined with 'collection' or 'to'; nothing was changed");
+                return Err(failure.hint("send only 'plan' to execute it, or omit it to plan another reset").into());
             }
             carry_out(&call, plan).await
         }
@@ -178,7 +179,7 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         Place::Offset(offset) => Destination::Offset(offset),
         Place::TimestampMs(ms) => Destination::TimestampMs(ms),
     });
-    super::records::warn_if_position(call, &collection, to).await?;
+    super::records::refuse_position(call, &collection, to).await?;
     let scopes = vec![Scope { collection, partitions: Vec::new() }];
     let request = wire::PlanOffsetResetRequest {
         group: group.clone(),

@@ -79,7 +79,7 @@ pub(super) async fn put(call: Call) -> Result {
     let key = key(&call)?;
     let mut put = Put::new(&call.name, key.clone(), call.body.clone());
     if let Some(ttl) = call.query.read("ttl", values::ttl)? {
-        put = put.ttl(call.warnings.accept(&ttl));
+        put = put.ttl(ttl);
     }
     let write = |expected| {
         call.client().put(match expected {
@@ -165,16 +165,20 @@ async fn last_key(call: &Call) -> Result<Option<Vec<u8>>> {
 fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {
     let bound = |name| {
         let key = call.query.bytes(name).filter(|key| !key.is_empty());
-        key.inspect(|key| cursor::warn_if_cursor(call, name, key))
+        key.map(|key| cursor::refuse_as_key(call, name, &key).map(|()| key)).transpose()
     };
-    let (mut scan, mut from, mut to) = (Scan::new(&call.name), bound("from"), bound("to"));
+    let (mut scan, mut from, mut to) = (Scan::new(&call.name), bound("from")?, bound("to")?);
+    if call.query.flag("reverse")? && to.is_some() && from > to {
+        let failure = invalid("the range is empty, because 'from' is after 'to'");
+        return Err(failure.hint("swap them: 'from' is the lower bound, also with 'reverse'").into());
+    }
     if call.query.flag("reverse")? {
         scan = scan.reverse();
         to = after.into_iter().chain(to).min();
     } else {
         from = from.max(after.map(|key| [key, vec![0]].concat()));
     }
-    scan = bound("prefix").into_iter().fold(scan, Scan::prefix);
+    scan = bound("prefix")?.into_iter().fold(scan, Scan::prefix);
     scan = from.into_iter().fold(scan, Scan::from);
     Ok(to.into_iter().fold(scan, Scan::to))
 }

@@ -38,7 +38,6 @@ mod records;
 mod reply;
 mod rotation;
 mod routes;
-mod warnings;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -70,7 +69,6 @@ use self::{
     rates::Metered,
     reply::{Error, Result},
     routes::{Found, Route},
-    warnings::Warnings,
 };
 
 /// How often idle clients are closed.
@@ -233,7 +231,6 @@ impl Api {
             query,
             headers: head.headers,
             body,
-            warnings: Warnings::default(),
         };
         if route.method != "GET" && origin.is_abandoned() {
             return Err(reply::abandoned());

@@ -120,17 +120,12 @@ impl<'a> Page<'a> {
             for (field, _, position) in positions.clone() {
                 self.text.extend(format!(",\"{field}\":\"{position}\"").as_bytes());
             }
-            if let Some(warning) = self.call.warnings.text().map(serde_json::Value::from) {
-                self.text.extend(format!(",\"warning\":{warning}").as_bytes());
-            }
             self.text.extend(b"}\n");
         }
         self.text.shrink_to_fit();
         let kind = if self.has_lines { NDJSON } else { JSON };
         let response =
             reply::bytes(kind, self.call.api.limits.hold(&self.call.ticket, self.text.into())?);
-        let response =
-            if self.has_lines { self.call.warnings.add_header(response) } else { response };
         Ok(positions.fold(response, |response, (_, header, position)| {
             reply::with_header(response, HeaderName::from_static(header), position)
         }))

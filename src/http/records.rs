@@ -10,7 +10,7 @@ use prkdb_client::{
 };
 use prkdb_documents::{
     failure::Failure,
-    moment::{FORMS, Moment, Zone},
+    moment::{Moment, Zone, advice},
     records::{AsObject, RECORDS},
     values,
 };
@@ -127,20 +127,19 @@ pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, Strin
             .or_else(|| {
                 Moment::parse(&time.rsplit_once(' ').map(|(at, zone)| format!("{at}+{zone}"))?)
             })
-            .map(|moment| call.warnings.accept(&moment))
             .and_then(|moment| moment.ms(call.api.node.clock().wall_ms(), Zone::Utc))
             .map(Place::TimestampMs)
             .ok_or_else(|| match Position::parse(time) {
                 Ok(_) => {
                     "a position is not a time: pass the 'next' of a page as 'after'".to_owned()
                 }
-                Err(_) => format!("neither earliest, latest nor a time: {FORMS}"),
+                Err(_) => format!("neither earliest, latest nor a time: {}", advice(time)),
             }),
     }
 }
 
-/// Warns if a time of day, such as `0:10`, is also a position in a collection.
-pub(super) async fn warn_if_position(call: &Call, collection: &str, time: &str) -> Result<()> {
+/// Refuses a time of day, such as `0:10`, that is also a position in a collection.
+pub(super) async fn refuse_position(call: &Call, collection: &str, time: &str) -> Result<()> {
     // The API never writes a position with a leading zero.
     let position = Position::parse(time).ok().filter(|(it, _)| it.to_string() == time);
     let position = position.filter(|_| Moment::parse(time).is_some());
@@ -149,9 +148,8 @@ pub(super) async fn warn_if_position(call: &Call, collection: &str, time: &str) 
     };
     let items = call.client().list_offsets(collection, Vec::new()).await?;
     if items.iter().any(|item| item.partition == partition && offset <= item.log_end) {
-        call.warnings.add(format!(
-            "'{time}' was read as a time of day, but it is also a position: pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}"
-        ));
+        let hint = format!("pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}:00");
+        return Err(invalid(format!("'{time}' can be a time of day or a position")).hint(hint).into());
     }
     Ok(())
 }
@@ -187,7 +185,7 @@ async fn known_offsets(
     })
 }
 
-/// Returns the offsets of `until`, and warns if it omits a partition that is read.
+/// Returns the offsets of `until`, which must have each partition that is read.
 fn requested_ends(call: &Call, items: &[Item]) -> Result<BTreeMap<u32, u64>> {
     let until =
         call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
@@ -195,9 +193,8 @@ fn requested_ends(call: &Call, items: &[Item]) -> Result<BTreeMap<u32, u64>> {
     let is_unbounded =
         |it: &&Item| until.as_ref().is_some_and(|ends| !ends.contains_key(&it.partition));
     if let Some(Item { partition, .. }) = items.iter().find(is_unbounded) {
-        call.warnings.add(format!(
-            "'until' has no offset for partition {partition}, which is read to its end; 'until' is a position such as 0:100,1:80, not a time"
-        ));
+        let hint = "'until' is a position such as 0:100,1:80, not a time; add the partition to it, or pass ?partition=N";
+        return Err(invalid(format!("'until' has no offset for partition {partition}")).hint(hint).into());
     }
     Ok(until.unwrap_or_default())
 }
@@ -276,13 +273,12 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
 pub(super) async fn read(call: Call) -> Result {
     let (selection, mut page) = (Selection::of(&call)?, call.page(RECORDS)?);
     let (wait, preview) = (call.query.read("wait", values::duration)?, selection.preview);
-    let wait = wait.map(|wait| call.warnings.accept(&wait));
     if wait.is_some() {
         call.query
             .only(&["from", "after", "group", "partition", "limit", "preview", "wait"], "wait")?;
     }
     if let Some(text) = call.query.get::<String>("from")? {
-        warn_if_position(&call, &call.name, &text).await?;
+        refuse_position(&call, &call.name, &text).await?;
     }
     if call.prefers_events() {
         call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;

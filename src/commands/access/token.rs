@@ -10,7 +10,7 @@ use prkdb_documents::{
     values,
 };
 
-use crate::support::{moment::time_text, session::Session, warnings::Warned};
+use crate::support::{moment::time_text, session::Session};
 
 /// Arguments of `token`.
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ enum Command {
         #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
         user: Option<String>,
         /// Lifetime of the token [default: unlimited]
-        #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+        #[arg(long, value_name = "DUR", value_parser = values::duration)]
         expires: Option<Duration>,
         /// Purpose of the token, shown in the list
         #[arg(long, value_name = "TEXT")]

@@ -18,7 +18,6 @@ use super::{
 use crate::support::{
     output::{Cell, Column, Kind, Listing, Object},
     session::Session,
-    warnings::Warned,
 };
 
 const USERS: Listing = Listing {
@@ -94,7 +93,7 @@ struct CreateArgs {
     #[arg(long = "role", value_name = "ROLE", value_delimiter = ',', value_parser = role, help = ROLES)]
     roles: Vec<String>,
     /// Lifetime of the token [default: unlimited]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     expires: Option<Duration>,
     /// Do not create a token, for a user who will authenticate with a password or a certificate
     #[arg(long, conflicts_with = "expires")]
@@ -116,7 +115,7 @@ struct CertificateArgs {
     #[arg(value_parser = user_name)]
     name: String,
     /// Lifetime of the certificate, ten years at most
-    #[arg(long, value_name = "DUR", default_value = "90d", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "90d", value_parser = values::duration)]
     expires: Duration,
     /// File to write [default: NAME.pem]
     #[arg(long, value_name = "FILE")]

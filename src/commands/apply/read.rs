@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::ValueEnum;
 use prkdb_client::Ttl;
 use prkdb_documents::{
-    collections::{RetentionArg, ambiguity},
+    collections::RetentionArg,
     failure::Failure,
     nearest::nearest,
-    values::{self, Parsed},
+    values,
 };
 use prkdb_types::{
     CollectionName, Retention, SettingsError,
@@ -62,7 +62,6 @@ pub(crate) struct Wanted {
     pub(super) collections: Vec<Collection>,
     pub(super) users: Vec<User>,
     pub(super) quotas: Vec<Quota>,
-    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -112,7 +111,7 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
     let mut wanted = Wanted::default();
     for part in entries(file, root.get_ref()) {
         match part.key {
-            "collections" => wanted.collections = collections(part, &mut wanted.warnings)?,
+            "collections" => wanted.collections = collections(part)?,
             "users" => part.table()?.try_for_each(|table| add_user(table, &mut wanted))?,
             "space" => wanted.quotas.extend(spaces(part)?),
             _ => return Err(part.unknown(&["collections", "users", "space"])),
@@ -136,7 +135,7 @@ fn entries<'a>(file: &'a File, table: &'a DeTable<'a>) -> std::vec::IntoIter<Ent
     all.into_iter()
 }
 
-fn collections(part: Entry<'_>, warnings: &mut Vec<String>) -> Result<Vec<Collection>> {
+fn collections(part: Entry<'_>) -> Result<Vec<Collection>> {
     let (mut all, mut names) = (Vec::new(), BTreeMap::new());
     for table in part.table()? {
         let wrong = |why| table.file.wrong(table.at, why);
@@ -147,19 +146,16 @@ fn collections(part: Entry<'_>, warnings: &mut Vec<String>) -> Result<Vec<Collec
         if let Some(other) = names.insert(name.folded(), table.key) {
             return Err(wrong(format!("collection '{name}' differs from '{other}' only in case")));
         }
-        all.push(Collection { name, at: table.at, settings: settings(table, warnings)? });
+        all.push(Collection { name, at: table.at, settings: settings(table)? });
     }
     Ok(all)
 }
 
-fn settings(table: Entry<'_>, warnings: &mut Vec<String>) -> Result<Vec<(Setting, usize)>> {
+fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
     let encoding = table.table()?.find(|entry| entry.key == "key_encoding");
     let encoding = encoding.map(|entry| entry.choice(&[])).transpose()?.unwrap_or(Encoding::Utf8);
     let mut all = Vec::new();
     for entry in table.table()? {
-        let warn = |warning| {
-            warnings.push(format!("{} of collection '{}': {warning}", entry.key, table.key));
-        };
         let setting = match entry.key {
             "partitions" => Setting::Partitions(entry.partitions()?),
             "partitioner" if entry.value.as_str() == Some("client") => Setting::ClientPartitioner,
@@ -180,14 +176,14 @@ fn settings(table: Entry<'_>, warnings: &mut Vec<String>) -> Result<Vec<(Setting
             }
             "cleanup" if entry.value.as_str() == Some(NONE) => Setting::Cleanup(None),
             "cleanup" => Setting::Cleanup(Some(entry.choice(&[])?)),
-            "retention" => Setting::Retention(retention(entry, warn)?),
-            "ttl" => Setting::Ttl(match entry.parsed(ttl_or_none)?.report(warn) {
+            "retention" => Setting::Retention(retention(entry)?),
+            "ttl" => Setting::Ttl(match entry.parsed(ttl_or_none)? {
                 Ttl::Ms(ms) => Some(ms),
                 Ttl::Never => None,
             }),
-            "compaction_lag" => Setting::CompactionLag(entry.parsed(milliseconds)?.report(warn)),
+            "compaction_lag" => Setting::CompactionLag(entry.parsed(milliseconds)?),
             "tombstone_retention" => {
-                Setting::TombstoneRetention(entry.parsed(milliseconds)?.report(warn))
+                Setting::TombstoneRetention(entry.parsed(milliseconds)?)
             }
             "kafka" => {
                 add_kafka(entry, "", &mut all)?;
@@ -205,23 +201,15 @@ fn split_key(text: &str, encoding: Encoding) -> std::result::Result<Vec<u8>, Str
     if key.is_empty() { Err("a key must have at least one byte".to_owned()) } else { Ok(key) }
 }
 
-fn milliseconds(text: &str) -> std::result::Result<Parsed<Option<u64>>, String> {
+fn milliseconds(text: &str) -> std::result::Result<Option<u64>, String> {
     if text == NONE {
-        return Ok(Parsed::plain(None));
+        return Ok(None);
     }
-    Ok(values::duration(text)?
-        .map(|time| Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))))
+    Ok(Some(u64::try_from(values::duration(text)?.as_millis()).unwrap_or(u64::MAX)))
 }
 
-fn retention(entry: Entry<'_>, mut warn: impl FnMut(String)) -> Result<Retention> {
-    let limits = entry.each(|text| match (ambiguity(text), text.trim()) {
-        (Some(advice), _) => Err(advice),
-        // A size with a unit is read as a float, which rounds the largest ones.
-        (None, text) => retention_or_none(
-            text.strip_suffix('B').filter(|bytes| bytes.parse::<u64>().is_ok()).unwrap_or(text),
-        ),
-    })?;
-    let limits: Vec<_> = limits.iter().map(|limit| limit.report(&mut warn)).collect();
+fn retention(entry: Entry<'_>) -> Result<Retention> {
+    let limits = entry.each(|text| retention_or_none(text.trim()))?;
     check_retention(&limits)
         .map_err(|_| entry.wrong("expected at most one age and one size, or none"))?;
     let mut retention = Retention::default();

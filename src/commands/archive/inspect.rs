@@ -12,7 +12,6 @@ use crate::support::{
     output::{Cell, Column, Kind, Listing},
     progress::Progress,
     session::Session,
-    warnings::Warned,
 };
 
 /// How often a check begins again because a sweep has deleted objects under it.
@@ -69,7 +68,7 @@ pub(super) struct VerifyArgs {
     #[command(flatten)]
     source: Source,
     /// Check only the restore points from this time on, and list the periods that can be restored
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = Warned(moment))]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
     since: Option<Moment>,
 }
 

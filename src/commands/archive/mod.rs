@@ -10,13 +10,12 @@ use std::time::Duration;
 use prkdb_archive::{Archive, Folder, Location, store::Patience};
 use prkdb_documents::{
     failure::{Failure, Result, Stop, without_numbers},
-    values::Parsed,
 };
 use prkdb_types::ErrorCode;
 
 pub(crate) use self::sync::{RestorePointArg, point_before};
 use crate::support::{
-    moment::{FORMS, Moment},
+    moment::{advice, Moment},
     runtime::block_on,
     session::{self, Session},
 };
@@ -170,9 +169,9 @@ fn patience(session: &Session) -> Patience {
     })
 }
 
-fn moment(text: &str) -> std::result::Result<Parsed<Moment>, String> {
+fn moment(text: &str) -> std::result::Result<Moment, String> {
     Moment::parse(text.strip_prefix('@').unwrap_or(text))
-        .ok_or_else(|| format!("not a time; {FORMS}"))
+        .ok_or_else(|| format!("not a time; {}", advice(text)))
 }
 
 fn ids(folders: &[Folder]) -> String {

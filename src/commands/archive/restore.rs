@@ -33,7 +33,6 @@ use crate::{
         output::{Object, readable_size},
         progress::Progress,
         session::Session,
-        warnings::Warned,
     },
 };
 
@@ -48,7 +47,7 @@ pub(super) struct Args {
     source: Source,
     /// Use the newest restore point at or before this time, such as 2027-01-04T14:03:00Z or -2h [default: the newest
     /// restore point]
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = Warned(moment))]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
     at: Option<Moment>,
     /// Directory to create; it must not exist, or must be empty
     #[arg(

@@ -5,7 +5,6 @@ use std::{num::NonZeroU64, path::PathBuf, time::Duration};
 use prkdb_documents::values;
 use prkdb_types::Compression;
 
-use crate::support::warnings::Warned;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -51,7 +50,7 @@ pub(super) struct LimitsArgs {
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data_dir: PathBuf,
     /// Duration of each measurement
-    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub duration: Duration,
     /// Run even if other programs, such as local nodes, are using the CPUs
     #[arg(long)]
@@ -74,7 +73,7 @@ pub(super) struct LoadArgs {
     #[arg(long, value_name = "N", conflicts_with = "duration")]
     pub count: Option<NonZeroU64>,
     /// Duration of the measurement
-    #[arg(long, value_name = "DUR", default_value = "10s", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "10s", value_parser = values::duration)]
     pub duration: Duration,
     /// Size of a key
     #[arg(long, value_name = "SIZE", default_value = "16", value_parser = values::size)]
@@ -89,7 +88,7 @@ pub(super) struct LoadArgs {
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
     /// Duration of the warm-up, which is not measured
-    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub warmup: Duration,
     /// Run even if other programs, such as local nodes, are using the CPUs
     #[arg(long)]
@@ -104,7 +103,7 @@ pub(super) struct LoadArgs {
     #[arg(long, value_name = "DIR", default_value = ".", requires = "with_limits")]
     pub data_dir: PathBuf,
     /// Exit with code 1 if the 99th percentile of the latency exceeds this duration
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub expect_p99: Option<Duration>,
     /// Exit with code 1 if the throughput is below this rate
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
@@ -144,7 +143,7 @@ pub(super) struct EventArgs {
     #[arg(long, value_name = "SIZE", conflicts_with = "rate", value_parser = values::size)]
     pub bytes: Option<u64>,
     /// Duration of the measurement
-    #[arg(long, value_name = "DUR", default_value = "10s", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "10s", value_parser = values::duration)]
     pub duration: Duration,
     /// Size of a key; 0 = none
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = values::size)]
@@ -174,7 +173,7 @@ pub(super) struct EventArgs {
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
     /// Duration of the warm-up, which is not measured
-    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub warmup: Duration,
     /// Run even if other programs, such as local nodes, are using the CPUs
     #[arg(long)]
@@ -186,7 +185,7 @@ pub(super) struct EventArgs {
     #[arg(long, value_name = "DIR", default_value = ".", requires = "with_limits")]
     pub data_dir: PathBuf,
     /// Exit with code 1 if the 99th percentile of the latency exceeds this duration
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub expect_p99: Option<Duration>,
     /// Exit with code 1 if the throughput is below this rate
     #[arg(long, value_name = "N/s", value_parser = values::rate)]

@@ -10,11 +10,11 @@ use prkdb_documents::{
     cell::{readable_duration, readable_size},
     collections::{RetentionArg, retention, ttl},
     failure::{self, Failure},
-    values::{self, Parsed},
+    values,
 };
 
 use super::CreateArgs;
-use crate::support::{input, warnings::Warned};
+use crate::support::{input};
 
 /// Refuses two ages, two sizes, or `none` with another value, instead of silently using the last one.
 ///
@@ -45,13 +45,13 @@ pub(super) fn retention_text(settings: &wire::CollectionSettings) -> String {
 }
 
 /// Parses an age, a size, or `none`.
-pub(crate) fn retention_or_none(text: &str) -> Result<Parsed<RetentionArg>, String> {
-    if text == "none" { Ok(Parsed::plain(RetentionArg::None)) } else { retention(text) }
+pub(crate) fn retention_or_none(text: &str) -> Result<RetentionArg, String> {
+    if text == "none" { Ok(RetentionArg::None) } else { retention(text) }
 }
 
 /// Parses a time to live, or `none`.
-pub(crate) fn ttl_or_none(text: &str) -> Result<Parsed<Ttl>, String> {
-    if matches!(text, "none" | "never") { Ok(Parsed::plain(Ttl::Never)) } else { ttl(text) }
+pub(crate) fn ttl_or_none(text: &str) -> Result<Ttl, String> {
+    if matches!(text, "none" | "never") { Ok(Ttl::Never) } else { ttl(text) }
 }
 
 /// Partitioner: how a key is mapped to a partition.
@@ -94,10 +94,10 @@ pub(crate) enum CleanupArg {
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompactionArgs {
     /// Minimum age of records before they are compacted, such as 1h [default: 0]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub(crate) compaction_lag: Option<Duration>,
     /// How long compaction keeps a tombstone after it has removed the deleted values [default: 1d]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub(crate) tombstone_retention: Option<Duration>,
 }
 

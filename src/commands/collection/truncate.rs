@@ -20,7 +20,6 @@ use crate::{
         output::{Cell, Column, Format, Kind, Listing, Object},
         session::{self, Session},
         unix_time,
-        warnings::Warned,
     },
     transaction::warn_open,
 };
@@ -45,7 +44,7 @@ pub(super) struct Args {
     #[arg(add = complete::collections())]
     name: String,
     /// First offset to keep, or @TIME to keep everything from the first record at or after that time
-    #[arg(long, value_name = "latest|OFFSET|@TIME", value_parser = Warned(PositionArg::end))]
+    #[arg(long, value_name = "latest|OFFSET|@TIME", value_parser = PositionArg::end)]
     before: PositionArg,
     /// Truncate only this partition
     #[arg(long, value_name = "P")]
@@ -272,10 +271,7 @@ async fn truncate_each(
 /// Warns of an offset that deletes all records, and refuses one that is probably a time.
 async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u64) -> Result {
     if unix_time::is_meant(client, &args.name, args.partition.as_slice(), offset).await? {
-        let message =
-            format!("--before {offset}: no record has this offset, which looks like a Unix time");
-        let hint = format!("write @{offset} for a time, or latest to delete all records");
-        return Err(Failure::usage(message).hint(hint).into());
+        return Err(unix_time::refusal("--before", offset, "--before").into());
     }
     if args.keep_unread {
         return Ok(());

@@ -1,6 +1,5 @@
 //! Entry points for fuzzing the parsers of positions and record formats.
 
-use prkdb_documents::values::Parsed;
 use prkdb_types::RecordView;
 
 use super::start_at::PositionArg;
@@ -8,7 +7,7 @@ use crate::support::template::{Fields, Template};
 
 /// Parses a start and an end position; returns both as text.
 pub fn place(text: &str) -> (Result<String, String>, Result<String, String>) {
-    let shown = |place: Parsed<PositionArg>| format!("{:?}", place.report(drop));
+    let shown = |place: PositionArg| format!("{place:?}");
     (PositionArg::start(text).map(shown), PositionArg::end(text).map(shown))
 }
 

@@ -1,25 +1,25 @@
-//! Warns of `--from` and `--until` that do not have the effect that was probably meant.
+//! Finds a `--from` or an `--until` that does not have the effect that was probably meant.
 
 use prkdb_client::Client;
+use prkdb_documents::failure::Result;
 
 use super::{args::Args, start_at::At};
 use crate::support::{session::Session, unix_time};
 
-/// Prints the warnings. A failed lookup causes none, because the read that follows reports its error.
-pub(super) async fn warn_of_positions(
+/// Refuses a Unix time as an offset, and warns of a start that the group's offsets override.
+///
+/// # Errors
+/// Exit 2, and the errors of looking up the offsets.
+pub(super) async fn check_positions(
     session: &Session,
     client: &Client,
     args: &Args,
     (from, until): (At, Option<At>),
-) {
+) -> Result {
     for (option, position) in [("--from", Some(from)), ("--until", until)] {
         let Some(At::Offset(offset)) = position else { continue };
-        let is_time = unix_time::is_meant(client, &args.collection, &args.partitions, offset);
-        if is_time.await.unwrap_or(false) {
-            session.stderr.warning(&format!(
-                "{option} {offset}: no record has this offset, which looks like a Unix time"
-            ));
-            session.stderr.hint(&format!("write @{offset} for a time"));
+        if unix_time::is_meant(client, &args.collection, &args.partitions, offset).await? {
+            return Err(unix_time::refusal(option, offset, option).into());
         }
     }
     if let (Some(group), At::Time(_) | At::Offset(_)) = (&args.group, from)
@@ -31,4 +31,5 @@ pub(super) async fn warn_of_positions(
         ));
         session.stderr.hint("to change the group's position, use prkdb reset-offset");
     }
+    Ok(())
 }

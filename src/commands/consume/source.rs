@@ -10,7 +10,7 @@ use prkdb_documents::failure::{Result, Stop};
 use tokio::time::Instant;
 
 use super::{
-    args::Args, ends::ends, group, last, mistakes::warn_of_positions, reachability::Reachability,
+    args::Args, ends::ends, group, last, mistakes::check_positions, reachability::Reachability,
     stopping,
 };
 use crate::support::{
@@ -29,7 +29,7 @@ pub(super) async fn open(
     let from = args.from.at(session, "--from")?;
     let until = args.until.map(|until| until.at(session, "--until")).transpose()?;
     let client = session.client().await?;
-    Box::pin(warn_of_positions(session, &client, args, (from, until))).await;
+    Box::pin(check_positions(session, &client, args, (from, until))).await?;
     let until = ends(&client, args, (from, until), session.stderr).await?;
     let start = from.start();
     let mut partitions: BTreeMap<u32, StartAt> =

@@ -1,10 +1,10 @@
 //! Positions in partitions, as options name them.
 
 use prkdb_client::{StartAt, wire};
-use prkdb_documents::{failure::Result, values::Parsed};
+use prkdb_documents::{failure::Result};
 
 use crate::support::{
-    moment::{FORMS, Moment, understood, zone_of},
+    moment::{advice, Moment, understood, zone_of},
     session::Session,
 };
 
@@ -32,21 +32,21 @@ pub(crate) enum PositionArg {
 
 impl PositionArg {
     /// Parses a start position.
-    pub(crate) fn start(text: &str) -> std::result::Result<Parsed<Self>, String> {
+    pub(crate) fn start(text: &str) -> std::result::Result<Self, String> {
         if let Some(time) = text.strip_prefix('@') {
-            let read = Moment::parse(time).map(|moment| moment.map(Self::Since));
-            return read.ok_or_else(|| format!("not a time; after the @ {FORMS}"));
+            let read = Moment::parse(time).map(Self::Since);
+            return read.ok_or_else(|| format!("not a time; after the @, {}", advice(time)));
         }
         let at = match text {
             "earliest" => At::Earliest,
             "latest" => At::Latest,
             _ => At::Offset(text.parse().map_err(|_| "not earliest, latest, OFFSET or @TIME")?),
         };
-        Ok(Parsed::plain(Self::At(at)))
+        Ok(Self::At(at))
     }
 
     /// Parses an end position, which cannot be `earliest`.
-    pub(crate) fn end(text: &str) -> std::result::Result<Parsed<Self>, String> {
+    pub(crate) fn end(text: &str) -> std::result::Result<Self, String> {
         let read = Self::start(text);
         if text == "earliest" || (read.is_err() && !text.starts_with('@')) {
             return Err("not latest, OFFSET or @TIME".to_owned());
@@ -108,7 +108,7 @@ mod tests {
             ("@1370044800", june),
             ("@1370044800000", june),
         ] {
-            assert_eq!(PositionArg::start(text), Ok(Parsed::plain(place)), "{text}");
+            assert_eq!(PositionArg::start(text), Ok(place), "{text}");
         }
         for text in
             ["", "-1", "@", "@1", "@1370044800000000", "@soon", "first", "18446744073709551616"]
@@ -119,8 +119,8 @@ mod tests {
 
     #[test]
     fn an_end_is_not_the_beginning() {
-        assert_eq!(PositionArg::end("latest"), Ok(Parsed::plain(PositionArg::At(At::Latest))));
-        assert_eq!(PositionArg::end("7"), Ok(Parsed::plain(PositionArg::At(At::Offset(7)))));
+        assert_eq!(PositionArg::end("latest"), Ok(PositionArg::At(At::Latest)));
+        assert_eq!(PositionArg::end("7"), Ok(PositionArg::At(At::Offset(7))));
         assert!(PositionArg::end("earliest").is_err());
         assert!(PositionArg::end("@soon").unwrap_err().contains("not a time"));
     }

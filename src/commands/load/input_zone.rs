@@ -4,7 +4,7 @@ use chrono::{DateTime, Local, TimeZone as _};
 use prkdb_documents::timestamp::Timestamp;
 
 use crate::support::{
-    moment::{Zone, ambiguity_warning},
+    moment::{AMBIGUOUS, Zone},
     output::TimeStyle,
     settings::Settings,
 };
@@ -37,16 +37,17 @@ impl InputZone {
         }
     }
 
-    /// Returns a warning if the timestamp at `place` may mean another time.
-    pub(crate) fn warning(self, time: Timestamp, place: impl std::fmt::Display) -> Option<String> {
+    /// Returns why a timestamp may mean another time, and how it is read in a file.
+    pub(crate) fn doubt(self, time: Timestamp) -> Option<(&'static str, &'static str)> {
         let civil =
             DateTime::from_timestamp_millis(time.ms).filter(|_| time.lacks_zone)?.naive_utc();
         match self {
             Self::Utc => None,
-            Self::UtcWithWarning => Some(format!(
-                "{place} has a time without a zone, which is read as UTC despite PRKDB_TIME: pass --time local or --time utc"
+            Self::UtcWithWarning => Some((
+                "this time has no zone, and PRKDB_TIME does not apply to it; pass --time local or --time utc",
+                "UTC",
             )),
-            Self::Local => Zone::Local.is_ambiguous(civil).then(|| ambiguity_warning(place)),
+            Self::Local => Zone::Local.is_ambiguous(civil).then_some((AMBIGUOUS, "the second occurrence")),
         }
     }
 

@@ -300,7 +300,7 @@ impl Ahead {
             let time = Timestamp { ms, lacks_zone: true };
             if self.zone_warning.is_none() {
                 self.zone_warning =
-                    self.zone.warning(time, format_args!("line {}", start.line + 1));
+                    self.zone.doubt(time).map(|(why, reading)| format!("line {} is read as {reading}: {why}", start.line + 1));
             }
             record.timestamp_ms = Some(self.zone.ms(time)?);
         }

@@ -7,7 +7,7 @@ use std::{ffi::OsString, io, os::fd::AsFd as _, time::Duration};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
-    values::{self, Parsed},
+    values,
 };
 use prkdb_types::ErrorCode;
 use rustix::process::Signal;
@@ -23,7 +23,6 @@ use crate::support::{
     runtime::runtime,
     session::Session,
     stderr::{Stderr, stderr_is_terminal},
-    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -73,10 +72,10 @@ pub struct Args {
     #[arg(short, long, alias = "topic", value_name = "NAME", default_value = "default", add = complete::collections())]
     collection: String,
     /// Time after which the lock of a failed holder expires, from 1s to 24h
-    #[arg(long, value_name = "DUR", default_value = "15s", value_parser = Warned(ttl))]
+    #[arg(long, value_name = "DUR", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
     /// Give up if the lock is not free within this time; 0 tries once [default: no limit]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     wait: Option<Duration>,
     /// Exit code if the lock is not free within --wait [default: 7]
     #[arg(long, value_name = "CODE")]
@@ -86,8 +85,8 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-fn ttl(text: &str) -> std::result::Result<Parsed<Duration>, String> {
-    values::duration(text)?.try_map(|ttl| {
+fn ttl(text: &str) -> std::result::Result<Duration, String> {
+    values::duration(text).and_then(|ttl| {
         TTL_RANGE.contains(&ttl).then_some(ttl).ok_or_else(|| "must be from 1s to 24h".to_owned())
     })
 }

@@ -38,7 +38,6 @@ use crate::support::{
     output::{Cell as Field, Column, Kind, Listing, Object, Output},
     runtime::{block_on_beside, block_on_with_output},
     session::Session,
-    warnings::Warned,
     writer::Writer,
 };
 
@@ -86,7 +85,7 @@ pub struct Args {
     list: bool,
     /// Select the records whose timestamp is at or after the first time, and before the second
     #[arg(long, num_args = 2, value_names = ["TIME", "TIME"], allow_hyphen_values = true,
-        action = clap::ArgAction::Set, value_parser = Warned(moment::argument))]
+        action = clap::ArgAction::Set, value_parser = moment::argument)]
     between: Vec<Moment>,
     /// Time zone for times that do not specify one [default: UTC]
     #[arg(long, value_name = "local|+HH:MM", value_parser = parse_zone, requires = "between")]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use prkdb_archive::Location;
 use prkdb_documents::values;
 
-use crate::support::warnings::Warned;
 
 /// The value of `--archive`; `None` for the word `none`.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,10 +18,10 @@ pub struct ArchiveArgs {
     #[arg(long, value_name = "URL", env = "PRKDB_ARCHIVE", hide_env_values = true, value_parser = url)]
     pub archive: Option<ArchiveUrl>,
     /// Interval between restore points [default: 5s]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub archive_interval: Option<Duration>,
     /// How long restore points are kept [default: the window that the cluster has stored, or 7d]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub archive_window: Option<Duration>,
     /// Maximum size of the log that is retained for archiving while the archive is behind [default: 10 % of the disk]
     #[arg(long, value_name = "SIZE", value_parser = values::size)]

@@ -18,7 +18,7 @@ use etcetera::{BaseStrategy as _, base_strategy::Xdg};
 use prkdb_documents::{
     failure::{Failure, Result},
     nearest::suggestion,
-    values::{self, Parsed},
+    values,
 };
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -64,10 +64,10 @@ pub struct Layer {
     pub output: Option<String>,
     /// Time limit of a command; 0 = none.
     #[serde(default, deserialize_with = "duration")]
-    pub timeout: Option<Arc<Parsed<Duration>>>,
+    pub timeout: Option<Duration>,
     /// Time limit for connecting to one address.
     #[serde(default, deserialize_with = "duration")]
-    pub connect_timeout: Option<Arc<Parsed<Duration>>>,
+    pub connect_timeout: Option<Duration>,
     /// Number of retries of an operation.
     #[serde(default)]
     pub retries: Option<u32>,
@@ -278,9 +278,9 @@ pub(crate) fn place(text: &str, position: usize) -> (usize, usize) {
 
 fn duration<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> std::result::Result<Option<Arc<Parsed<Duration>>>, D::Error> {
+) -> std::result::Result<Option<Duration>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    values::duration(&text).map(|parsed| Some(Arc::new(parsed))).map_err(D::Error::custom)
+    values::duration(&text).map(Some).map_err(D::Error::custom)
 }
 
 #[cfg(test)]
@@ -308,7 +308,7 @@ mod tests {
         let files = Files { path: None, contents: vec![user, system] };
         let config = files.select(files.current().as_deref()).unwrap();
         assert_eq!(
-            config.get(|layer| layer.timeout.clone()).unwrap().report(drop),
+            config.get(|layer| layer.timeout).unwrap(),
             Duration::from_secs(1)
         );
         assert_eq!(config.get(|layer| layer.retries), Some(1));

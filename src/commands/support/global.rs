@@ -7,7 +7,6 @@ use prkdb_documents::values;
 
 use crate::support::{
     output::{Format, TimeStyle},
-    warnings::Warned,
 };
 
 /// When to use colours.
@@ -147,12 +146,12 @@ pub struct Global {
     pub no_input: bool,
     /// Timeout of the command, or of the first response for a streaming command; 0 = none [default: 10s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_TIMEOUT",
-        value_parser = Warned(values::duration), hide_env_values = true, hide_short_help = true)]
+        value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub timeout: Option<Duration>,
     /// Timeout for connecting to one address. If given on the command line, a refused connection is also retried for
     /// this long; 0 = no limit [default: 2s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_CONNECT_TIMEOUT",
-        value_parser = Warned(values::duration), hide_env_values = true, hide_short_help = true)]
+        value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub connect_timeout: Option<Duration>,
     /// Number of retries of an operation; a retried write is applied only once. If given on the command line, refused
     /// connections are also retried [default: 3]

@@ -30,6 +30,5 @@ pub(crate) mod template;
 pub(crate) mod token_expiry;
 pub(crate) mod unix_time;
 pub(crate) mod usage;
-pub(crate) mod warnings;
 pub mod writer;
 pub(crate) mod zone;

@@ -2,7 +2,6 @@
 
 use prkdb_documents::{
     failure::{Failure, Result},
-    values::Parsed,
 };
 
 use crate::support::{
@@ -10,7 +9,7 @@ use crate::support::{
     session::Session,
     zone,
 };
-pub(crate) use prkdb_documents::moment::{FORMS, Moment, Zone};
+pub(crate) use prkdb_documents::moment::{Moment, Zone, advice};
 
 /// Parses `local`, or an offset from UTC.
 ///
@@ -27,11 +26,11 @@ pub(crate) fn parse_zone(text: &str) -> std::result::Result<Zone, String> {
 ///
 /// # Errors
 /// The expected forms.
-pub(crate) fn argument(text: &str) -> std::result::Result<Parsed<Moment>, String> {
+pub(crate) fn argument(text: &str) -> std::result::Result<Moment, String> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     let moment = Moment::parse(text.strip_prefix('@').unwrap_or(text));
     // A number alone could be meant as an offset.
-    moment.filter(|_| !is_number).ok_or_else(|| format!("not a time; {FORMS} after an @"))
+    moment.filter(|_| !is_number).ok_or_else(|| format!("not a time; after an @, {}", advice(text)))
 }
 
 /// Returns the zone that a command uses for output.
@@ -45,11 +44,11 @@ pub(crate) fn zone_of(session: &Session) -> Zone {
 /// Like [`Moment::ms`], and prints how the time was understood. `flag` names the option for messages.
 ///
 /// # Errors
-/// 2 if the zone has no such time.
+/// 2 if the zone has no such time, or has it twice.
 pub(crate) fn understood(moment: Moment, session: &Session, flag: &str, zone: Zone) -> Result<i64> {
     let now_ms = session.options.clock.now_ms();
     if moment.is_ambiguous(now_ms, zone) {
-        session.stderr.warning(&ambiguity_warning(flag));
+        return Err(Failure::usage(format!("{flag}: {AMBIGUOUS}")).into());
     }
     let ms = moment.ms(now_ms, zone);
     let ms =
@@ -59,12 +58,8 @@ pub(crate) fn understood(moment: Moment, session: &Session, flag: &str, zone: Zo
     Ok(ms)
 }
 
-/// Returns the warning for a local time at `place` that occurs twice.
-pub(crate) fn ambiguity_warning(place: impl std::fmt::Display) -> String {
-    format!(
-        "{place} has a time that occurs twice in the local zone, and is read as the second occurrence: add its offset"
-    )
-}
+/// Why an option cannot have a local time from the hour in which the clocks are set back.
+pub(crate) const AMBIGUOUS: &str = "this time occurs twice in the local zone; add its offset, such as +02:00";
 
 /// Returns a time as the command prints times.
 pub(crate) fn time_text(session: &Session, ms: i64) -> String {

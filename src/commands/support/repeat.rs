@@ -8,7 +8,7 @@ use prkdb_documents::{
     values,
 };
 
-use super::{output::Format, session::Session, stderr, warnings::Warned};
+use super::{output::Format, session::Session, stderr};
 
 /// Moves to the top left corner of a terminal and clears it.
 const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
@@ -23,7 +23,7 @@ pub(crate) struct WatchArgs {
         value_name = "DUR",
         num_args = 0..=1,
         default_missing_value = "2s",
-        value_parser = Warned(values::duration)
+        value_parser = values::duration
     )]
     watch: Option<Duration>,
 }

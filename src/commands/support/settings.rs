@@ -12,7 +12,6 @@ use std::{
     ffi::{OsStr, OsString},
     fmt::Display,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
@@ -21,7 +20,7 @@ use prkdb_client::{ClientOptions, Endpoint};
 use prkdb_documents::{
     client_error::failure,
     failure::{Failure, Result},
-    values::{self, Parsed},
+    values,
 };
 use serde::{Deserialize, Serialize};
 
@@ -278,32 +277,21 @@ impl Settings {
         let defaults = ClientOptions::default();
         let servers = servers(options, environment, config)?;
         let mut warnings = Vec::new();
-        let mut duration = |option,
-                            variable: Variable,
-                            configured: Option<Arc<Parsed<_>>>,
-                            default|
-         -> Result<_> {
-            let mut warn = |source, warning| warnings.push(format!("{source}: {warning}"));
-            let parse = |text: &str| {
-                values::duration(text).map(|time| time.report(|it| warn(variable.name(), it)))
-            };
-            let given = environment.given(option, variable, parse)?;
-            let configured = configured.filter(|_| given.is_none());
-            let configured =
-                configured.map(|time| time.report(|it| warn("configuration file", it)));
+        let duration = |option, variable, configured, default| -> Result<_> {
+            let given = environment.given(option, variable, values::duration)?;
             let setting = Setting::first_of(given, configured, default);
             Ok(setting.map(|limit| Some(limit).filter(|it| !it.is_zero() && *it < UNLIMITED)))
         };
         let timeout = duration(
             options.timeout,
             Variable::Timeout,
-            config.get(|layer| layer.timeout.clone()),
+            config.get(|layer| layer.timeout),
             DEFAULT_TIMEOUT,
         )?;
         let connect_timeout = duration(
             options.connect_timeout,
             Variable::ConnectTimeout,
-            config.get(|layer| layer.connect_timeout.clone()),
+            config.get(|layer| layer.connect_timeout),
             defaults.connect_timeout,
         )?;
         let leaves_profile = config.get(|layer| layer.servers.clone()).is_some_and(|configured| {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use prkdb_client::{Client, ClientError, Consumer, ConsumerOptions, StartAt};
+use prkdb_documents::failure::Failure;
 use prkdb_storage::sequencer::RECOVERY_GAP;
 
 /// The years 2008 to 2033, in seconds since 1970. Round numbers that scripts use for "everything" are outside.
@@ -10,6 +11,12 @@ const UNIX_TIMES: Range<u64> = 1_200_000_000..1_999_999_999;
 
 /// A record that is this far after a Unix time has its offset from a gap, and not from the records before it.
 const DISTANCE_MAX: u64 = RECOVERY_GAP / 2;
+
+/// Returns the error for an option whose offset is a Unix time. `instead` is the way to write that time.
+pub(crate) fn refusal(option: &str, offset: u64, instead: &str) -> Failure {
+    let message = format!("{option} {offset}: no record has this offset, which looks like a Unix time");
+    Failure::usage(message).hint(format!("for a time, write {instead} @{offset}"))
+}
 
 /// Returns whether a number looks like a time in seconds or milliseconds, and is not near any record of some partitions of a
 /// collection. No partitions mean all. The end of a partition does not decide that, because a gap moves it beyond every such time.

@@ -35,7 +35,7 @@ pub fn run(data: &[u8]) {
             assert_eq!(unescape_before(bytes, &[]), plain);
         }
         2 => {
-            let parse = |text: &str| values::duration(text).map(|parsed| parsed.report(drop));
+            let parse = values::duration;
             if let Ok(duration) = parse(shown) {
                 let again = parse(&format!("{}ns", duration.as_nanos()));
                 assert!(duration.as_secs() > 1 << 33 || again == Ok(duration), "{duration:?}");
