@@ -111,7 +111,7 @@ enum FormatArg {
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     let conditions = args.conditions()?;
-    let job = args.job(args.collection.name(session))?;
+    let job = args.job(args.collection.name(session)?)?;
     if args.atomic {
         load::run_atomic(session, &job, &conditions)
     } else {

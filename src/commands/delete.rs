@@ -117,7 +117,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 
 /// Lists those of `keys` that exist, and fails where the deletion would fail.
 async fn preview(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     let reads = get::read(session, &collection, &keys, Level::Linearizable).await?;
     let mut rows = Vec::new();
     let mut missing = Vec::new();
@@ -142,7 +142,7 @@ async fn preview(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Resu
 }
 
 async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     let mut client = session.client_to_write(&collection).await?;
     let mut missing = Vec::new();
     let mut deleted = 0;
@@ -208,7 +208,7 @@ async fn delete(
 
 /// Counts the keys with the prefix, asks, and deletes them; keys that are added meanwhile are deleted too.
 fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     let mut scan = Scan::new(collection.clone()).prefix(prefix.to_vec());
     let limit = session.output.take_limit();
     if let Some(limit) = limit {

@@ -80,7 +80,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         return Err(failure.hint("--reverse reverses the order").into());
     }
     session.output.stop_when_closed();
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     let scan = request(session, &args, &collection)?;
     let listing = if args.keys_only { KEYS } else { ROWS };
     // Refuse unknown columns before asking the server. JSON output can be loaded again, so it includes the time to

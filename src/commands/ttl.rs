@@ -77,7 +77,7 @@ pub struct PersistArgs {
 impl KeyArgs {
     fn parse(&self, session: &Session) -> Result<(String, Vec<u8>)> {
         let key = input::key(&self.key, self.key_encoding.unwrap_or_default())?;
-        Ok((self.collection.name(session), key))
+        Ok((self.collection.name(session)?, key))
     }
 }
 

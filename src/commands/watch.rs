@@ -100,7 +100,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         );
         return Err(failure.hint("pass -o ndjson instead").into());
     }
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     let watch = request(session, args, &collection)?;
     session.wait_for_nodes(args.reconnect_timeout);
     let columns = if session.output.options.format.is_json() {

@@ -51,7 +51,7 @@ pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result
             code = signals.next() => return Err(Stop::Quiet(code)),
         };
         let (outages, stderr) = (Outages::new(args, &client, session.stderr), session.stderr);
-        let runner = Runner::start(session, args, command, input).await?;
+        let runner = Runner::start(session, args, command, input, client.cluster_id()).await?;
         let mut handler = Handler {
             args,
             session,

@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell, collections::BTreeMap,
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fs::File,
     io::{self, Write},
     os::{
@@ -70,6 +70,8 @@ pub(super) struct Runner<'a> {
     args: &'a Args,
     command: &'a OsStr,
     input: Input,
+    /// The variable that describes this command to its children.
+    parent: (&'static str, Option<OsString>),
     /// `None` after a failed command, until the next command starts.
     job: Option<Job>,
 }
@@ -79,9 +81,9 @@ impl<'a> Runner<'a> {
         session: &'a Session,
         args: &'a Args,
         command: &'a OsStr,
-        input: Input,
-    ) -> Result<Self> {
-        Ok(Self { session, args, command, input, job: Some(Job::start(session.stderr).await?) })
+        input: Input, cluster_id: Option<String>) -> Result<Self> {
+        let parent = session.settings.for_children(cluster_id);
+        Ok(Self { session, args, command, input, parent, job: Some(Job::start(session.stderr).await?) })
     }
 
     /// Allows the processes that successful commands have left behind to keep running.
@@ -208,7 +210,7 @@ impl<'a> Runner<'a> {
         let variables = of_record.into_iter().chain([
             ("PRKDB_RECORD_COLLECTION", Some(record.collection().into())),
             ("PRKDB_RECORD_DELIVERY", Some(delivery.to_string().into())),
-            self.session.settings.for_children(),
+            self.parent.clone(),
         ]);
         Command {
             program: "/bin/sh".into(),

@@ -109,7 +109,14 @@ impl Lease {
     /// Cancel safety: a write whose answer was lost is recognised by the next call.
     pub(super) async fn try_take(&mut self) -> std::result::Result<Attempt, Failure> {
         loop {
-            self.version = match self.read().await? {
+            let found = match self.read().await {
+                // The hint of a refused write names the role that a lock needs.
+                Err(error) if error.code() == ErrorCode::PermissionDenied => {
+                    Err(self.client().partitions_to_write(&self.collection).await.err().unwrap_or(error))
+                }
+                found => found,
+            };
+            self.version = match found? {
                 Some(found) if found.value != self.value => {
                     return Ok(Attempt::Held(holder(&found)));
                 }

@@ -108,6 +108,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             client = session.streaming_client() => client?,
             signal = signals.next() => return Err(interrupted(signal)),
         };
+        let parent = session.settings.for_children(client.cluster_id());
         let mut lease = Lease::new(client, args.collection.clone(), key, args.ttl)?;
         let job = Job::start(session.stderr).await?;
         let taken = tokio::select! {
@@ -127,7 +128,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
                     must_stop: false,
                     is_terminated: false,
                 };
-                Box::pin(holder.run(command(session, args, token), &mut lease)).await
+                Box::pin(holder.run(command(args, token, parent), &mut lease)).await
             }
             // The signal may have interrupted a write.
             Err(stop) => Err(stop),
@@ -213,9 +214,9 @@ async fn take(
     }
 }
 
-fn command(session: &Session, args: &Args, token: u64) -> Command {
+fn command(args: &Args, token: u64, parent: (&'static str, Option<OsString>)) -> Command {
     let variables =
-        [("PRKDB_LOCK_TOKEN", Some(token.to_string().into())), session.settings.for_children()];
+        [("PRKDB_LOCK_TOKEN", Some(token.to_string().into())), parent];
     let mut words = args.command.iter().cloned();
     Command {
         program: words.next().unwrap_or_default(),

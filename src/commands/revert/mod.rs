@@ -150,7 +150,7 @@ impl Args {
 /// 3 if nothing is selected, 7 if the revert is refused, 8 if it is partial, 9 if it is not confirmed.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     if args.list {
         return block_on_beside(session, async |session| list::run(session, &collection).await);
     }

@@ -1,5 +1,7 @@
 //! The option `-c` of commands that work on keys.
 
+use prkdb_documents::failure::Result;
+
 use crate::support::{complete, session::Session};
 
 /// The option `-c`.
@@ -20,10 +22,13 @@ pub struct CollectionArg {
 
 impl CollectionArg {
     /// Returns the collection of the option, or else that of the settings.
-    pub fn name(&self, session: &Session) -> String {
-        if let (None, Some(warning)) = (&self.collection, &session.settings.collection_warning) {
-            session.stderr.warning(warning);
+    ///
+    /// # Errors
+    /// 2 under a `lock` or `--exec` whose profile selects another collection.
+    pub fn name(&self, session: &Session) -> Result<String> {
+        if let (None, Some(conflict)) = (&self.collection, &session.settings.collection_conflict) {
+            return Err(conflict.clone().into());
         }
-        self.collection.as_ref().unwrap_or(&session.settings.collection.value).clone()
+        Ok(self.collection.as_ref().unwrap_or(&session.settings.collection.value).clone())
     }
 }

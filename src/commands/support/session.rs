@@ -150,7 +150,25 @@ impl Session {
         self.connect(&self.options, Purpose::Keys { written: Some(collection) }).await
     }
 
+    /// Refuses servers that may belong to another cluster than the user has meant.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) async fn check_cluster(&self) -> Result {
+        let Some(conflict) = &self.settings.cluster_conflict else { return Ok(()) };
+        if conflict.allowed_cluster.is_some()
+            && let Ok(client) = self.client_until(&self.options, Purpose::Any, self.deadline()).await
+            && client.cluster_id() == conflict.allowed_cluster
+        {
+            return Ok(());
+        }
+        Err(conflict.failure.clone().into())
+    }
+
     async fn connect(&self, options: &ClientOptions, purpose: Purpose<'_>) -> Result<Client> {
+        if options.servers == self.options.servers {
+            Box::pin(self.check_cluster()).await?;
+        }
         let Patience { mut retries, time, limit } = self.patience;
         let (started, mut pause) = (Instant::now(), CONNECT_PAUSES.0);
         loop {

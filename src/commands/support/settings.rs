@@ -86,6 +86,9 @@ impl<T> Setting<T> {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Parent {
     servers: Vec<String>,
+    /// Other addresses can belong to the same cluster.
+    #[serde(default)]
+    cluster_id: Option<String>,
     /// The absolute path of the configuration file.
     config: Option<String>,
     /// The `current` profile of that file when the parent started.
@@ -161,6 +164,14 @@ pub(crate) fn kept_profile_warning(
     })
 }
 
+/// Why the servers of a command may not be those that its user has meant.
+#[derive(Debug)]
+pub(crate) struct ClusterConflict {
+    pub(crate) failure: Failure,
+    /// The command may run if its servers belong to the cluster with this ID.
+    pub(crate) allowed_cluster: Option<String>,
+}
+
 /// The settings of a command.
 #[derive(Debug)]
 pub(crate) struct Settings {
@@ -175,12 +186,12 @@ pub(crate) struct Settings {
     pub(crate) retries: Setting<u32>,
     /// The collection of commands that have no `-c`.
     pub(crate) collection: Setting<String>,
-    /// The warning for a command that uses `collection`, if its parent has another one.
-    pub(crate) collection_warning: Option<String>,
+    /// The error for a command that uses `collection`, if its parent has another one.
+    pub(crate) collection_conflict: Option<Failure>,
     /// The collection that `health` reads. `PRKDB_COLLECTION` does not apply, because `health` has no `-c`.
     pub(crate) health_collection: String,
     pub(crate) confirmation: Confirmation,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) cluster_conflict: Option<ClusterConflict>,
     has_tls_ca_option: bool,
     pub(crate) selection: Selection,
     /// The configuration file that an option or a variable selects.
@@ -241,25 +252,28 @@ pub(crate) fn resolve(
     let Setting { value: collection, origin } = &settings.collection;
     let of_parent = parent.as_ref().and_then(|it| it.collection.as_ref());
     let other = of_parent.filter(|it| *it != collection && !settings.collection.is_given());
-    settings.collection_warning = other.map(|other| {
-        format!(
-            "this command uses collection '{collection}', but the profile of the prkdb command that runs it selects \
-             '{other}'; set PRKDB_PROFILE for both commands, or pass -c"
-        )
+    settings.collection_conflict = other.map(|other| {
+        Failure::usage(format!(
+            "this command would use collection '{collection}', but the profile of the prkdb command that runs it selects '{other}'"
+        ))
+        .hint("export PRKDB_PROFILE for both commands, or pass -c")
     });
     // A nested `lock` does not use a collection itself, so it passes on that of its parent.
     let collection =
         if *origin == Origin::File { Some(collection.clone()) } else { other.cloned() };
     if let Some(parent) = parent.filter(|it| !it.servers.iter().any(|one| servers.contains(one))) {
-        settings.warnings.push(format!(
-            "this command uses {}, but the prkdb command that runs it uses {}; set PRKDB_PROFILE or PRKDB_SERVER for \
-             both commands, or give this command its own --server",
+        let message = format!(
+            "this command would use {}, but the prkdb command that runs it uses {}",
             servers.join(","),
             parent.servers.join(",")
-        ));
+        );
+        let hint = "export PRKDB_PROFILE or PRKDB_SERVER for both commands, or give this command its own --server";
+        let failure = Failure::usage(message).hint(hint);
+        settings.cluster_conflict = Some(ClusterConflict { failure, allowed_cluster: parent.cluster_id });
     }
     settings.as_parent = Parent {
         servers,
+        cluster_id: None,
         config: path,
         current,
         variables: selecting_variables(environment),
@@ -276,7 +290,6 @@ impl Settings {
     pub(crate) fn of(options: &Global, environment: &Environment, config: &Config) -> Result<Self> {
         let defaults = ClientOptions::default();
         let servers = servers(options, environment, config)?;
-        let mut warnings = Vec::new();
         let duration = |option, variable, configured, default| -> Result<_> {
             let given = environment.given(option, variable, values::duration)?;
             let setting = Setting::first_of(given, configured, default);
@@ -299,12 +312,13 @@ impl Settings {
             servers.value.iter().any(|server| !configured.contains(server))
         });
         let other_servers = leaves_profile.then(|| addresses(&servers.value).join(","));
-        if let (Some(other), Some(_), false) =
-            (&other_servers, &options.profile, servers.is_option())
-        {
-            warnings
-                .push(format!("PRKDB_SERVER overrides the servers of --profile: using {other}"));
-        }
+        let overridden = options.profile.as_ref().filter(|_| !servers.is_option());
+        let cluster_conflict = other_servers.as_ref().zip(overridden).map(|(other, profile)| {
+            let message = format!("--profile {profile} has other servers than PRKDB_SERVER, which is {other}");
+            let hint = "unset PRKDB_SERVER, or pass --server to use the profile with other servers";
+            ClusterConflict { failure: Failure::usage(message).hint(hint), allowed_cluster: None }
+        });
+        let selection = Selection::of(options, environment).with_servers(&servers.value);
         let time = environment.given(options.time, Variable::Time, choice)?;
         let retries = environment.given(options.retries, Variable::Retries, str::parse)?;
         let collection = environment.given(None, Variable::Collection, str::parse)?;
@@ -321,14 +335,13 @@ impl Settings {
                 config.get(|layer| layer.collection.clone()),
                 DEFAULT_COLLECTION.to_owned(),
             ),
-            collection_warning: None,
+            collection_conflict: None,
             health_collection: config
                 .get(|layer| layer.collection.clone())
                 .unwrap_or_else(|| DEFAULT_COLLECTION.to_owned()),
             confirmation: confirmation(options, environment, config, other_servers),
-            warnings,
-            has_tls_ca_option: options.tls_ca.is_some(),
-            selection: Selection::of(options, environment),
+            cluster_conflict, has_tls_ca_option: options.tls_ca.is_some(),
+            selection,
             config_file: config_file(options, environment),
             as_parent: Parent::default(),
         })
@@ -363,8 +376,9 @@ impl Settings {
     }
 
     /// Returns the variable that tells a child command which cluster this command uses.
-    pub(crate) fn for_children(&self) -> (&'static str, Option<OsString>) {
-        (Variable::Parent.name(), serde_json::to_string(&self.as_parent).ok().map(OsString::from))
+    pub(crate) fn for_children(&self, cluster_id: Option<String>) -> (&'static str, Option<OsString>) {
+        let parent = Parent { cluster_id, ..self.as_parent.clone() };
+        (Variable::Parent.name(), serde_json::to_string(&parent).ok().map(OsString::from))
     }
 
     /// Returns the variables that take precedence over a profile.

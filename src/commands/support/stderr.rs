@@ -4,7 +4,7 @@
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::{Mutex, PoisonError},
 };
 
 use anstyle::{AnsiColor, Style};
@@ -21,16 +21,17 @@ use crate::support::{
 const KEPT_WARNINGS_MAX: usize = 32;
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-static SELECTION: OnceLock<Selection> = OnceLock::new();
+static SELECTION: Mutex<Option<Selection>> = Mutex::new(None);
 
 /// Makes the commands in all later warnings and hints select the same cluster as this command.
 pub(crate) fn repeat_in_commands(selection: Selection) {
-    SELECTION.get_or_init(|| selection);
+    *SELECTION.lock().unwrap_or_else(PoisonError::into_inner) = Some(selection);
 }
 
-/// Adds the options that select the cluster to the commands in a message.
+/// Adds the options and variables that select the cluster to the commands in a message.
 pub(crate) fn with_selection(message: &str) -> String {
-    SELECTION.get().map_or_else(|| message.to_owned(), |selection| selection.in_hint(message))
+    let selection = SELECTION.lock().unwrap_or_else(PoisonError::into_inner);
+    selection.as_ref().map_or_else(|| message.to_owned(), |selection| selection.in_hint(message))
 }
 
 /// Returns the warnings since the last call, for a command that clears the screen.

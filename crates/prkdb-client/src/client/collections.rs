@@ -105,6 +105,12 @@ impl Client {
         Ok(self.shared.call(attempts, message, call).await?.items)
     }
 
+    /// Returns the ID of the client's cluster in hexadecimal, once a node has reported it. It is not part of the stable API.
+    #[doc(hidden)]
+    pub fn cluster_id(&self) -> Option<String> {
+        Some(self.shared.pool.cluster.get()?.to_str().ok()?.to_owned())
+    }
+
     /// Removes the oldest records of a collection, or of one of its partitions.
     ///
     /// # Errors

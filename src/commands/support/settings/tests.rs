@@ -74,7 +74,7 @@ fn current() -> impl Strategy<Value = Option<&'static str>> {
 }
 
 fn under(parent: &Settings, variables: &Variables) -> Variables {
-    let value = parent.for_children().1.unwrap();
+    let value = parent.for_children(None).1.unwrap();
     assert!(!value.to_str().unwrap().contains("secret"));
     variables.clone().into_iter().chain([(Variable::Parent, value)]).collect()
 }
@@ -179,7 +179,7 @@ fn inputs() -> impl Strategy<Value = Inputs> {
     })
 }
 
-/// Checks the target and the warnings of a command that `lock` or `consume --exec` runs.
+/// Checks the target and the conflicts of a command that `lock` or `consume --exec` runs.
 fn check_child(parent: &Inputs, child: &Inputs) {
     let variables = under(&parent.resolve(), &child.variables);
     let found = resolved(&child.words, &variables, child.current);
@@ -194,11 +194,11 @@ fn check_child(parent: &Inputs, child: &Inputs) {
     } else {
         let of_parent = parent.expected();
         let is_shared = expected.hosts.iter().any(|host| of_parent.hosts.contains(host));
-        assert_eq!(found.warnings.is_empty(), is_shared, "{child:?} under {parent:?}");
+        assert_eq!(found.cluster_conflict.is_none(), is_shared, "{child:?} under {parent:?}");
         let loses_collection = of_parent.collection.ends_with("-two")
             && of_parent.collection != expected.collection
             && child.variable(Variable::Collection).is_none();
-        assert_eq!(found.collection_warning.is_some(), loses_collection, "{child:?}, {parent:?}");
+        assert_eq!(found.collection_conflict.is_some(), loses_collection, "{child:?}, {parent:?}");
     }
 }
 
@@ -209,7 +209,7 @@ proptest! {
     }
 
     #[test]
-    fn child_without_a_selection_uses_the_cluster_of_its_parent_or_warns(
+    fn child_without_a_selection_uses_the_cluster_of_its_parent_or_has_a_conflict(
         words in options(), variables in variables(), before in current(), after in current(),
     ) {
         let of_parent = Inputs { words: words.clone(), variables: variables.clone(), current: before };
@@ -218,7 +218,7 @@ proptest! {
         let inherited = under(&parent, &variables);
         let child = resolved(&[], &inherited, after);
         let is_shared = child.servers.value.iter().any(|it| parent.servers.value.contains(it));
-        prop_assert_eq!(child.warnings.is_empty(), is_shared);
+        prop_assert_eq!(child.cluster_conflict.is_none(), is_shared);
         if child.as_parent.config == parent.as_parent.config {
             prop_assert_eq!(&child.servers.value, &resolved(&[], &variables, before).servers.value);
         }
