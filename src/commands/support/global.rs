@@ -87,11 +87,15 @@ pub struct Global {
     /// Write integers in JSON as strings, for programs that round integers above 2^53
     #[arg(long, global = true, hide_short_help = true)]
     pub json_int_strings: bool,
-    /// In CSV, put an apostrophe before each cell that begins like a formula, with =, +, - or @
+    /// In CSV, mark text that a spreadsheet would run as a formula; this is the default
     ///
-    /// Full-width signs, and formulas after a semicolon inside a cell, are not escaped. Spreadsheets in some locales run them.
+    /// An apostrophe and the invisible U+2060 are inserted before =, +, - and @ at the start of a cell, and after a semicolon, a
+    /// tab or a line break. Numbers stay unchanged. The commands batch-put and produce remove the marker.
     #[arg(long, global = true, hide_short_help = true)]
     pub escape_formulas: bool,
+    /// In CSV, write the exact cells, for programs other than spreadsheets
+    #[arg(long, global = true, conflicts_with = "escape_formulas", hide_short_help = true)]
+    pub no_escape_formulas: bool,
     /// Do not print a header row
     #[arg(long, global = true, hide_short_help = true)]
     pub no_headers: bool,

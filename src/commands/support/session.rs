@@ -291,7 +291,7 @@ fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions>
         time: settings.time.value,
         is_coloured: stderr::is_coloured(global.color, is_terminal),
         is_quiet: global.quiet,
-        escapes_formulas: global.escape_formulas,
+        escapes_formulas: (global.escape_formulas || global.no_escape_formulas).then_some(!global.no_escape_formulas),
         has_int_strings: global.json_int_strings,
         width: terminal_width(),
     })

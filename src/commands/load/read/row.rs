@@ -1,7 +1,7 @@
 //! Finds the end of a table's row, and splits the row into fields.
 
 use super::scanner::Ends;
-use crate::support::input::unescape;
+use crate::support::{input::unescape, output::formula};
 
 /// Largest number of columns: each one takes memory, even if it is empty.
 const COLUMNS_MAX: usize = 16_384;
@@ -138,6 +138,19 @@ impl Fields {
             self.end();
         }
         Ok(())
+    }
+
+    /// Removes the markers that keep a spreadsheet from running the cells of our own CSV.
+    pub(super) fn unmark_formulas(&mut self) {
+        if !formula::has_marker(&self.bytes) {
+            return;
+        }
+        let marked = std::mem::take(self);
+        for field in marked.iter() {
+            self.bytes.extend(formula::unescaped(field));
+            self.end();
+        }
+        self.quoted = marked.quoted;
     }
 
     /// Returns whether a field was written as `""`.

@@ -322,6 +322,9 @@ impl Table {
 
     fn read_fields(&mut self) -> Result<(), String> {
         self.fields.split(self.scanner.content(b'\n'), self.syntax())?;
+        if self.dialect.is_csv {
+            self.fields.unmark_formulas();
+        }
         if self.dialect.has_escapes { self.fields.unescape() } else { Ok(()) }
     }
 

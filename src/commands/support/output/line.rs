@@ -11,7 +11,7 @@ pub struct Line {
     is_csv: bool,
     is_for_terminal: bool,
     escapes_formulas: bool,
-    /// A field of this or an earlier line is a formula that was not escaped.
+    /// A field of this or an earlier line was changed, so that it is not a formula.
     pub(super) has_formula: bool,
     units: UnitStyle,
     time: TimeStyle,
@@ -24,7 +24,7 @@ impl Line {
             has_field: false,
             is_csv: output.options.format == Format::Csv,
             is_for_terminal: output.is_terminal,
-            escapes_formulas: output.options.escapes_formulas,
+            escapes_formulas: output.options.escapes_formulas.unwrap_or(true),
             has_formula: false,
             units: output.options.units,
             time: output.options.time,
@@ -68,10 +68,11 @@ impl Line {
     pub fn escaped(&mut self, text: &[u8]) {
         if !self.is_csv {
             self.field(if text.is_empty() { b"-" } else { text });
-        } else if self.escapes_formulas && formula::would_run(text) {
-            self.csv_field(&formula::as_text(text.to_vec()));
+        } else if self.escapes_formulas {
+            let escaped = formula::escaped(text);
+            self.has_formula |= escaped.len() != text.len();
+            self.csv_field(&escaped);
         } else {
-            self.has_formula = self.has_formula || formula::would_run(text);
             self.csv_field(text);
         }
     }
@@ -105,7 +106,8 @@ impl Line {
     fn quoted(&mut self, text: &[u8]) {
         // Without an early exit, each instruction checks many bytes.
         let is_special = |byte| matches!(byte, b',' | b'"' | b'\r' | b'\n');
-        if text.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0 {
+        // A reader would take U+FEFF at the start of a line for a byte order mark.
+        if text.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0 && !text.starts_with("\u{feff}".as_bytes()) {
             return self.field(text);
         }
         self.field(b"\"");

@@ -7,8 +7,7 @@ use prkdb_documents::{
 use serde::Serialize;
 
 use super::{
-    cell::{Cell, Column, Kind},
-    formula, json,
+    cell::{Cell, Column}, json,
     line::Line,
     object::Object,
     order::compare,
@@ -148,17 +147,7 @@ impl Rows {
             return Ok(());
         }
         if !matches!(output.options.format, Format::Table | Format::Json | Format::Ndjson) {
-            let time = output.options.time;
-            // Records stay as they are stored.
-            let escapes_formulas = output.options.format == Format::Csv
-                && self.listing.columns.iter().all(|it| it.kind != Kind::Bytes);
-            return self.line(output, |line, column| match row.get(column) {
-                Some(cell @ (Cell::Text(_) | Cell::List(_))) if escapes_formulas => {
-                    line.escaped(&formula::as_text(cell.csv(time)));
-                }
-                Some(cell) => line.cell(cell),
-                None => {}
-            });
+            return self.line(output, |line, column| row.get(column).into_iter().for_each(|it| line.cell(it)));
         }
         self.count += 1;
         if output.takes_json_lines() {

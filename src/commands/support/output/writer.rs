@@ -68,8 +68,8 @@ pub struct OutputOptions {
     pub is_coloured: bool,
     /// Print no confirmations such as `OK`.
     pub is_quiet: bool,
-    /// In CSV, guard all cells that a spreadsheet would run, including stored data.
-    pub escapes_formulas: bool,
+    /// In CSV, mark the cells that a spreadsheet would run as text. Without an option, they are marked with a warning.
+    pub escapes_formulas: Option<bool>,
     /// Write integers in JSON as strings.
     pub has_int_strings: bool,
     /// Width of the terminal, if stdout is one.
@@ -89,7 +89,7 @@ impl OutputOptions {
             time: TimeStyle::Utc,
             is_coloured: false,
             is_quiet: false,
-            escapes_formulas: false,
+            escapes_formulas: None,
             has_int_strings: false,
             width: None,
         }
@@ -159,12 +159,12 @@ impl Output {
         self.position
     }
 
-    /// Warns if CSV was printed with a cell that a spreadsheet would run. A process warns only once.
+    /// Warns if a cell of CSV was marked as text although no option has asked for that. A process warns only once.
     pub fn warn_of_formulas(&self, stderr: Stderr) {
         static WARNING: Once = Once::new();
-        if self.has_formula {
+        if self.has_formula && self.options.escapes_formulas.is_none() {
             WARNING.call_once(|| stderr.warning(
-                "the CSV has a cell that a spreadsheet would run as a formula; pass --escape-formulas before you open it in one",
+                "cells that a spreadsheet would run as formulas were marked as text; batch-put and produce remove the marker, but other programs need --no-escape-formulas",
             ));
         }
     }
@@ -177,14 +177,12 @@ impl Output {
 
     /// Returns the options of lists that were given, but that the command has not applied.
     pub fn ignored_options(&self) -> Vec<&'static str> {
+        let formulas = if self.options.escapes_formulas == Some(true) { "--escape-formulas" } else { "--no-escape-formulas" };
         let options = [
             ("--columns", !self.options.columns.is_empty() && !self.applied.columns),
             ("--sort", self.options.sort.is_some() && !self.applied.sort),
             ("--limit", self.options.limit.is_some() && !self.applied.limit),
-            (
-                "--escape-formulas",
-                self.options.escapes_formulas && self.options.format != Format::Csv,
-            ),
+            (formulas, self.options.escapes_formulas.is_some() && self.options.format != Format::Csv),
         ];
         options.into_iter().filter_map(|(name, is_ignored)| is_ignored.then_some(name)).collect()
     }
