@@ -284,9 +284,14 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     let described = client.describe_collection(&args.name).await.ok();
     let before = described.and_then(|state| state.collection).map(|it| Settings::of(&it));
     let is_shortened = before.as_ref().is_some_and(|it| shortens_retention(it, &changes));
-    if is_shortened {
-        Box::pin(unread::warn_before_retention(session.stderr, &client, &args.name)).await;
+    if is_shortened
+        && !matches!(session.confirmation.is_yes, Ok(true))
+        && let Some(readers) = Box::pin(unread::possible_readers(&client, &args.name)).await
+    {
+        let what = format!("shorten the retention of collection '{}', which {readers}", args.name);
+        session.confirmation.destructive(&what)?;
     }
+    let client = client.with_deadline(session.deadline());
     if args.restore_point.is_set() || is_shortened {
         args.restore_point.announce(session, &client, &args.name).await;
     }

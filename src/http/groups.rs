@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Call, Error, Result,
     identity::CollectionId,
-    records::{Position, place},
+    continues::Continues, records::{Position, place},
     reply::invalid,
 };
 
@@ -121,7 +121,7 @@ pub(super) async fn commit(call: Call) -> Result {
         id.expect(CollectionId::current(call.client(), &collection).await?, &collection)?;
         collection_id = id.number;
     }
-    let continues = continues.as_deref().map(Position::parse).transpose()?.map(|(it, _)| it.0);
+    let continues = continues.as_deref().map(Continues::parse).transpose()?.map(|it| it.0);
     if let Some(continues) = &continues {
         if let Some(missing) = position.0.keys().find(|it| !continues.contains_key(it)) {
             let failure =
@@ -132,7 +132,7 @@ pub(super) async fn commit(call: Call) -> Result {
         prkdb_node::groups::continues::require_support(&call.api.node).await?;
     }
     let offsets = position.0.into_iter().map(|(partition, offset)| {
-        let continues = continues.as_ref().and_then(|it| it.get(&partition).copied());
+        let continues = continues.as_ref().and_then(|it| *it.get(&partition)?);
         wire::CommittedOffset { partition, offset, continues }
     });
     let offsets = offsets.collect();
@@ -180,6 +180,7 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         Place::TimestampMs(ms) => Destination::TimestampMs(ms),
     });
     super::records::refuse_position(call, &collection, to).await?;
+    let is_ahead = matches!(destination, Some(Destination::TimestampMs(ms)) if ms > call.api.node.clock().wall_ms());
     let scopes = vec![Scope { collection, partitions: Vec::new() }];
     let request = wire::PlanOffsetResetRequest {
         group: group.clone(),
@@ -188,8 +189,8 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         ..Default::default()
     };
     let planned = call.client().plan_offset_reset(request).await.map_err(|error| {
-        // With these targets, both codes mean that the group has no offsets. The node's hint is for the command line.
-        let is_new = matches!(error.code(), ErrorCode::GroupNotFound | ErrorCode::ResetRefused);
+        // Unless the time is in the future, both codes mean that the group has no offsets. The node's hint is for the command line.
+        let is_new = matches!(error.code(), ErrorCode::GroupNotFound | ErrorCode::ResetRefused) && !is_ahead;
         let error = Error::from(error);
         let hint = "to start the group, commit the 'next' of records?from=latest, or run: prkdb reset-offset --allow-new";
         if is_new { error.failure.hint(hint).into() } else { error }

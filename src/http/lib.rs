@@ -20,6 +20,7 @@ mod cluster;
 mod collections;
 mod conditions;
 mod connected;
+mod continues;
 mod cursor;
 mod events;
 mod files;

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     Call, Result,
-    events::{self, Events},
+    continues::Continues, events::{self, Events},
     identity::{CollectionId, MARK},
     page::Page,
     reply::invalid,
@@ -199,8 +199,16 @@ fn requested_ends(call: &Call, items: &[Item]) -> Result<BTreeMap<u32, u64>> {
     Ok(until.unwrap_or_default())
 }
 
+/// The offsets that a request reads.
+struct Bounds {
+    position: Position,
+    ends: BTreeMap<u32, u64>,
+    /// The offsets of `after` or of the group.
+    known: BTreeMap<u32, u64>,
+}
+
 /// Returns where a read begins, and where it ends.
-async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
+async fn bounds(call: &Call, after: Option<String>) -> Result<Bounds> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
     let from = call.query.read("from", |text| place(call, text))?;
     let has_position = after.is_some();
@@ -267,7 +275,7 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
             until.get(&partition).map_or(log_end, |end| *end.clamp(&next, &log_end)),
         );
     }
-    Ok((position, ends))
+    Ok(Bounds { position, ends, known })
 }
 
 pub(super) async fn read(call: Call) -> Result {
@@ -283,12 +291,12 @@ pub(super) async fn read(call: Call) -> Result {
     if call.prefers_events() {
         call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;
         let id = CollectionId::current(call.client(), &call.name).await?;
-        let (position, _) = bounds(&call, call.after()?).await?;
+        let position = bounds(&call, call.after()?).await?.position;
         let consumer = position.follow(&call).await?;
         id.expect(CollectionId::current(call.client(), &call.name).await?, &call.name)?;
         return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
-    let (mut position, ends) = bounds(&call, call.after()?).await?;
+    let Bounds { mut position, ends, known } = bounds(&call, call.after()?).await?;
     let mut began = position.clone();
     if call.query.bytes("until").is_none()
         && (call.after()?.is_some() || call.query.bytes("group").is_some())
@@ -309,7 +317,7 @@ pub(super) async fn read(call: Call) -> Result {
             if !position.0.contains_key(&batch.partition) {
                 // Several partitions may have been added, and the next position must have them all.
                 drop((batch, consumer));
-                let (all, ends) = bounds(&call, Some(position.to_string())).await?;
+                let Bounds { position: all, ends, .. } = bounds(&call, Some(position.to_string())).await?;
                 began.0 = all.0.clone().into_iter().chain(began.0).collect();
                 position = all;
                 fill(&call, &mut position, ends, &selection, &mut page).await?;
@@ -325,7 +333,9 @@ pub(super) async fn read(call: Call) -> Result {
         }
     }
     let is_fenced = call.query.bytes("group").is_some() && continues::is_supported(&call.api.node);
-    page.continues = is_fenced.then(|| began.to_string());
+    let is_exact = continues::is_exact(&call.api.node);
+    let stored = |(partition, offset)| (partition, (known.contains_key(&partition) || !is_exact).then_some(offset));
+    page.continues = is_fenced.then(|| Continues(began.0.into_iter().map(stored).collect()).to_string());
     page.finish(Some(position.to_string()))
 }
 

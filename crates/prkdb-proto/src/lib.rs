@@ -9,6 +9,8 @@ pub mod membership;
 pub mod scan_page;
 #[doc(hidden)]
 pub mod tally;
+#[doc(hidden)]
+pub mod unread;
 
 /// The package `prkdb.v1`.
 #[allow(

@@ -37,7 +37,7 @@ const LISTING: Listing = Listing {
 /// Arguments of `collection truncate`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n  prkdb collection truncate flights --before latest --keep-unread --dry-run\n\nThis also deletes the keys whose latest record is removed. A warning lists the consumer groups that have not read the records.\n\n--keep-unread considers each group that has an offset in the collection, or a member that reads it. A group keeps the whole of a partition in which it has no valid offset. A group that starts or is reset during the command is not protected. The exit code is 7 if there is no such group, or if the collection has key ranges."
+    after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --drop-unread --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n  prkdb collection truncate flights --before latest --keep-unread --dry-run\n\nThis also deletes the keys whose latest record is removed. The exit code is 7 if a consumer group has not read the records, unless you pass --keep-unread or --drop-unread.\n\n--keep-unread considers each group that has an offset in the collection, or a member that reads it. A group keeps the whole of a partition in which it has no valid offset. A group that starts or is reset during the command is not protected. The exit code is 7 if there is no such group, or if the collection has key ranges."
 )]
 pub(super) struct Args {
     /// Name of the collection
@@ -52,6 +52,9 @@ pub(super) struct Args {
     /// Keep the records that a consumer group has not committed. Also needs the role monitor or admin
     #[arg(long)]
     keep_unread: bool,
+    /// Also delete the records that a consumer group has not read. The groups are not checked, so this works on a full disk
+    #[arg(long, conflicts_with = "keep_unread")]
+    drop_unread: bool,
     /// Show what would be deleted, without deleting it
     #[arg(long)]
     dry_run: bool,
@@ -60,8 +63,8 @@ pub(super) struct Args {
 /// Runs `collection truncate`.
 ///
 /// # Errors
-/// 2 for a time without `@`, 3 if the collection or the partition does not exist, 9 if it is not confirmed; 6 or 7 if
-/// `--keep-unread` cannot protect the groups.
+/// 2 for a time without `@`, 3 if the collection or the partition does not exist, 9 if it is not confirmed; 7 if a
+/// group has not read the records; 6 or 7 if `--keep-unread` cannot protect the groups.
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.begin(LISTING)?;
     let position = args.before.at(session, "--before")?;
@@ -77,18 +80,12 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     if args.dry_run || args.keep_unread {
         warn_of_keys(session, &client, &args.name).await;
     }
+    if !args.keep_unread && !args.drop_unread {
+        let cuts = unread::cuts(&client, &args.name, args.partition, position).await?;
+        unread::check(&client, &args.name, &cuts).await?;
+    }
     if args.dry_run {
         return dry_run(session, &client, args, position, plan).await;
-    }
-    if plan.is_none() {
-        unread::warn_before_truncation(
-            session.stderr,
-            &client,
-            &args.name,
-            args.partition,
-            position,
-        )
-        .await;
     }
     let of = args.partition.map(|number| format!("partition {number} of ")).unwrap_or_default();
     let what = format!("delete the oldest records of {of}collection '{}'", args.name);
@@ -190,19 +187,9 @@ async fn dry_run(
     position: At,
     plan: Option<Plan>,
 ) -> Result {
-    let cuts = if let Some(plan) = plan {
-        plan.cuts
-    } else {
-        let cuts = unread::cuts(client, &args.name, args.partition, position).await?;
-        unread::warn_before_truncation(
-            session.stderr,
-            client,
-            &args.name,
-            args.partition,
-            position,
-        )
-        .await;
-        cuts
+    let cuts = match plan {
+        Some(plan) => plan.cuts,
+        None => unread::cuts(client, &args.name, args.partition, position).await?,
     };
     let planned = |cut: &Cut| {
         row(&Partition { number: cut.partition, log_start: cut.end, trimmed: cut.end - cut.start })
@@ -231,6 +218,7 @@ async fn truncate_all(
         partition: args.partition,
         before: Some(before),
         collection_id: 0,
+        drop_unread: args.drop_unread,
     };
     Ok(session.writing(client.truncate_collection(request)).await?.partitions)
 }
@@ -249,6 +237,8 @@ async fn truncate_each(
             partition: Some(cut.partition),
             before: Some(Before::Offset(cut.end)),
             collection_id: plan.collection_id,
+            // The plan has checked the groups, and the node would describe them all again for each partition.
+            drop_unread: true,
         };
         match session.writing(client.truncate_collection(request)).await {
             Ok(reply) => done.extend(reply.partitions),

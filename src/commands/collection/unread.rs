@@ -1,73 +1,22 @@
 //! Finds the records of a collection that consumer groups have not read, before a command deletes them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use prkdb_client::{
-    Client, ClientError, ErrorCode, ErrorKind,
-    wire::{GroupDescription, GroupPartition, list_offsets_request::Item},
-};
+use prkdb_client::{Client, ClientError, ErrorCode, ErrorKind, wire::list_offsets_request::Item};
+use prkdb_documents::failure::{Failure, Result};
+pub(super) use prkdb_proto::unread::Cut;
+use prkdb_proto::unread::Reader;
 use tokio::time::timeout;
 
-use crate::{consume::At, support::stderr::Stderr};
+use crate::{consume::At, support::session};
 
-/// A warning must not delay a command for long, for example while the groups have no coordinator.
+/// An optional lookup must not delay a command for long, for example while the groups have no coordinator.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 /// The number of groups that messages list.
 const LISTED_MAX: usize = 10;
 
-/// The offsets that a truncation removes from a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cut {
-    pub(super) partition: u32,
-    pub(super) start: u64,
-    /// The first offset that stays.
-    pub(super) end: u64,
-}
-
-/// A group that has an offset in a collection, or a member that reads it.
-#[derive(Debug)]
-pub(super) struct Reader {
-    name: String,
-    partitions: BTreeMap<u32, GroupPartition>,
-}
-
-impl Reader {
-    fn of(group: GroupDescription, collection: &str) -> Option<Self> {
-        let is_read = |name: &String| name.eq_ignore_ascii_case(collection);
-        let own = group.partitions.into_iter().filter(|it| is_read(&it.collection));
-        let partitions: BTreeMap<_, _> = own.map(|it| (it.partition, it)).collect();
-        // The node also describes the partitions that Kafka members own.
-        let counts = !partitions.is_empty()
-            || group.members.iter().any(|it| it.collections.iter().any(is_read));
-        counts.then(|| Self { name: group.group.unwrap_or_default().name, partitions })
-    }
-
-    /// Returns the group's offset in a partition, if it is valid.
-    fn offset(&self, partition: u32) -> Option<u64> {
-        self.partitions
-            .get(&partition)
-            .filter(|it| !it.out_of_range && !it.missing_offset)?
-            .committed
-    }
-
-    /// Returns the first offset of a cut that the group has not committed, or the end of the cut.
-    fn first_uncommitted(&self, cut: &Cut) -> u64 {
-        self.offset(cut.partition).unwrap_or(0).clamp(cut.start, cut.end)
-    }
-
-    /// Returns the part of a cut that the group has not read, unless that part is known to contain no record.
-    fn unread(&self, cut: &Cut) -> Option<Cut> {
-        let has_no_record = self.partitions.get(&cut.partition).is_some_and(|it| {
-            let has_no_lag = it.lag == Some(0) && self.offset(cut.partition).is_some();
-            (it.is_empty || has_no_lag) && cut.end <= it.log_end
-        });
-        let start = self.first_uncommitted(cut);
-        (start < cut.end && !has_no_record).then_some(Cut { start, ..*cut })
-    }
-}
-
 /// Returns the groups of a collection that the user may see.
-pub(super) async fn readers(client: &Client, collection: &str) -> Result<Vec<Reader>, ClientError> {
+pub(super) async fn readers(client: &Client, collection: &str) -> std::result::Result<Vec<Reader>, ClientError> {
     let groups = client.describe_groups(Vec::new()).await?;
     Ok(groups.into_iter().filter_map(|group| Reader::of(group, collection)).collect())
 }
@@ -83,8 +32,7 @@ pub(super) async fn cuts(
     client: &Client,
     collection: &str,
     partition: Option<u32>,
-    before: At,
-) -> Result<Vec<Cut>, ClientError> {
+    before: At) -> std::result::Result<Vec<Cut>, ClientError> {
     let numbers = match partition {
         Some(number) => vec![number],
         None => (0..client.partitions(collection).await?.count()).collect(),
@@ -120,117 +68,53 @@ fn listed(mut names: Vec<String>) -> String {
     names.join(", ")
 }
 
-/// Returns each group with the parts of the cuts that it has not read. A failed lookup only causes a warning.
-async fn look_up(
-    stderr: Stderr,
-    client: &Client,
-    collection: &str,
-    cuts: impl AsyncFnOnce(&Client) -> Result<Vec<Cut>, ClientError>,
-) -> Vec<(String, Vec<Cut>)> {
-    let client = client.with_deadline(None);
-    let lookup = async {
-        let readers = readers(&client, collection).await?;
-        let user = client.who_am_i().await?;
-        let sees_all =
-            |role: &String| matches!(role.as_str(), "admin" | "monitor") || role.ends_with(":*");
-        if !user.roles.iter().any(sees_all) {
-            stderr.warning(&format!(
-                "groups that you may not see were not checked for unread records of '{collection}'; the role monitor sees all groups"
-            ));
-        }
-        let cuts = if readers.is_empty() { Vec::new() } else { cuts(&client).await? };
-        let unread = |reader: Reader| {
-            let parts: Vec<Cut> = cuts.iter().filter_map(|cut| reader.unread(cut)).collect();
-            (!parts.is_empty()).then_some((reader.name, parts))
-        };
-        Ok::<Vec<_>, ClientError>(readers.into_iter().filter_map(unread).collect())
+/// Refuses a truncation of records that a visible group has not read. The node repeats this for all groups.
+///
+/// # Errors
+/// Exit 7, and the errors of listing the groups.
+pub(super) async fn check(client: &Client, collection: &str, cuts: &[Cut]) -> Result {
+    if cuts.iter().all(|cut| cut.start == cut.end) {
+        return Ok(());
+    }
+    let readers = readers(client, collection).await.map_err(|error| {
+        let failure = session::failure(&error).context("cannot check whether consumer groups have read the records");
+        failure.hint("pass --drop-unread to delete them without this check")
+    })?;
+    let describe = |reader: &Reader| {
+        let Cut { partition, start, .. } = cuts.iter().find_map(|cut| reader.unread(cut))?;
+        Some(format!("'{}' (from offset {start} of partition {partition})", reader.name))
     };
-    let why = match timeout(LOOKUP_TIME_MAX, Box::pin(lookup)).await {
-        Ok(Ok(found)) => return found,
-        // The change itself fails with these errors.
-        Ok(Err(error))
-            if error.kind() == ErrorKind::NotFound
-                || matches!(
-                    error.code(),
-                    ErrorCode::PermissionDenied | ErrorCode::Unauthenticated
-                ) =>
-        {
-            return Vec::new();
-        }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no response within {}", humantime::format_duration(LOOKUP_TIME_MAX)),
-    };
-    stderr.warning(&format!(
-        "cannot check whether consumer groups have read the records of '{collection}': {why}"
-    ));
-    Vec::new()
+    let behind: Vec<_> = readers.iter().filter_map(describe).collect();
+    if behind.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "cannot truncate collection '{collection}', because these groups have not read the records: {}",
+        listed(behind)
+    );
+    let hint = "pass --keep-unread to delete only what all groups have read, or --drop-unread to delete unread records too";
+    Err(Failure::of(ErrorCode::AlterRefused, message).hint(hint).into())
 }
 
-/// Warns of each group that has not read the records which a truncation removes.
-pub(super) async fn warn_before_truncation(
-    stderr: Stderr,
-    client: &Client,
-    collection: &str,
-    partition: Option<u32>,
-    before: At,
-) {
-    let (mut has_ranges, mut parent) = (false, None);
-    let planned = async |client: &Client| {
-        has_ranges = client.partitions(collection).await?.has_ranges();
-        if let Some(number) = partition.filter(|_| has_ranges) {
-            let described = client.describe_collection(collection).await?;
-            let ranges = described.collection.unwrap_or_default().ranges;
-            parent = ranges.get(number as usize).and_then(|range| range.parent);
+/// Describes the groups that read a collection, or that may do so; `None` if there is certainly none.
+pub(super) async fn possible_readers(client: &Client, collection: &str) -> Option<String> {
+    let lookup = async { Ok::<_, ClientError>((readers(client, collection).await?, client.who_am_i().await?)) };
+    let sees_all = |role: &String| matches!(role.as_str(), "admin" | "monitor") || role.ends_with(":*");
+    match timeout(LOOKUP_TIME_MAX, Box::pin(lookup)).await {
+        Ok(Ok((found, _))) if !found.is_empty() => {
+            Some(format!("these groups read: {}", listed(found.iter().map(|it| format!("'{}'", it.name)).collect())))
         }
-        cuts(client, collection, partition, before).await
-    };
-    let groups = look_up(stderr, client, collection, planned).await;
-    if let Some(parent) = parent {
-        stderr.warning(&format!(
-            "the truncation can also remove older records from {collection}/{parent} and its ancestors; \
-             check with prkdb consumer lag that the groups have read them"
-        ));
-    }
-    let advice = if has_ranges { "" } else { "; to keep them, add --keep-unread" };
-    for (group, parts) in groups.iter().take(LISTED_MAX) {
-        let [first, others @ ..] = parts.as_slice() else { continue };
-        let offsets = match (first.start, first.end - 1) {
-            (from, to) if from == to => format!("offset {from}"),
-            (from, to) => format!("offsets {from} to {to}"),
-        };
-        let others = match others.len() {
-            0 => String::new(),
-            1 => ", and records of 1 more partition".to_owned(),
-            count => format!(", and records of {count} more partitions"),
-        };
-        stderr.warning(&format!(
-            "group '{group}' has not read {offsets} of {collection}/{}{others}{advice}",
-            first.partition
-        ));
-    }
-    if groups.len() > LISTED_MAX {
-        let count = groups.len();
-        stderr.warning(&format!(
-            "{count} groups in total have not read these records; see prkdb consumer lag"
-        ));
-    }
-}
-
-/// Warns of the groups that have a lag in a collection whose retention is about to be shortened.
-pub(super) async fn warn_before_retention(stderr: Stderr, client: &Client, collection: &str) {
-    let everything = async |client: &Client| cuts(client, collection, None, At::Latest).await;
-    let groups = look_up(stderr, client, collection, everything).await;
-    if !groups.is_empty() {
-        let names = listed(groups.iter().map(|(name, _)| format!("'{name}'")).collect());
-        stderr.warning(&format!(
-            "the new retention of '{collection}' may remove records that these groups have not read: {names}"
-        ));
+        Ok(Ok((_, user))) if user.roles.iter().any(sees_all) => None,
+        Ok(Ok(_)) => Some("groups that you may not see could read".to_owned()),
+        // The change itself fails with this error.
+        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => None,
+        _ => Some("groups could read, because they cannot be listed now".to_owned()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use prkdb_client::wire::GroupMember;
+    use prkdb_client::wire::{GroupDescription, GroupMember, GroupPartition};
 
     use super::*;
 

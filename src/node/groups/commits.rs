@@ -205,6 +205,9 @@ pub async fn commit(
         check_owner(&route, (&request.group, &group), &by.0, &keys)?;
         let continued = request.offsets.iter().try_for_each(|one| {
             let place = (&*route, one.partition);
+            if by.0.is_empty() && continues::is_exact(node) {
+                continues::check_presence((&request.group, &group), place, one.continues)?;
+            }
             continues::check(
                 (&request.group, &group),
                 place,

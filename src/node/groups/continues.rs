@@ -48,3 +48,31 @@ pub(super) fn check(
         _ => Ok(()),
     }
 }
+
+/// Returns whether a reader without a member must state exactly where the group is. A node with version 0.1.9 gives its
+/// HTTP readers an offset for each partition, even if the group has none.
+pub fn is_exact(node: &Node) -> bool {
+    node.is_single().unwrap_or(false)
+}
+
+/// Refuses a commit without a member if only the group has an offset in the partition, or if only the commit states one.
+pub(super) fn check_presence(
+    (name, group): (&str, &Group),
+    (route, partition): (&Route, u32),
+    continues: Option<u64>,
+) -> Result<(), Failure> {
+    let place = format!("{}/{partition}", route.collection.name);
+    let (state, hint) = match (group.committed(CommitKey { collection: route.collection.id, partition }), continues) {
+        (Some(offset), None) => (
+            format!("is at offset {offset} of {place}, but the commit does not continue from an offset"),
+            "read from the group's offsets, and send them as 'continues' with the commit",
+        ),
+        (None, Some(continues)) => (
+            format!("has no offset in {place}, but the commit continues from {continues}"),
+            "the offsets were deleted, or the collection was created again; read again from the group's offsets",
+        ),
+        _ => return Ok(()),
+    };
+    let message = format!("group '{name}' {state}; nothing was committed");
+    Err(Failure::new(ErrorCode::OffsetsMoved, message).with_hint(hint))
+}

@@ -59,10 +59,18 @@ pub async fn describe_all(
     for name in &names {
         context.authorise(Action::Observe, Resource::Group(name))?;
     }
-    let node = &context.node;
     if context.part.is_none() {
-        check_coordinates(node, names.first().map(String::as_str))?;
+        check_coordinates(&context.node, names.first().map(String::as_str))?;
     }
+    describe_anywhere(context, names).await
+}
+
+/// As [`describe_all`], at a node that need not coordinate any group, and for a caller that is already authorised.
+///
+/// # Errors
+/// [`ErrorCode::GroupNotFound`], and the errors of reading a group.
+pub async fn describe_anywhere(context: &Context, names: Vec<String>) -> Result<v1::DescribeGroupsReply, Failure> {
+    let node = &context.node;
     let (is_all, mut named, mut described) = (names.is_empty(), BTreeSet::new(), Vec::new());
     let shards = store::shards(node)?.into_iter().filter(|shard| is_all && context.covers(*shard));
     let mut names = names;

@@ -19,7 +19,7 @@ use super::{
     describe::{offsets_of, state},
     is_visible,
     lag::vacant,
-    plan::{OutOfRange, Wanted, add_note, plan},
+    plan::{Wanted, add_note, plan},
     start::{Start, first_offset},
     store, visible_part,
 };
@@ -41,12 +41,14 @@ const PARTITIONS_MAX: usize = 4096;
 /// Longest reason of a reset in bytes.
 const REASON_MAX: usize = 1024;
 
+/// How far the clock of a client may be ahead, so that its "now" still selects the end of a partition.
+const CLOCK_LEAD_MAX_MS: i64 = 60_000;
+
 /// The state that a plan is computed from.
 struct Planner<'a> {
     context: &'a Context,
     holders: Holders,
     group: Group,
-    out_of_range: OutOfRange,
     offsets: BTreeMap<(String, u32), v1::PlannedOffset>,
     /// The partitions with records in which neither this group nor the copied group has an offset.
     omitted: Vec<String>,
@@ -71,7 +73,6 @@ pub async fn plan_reset(
     if group.version.is_none() && !request.allow_new {
         return Err(not_found(&request.group).with_hint("--allow-new creates it"));
     }
-    let out_of_range = if request.strict { OutOfRange::Refuse } else { OutOfRange::Clamp };
     let created_ms = group.created_ms;
     let kafka_members = u32::try_from(group.roster.kafka_members().count()).unwrap_or(u32::MAX);
     let has_hidden_offsets = super::visible::has_hidden_offsets(context, &group);
@@ -80,7 +81,6 @@ pub async fn plan_reset(
         context,
         holders: Holders::default(),
         group,
-        out_of_range,
         offsets: BTreeMap::new(),
         omitted: Vec::new(),
     };
@@ -239,6 +239,13 @@ impl Planner<'_> {
             resolve_all(node, &places.collect::<Result<Vec<_>, Failure>>()?).await
         };
         let found = resolve(time_ms.map_or(Position::Latest, Position::Time)).await?;
+        if time_ms > Some(node.clock().wall_ms().saturating_add(CLOCK_LEAD_MAX_MS))
+            && found.iter().all(|it| it.timestamp_ms.is_none())
+        {
+            let message = "the time is in the future, and no record has reached it; nothing was changed";
+            let hint = "check the time and its zone, or reset to the latest offset to skip all records (--to-latest)";
+            return Err(Failure::new(ErrorCode::ResetRefused, message).with_hint(hint));
+        }
         let oldest =
             if time_ms.is_some() { resolve(Position::Time(i64::MIN)).await? } else { Vec::new() };
         let mut oldest = oldest.into_iter();
@@ -341,7 +348,10 @@ impl Planner<'_> {
         let next = Start::of_group(&self.group, &route.collection, partition)
             .map(|start| start.offset(bounds));
         let called = format!("{name}/{partition}");
-        let mut planned = plan(&called, wanted, next, bounds, self.out_of_range)?;
+        if wanted == Wanted::Current && next.is_none() {
+            return Ok(());
+        }
+        let mut planned = plan(&called, wanted, next, bounds)?;
         if let Some(remark) = remark {
             add_note(&mut planned.note, remark);
         }

@@ -45,7 +45,7 @@ fn describe(node: &Node, mut sizes: Vec<(&CollectionEntry, u64)>) -> String {
             let command = format!("prkdb collection drop {}", shell::name_with(name, ""));
             format!("{name} has {mib} MiB and a key index, so only dropping it frees space now: {command}")
         } else {
-            let arguments = shell::name_with(name, "--before @TIME");
+            let arguments = shell::name_with(name, "--drop-unread --before @TIME");
             format!("{name} has {mib} MiB: prkdb collection truncate {arguments}")
         }
     });
