@@ -4,7 +4,7 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::FutureExt as _;
-use prkdb_client::{EventType, Watch, WatchEvent, WatchStream};
+use prkdb_client::{ErrorCode, EventType, Watch, WatchEvent, WatchStream};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
@@ -136,11 +136,14 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             Form::Rows(rows) => rows.end(&mut session.output, &session.stderr)?,
             Form::Template(..) => session.output.flush()?,
         }
-        if ended.is_ok() && stream.interrupted_since().is_some() {
-            session
-                .stderr
-                .warning("the watch was disconnected when it ended, so changes may be missing");
-        }
+        let ended = ended.and_then(|()| match stream.interrupted_since() {
+            None => Ok(()),
+            Some(_) => {
+                let message = "the watch was disconnected when it ended, so changes may be missing";
+                let failure = Failure::of(ErrorCode::Unreachable, message).asking_nodes(false);
+                Err(failure.hint("run it again with --from and the last token").into())
+            }
+        });
         if !matches!(&ended, Err(Stop::Failed(failure)) if !failure.is_transient()) {
             session.stderr.notice(&format!("continue with --from {}", stream.token()));
         }

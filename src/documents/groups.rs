@@ -75,14 +75,13 @@ pub fn row(group: wire::Group) -> Vec<Cell> {
         coordinator,
         last_commit_ms,
         out_of_range,
-        missing_offsets,
-    } = group;
+        missing_offsets, has_hidden_offsets } = group;
     vec![
         Cell::Text(name),
         Cell::Text(state),
         Cell::Number(u64::from(members)),
         Cell::List(collections),
-        last_commit_ms.map_or(Cell::Absent, |_| Cell::Number(lag)),
+        if last_commit_ms.is_some() && !has_hidden_offsets { Cell::Number(lag) } else { Cell::Absent },
         match coordinator {
             0 => Cell::Absent,
             node => Cell::Number(node),

@@ -19,7 +19,7 @@ use super::{
     cluster::NODE_TIME_MAX,
     cursor::{self, Cursor},
     page::Page,
-    pool::Ticket,
+    paging::{self, Pages}, pool::Ticket,
     reply::{self, EVENTS, JSON, invalid},
 };
 
@@ -152,14 +152,13 @@ impl Call {
     }
 
     /// Answers with a page of things that have names, in the order of these.
-    pub(super) fn list<T>(
-        &self,
+    pub(super) async fn list<T: Send + 'static>(self,
         listing: Listing,
         mut all: Vec<T>,
         name: fn(&T) -> &str,
         item: fn(&T) -> Object,
     ) -> Result {
-        let after = Cursor::of(self)?;
+        let after = Cursor::of(&self)?;
         if let Some(Cursor { last, must_exist: true }) = &after
             && !all.iter().any(|one| name(one).as_bytes() == last)
         {
@@ -171,14 +170,25 @@ impl Call {
             *name(one).as_bytes() > *after && name(one).to_lowercase().contains(&search)
         });
         all.sort_unstable_by(|a, b| name(a).cmp(name(b)));
-        let (mut page, mut last) = (self.page(listing)?, "");
-        for one in &all {
-            if page.is_full() {
-                return page.finish(Some(cursor::next(self, last.as_bytes())));
+        paging::answer(self, listing, Named { rest: all.into_iter(), name, item }).await
+    }
+}
+
+/// The things of a list that are not sent yet.
+struct Named<T> {
+    rest: std::vec::IntoIter<T>,
+    name: fn(&T) -> &str,
+    item: fn(&T) -> Object,
+}
+
+impl<T: Send + 'static> Pages for Named<T> {
+    async fn fill(&mut self, call: &Call, page: &mut Page<'_>) -> Result<Option<String>> {
+        while let Some(one) = self.rest.next() {
+            page.add(&(self.item)(&one));
+            if page.is_full() && self.rest.len() > 0 {
+                return Ok(Some(cursor::next(call, (self.name)(&one).as_bytes())));
             }
-            page.add(&item(one));
-            last = name(one);
         }
-        page.finish(None)
+        Ok(None)
     }
 }

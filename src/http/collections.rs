@@ -31,7 +31,7 @@ pub(super) async fn list(call: Call) -> Result {
     call.list(LISTING, states, collections::name, |state| {
         LISTING
             .item(collections::row(state).get(..COLUMNS_SHOWN).unwrap_or_default(), TimeStyle::Utc)
-    })
+    }).await
 }
 
 pub(super) async fn list_mirrors(call: Call) -> Result {

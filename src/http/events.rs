@@ -1,6 +1,6 @@
 //! Server-sent events. A reader that falls behind holds up only its own stream.
 
-use std::{convert::Infallible, fmt::Display, io::Write as _, sync::Arc, time::Duration};
+use std::{ fmt::Display, io::Write as _, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -115,7 +115,7 @@ where
     }));
     let body = stream::unfold((received, (task, place)), async |(mut received, kept)| {
         let chunk = received.recv().await?;
-        Some((Ok::<_, Infallible>(Frame::data(chunk)), (received, kept)))
+        Some((Ok(Frame::data(chunk)), (received, kept)))
     });
     let response = reply::streamed(reply::EVENTS, StreamBody::new(body).boxed_unsync());
     Ok(reply::with_header(response, HeaderName::from_static("x-accel-buffering"), "no"))

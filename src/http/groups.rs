@@ -87,7 +87,7 @@ pub(super) async fn list(call: Call) -> Result {
         all,
         |group| &group.name,
         |group| GROUPS.item(&groups::row(group.clone()), TimeStyle::Utc),
-    )
+    ).await
 }
 
 /// Sums up only the partitions of one collection; `None` if the group does not read that collection.
@@ -100,7 +100,7 @@ fn in_collection(described: wire::GroupDescription, collection: &str) -> Option<
         out_of_range: own().map(|it| u32::from(it.out_of_range)).sum(),
         missing_offsets: own().map(|it| u32::from(it.missing_offset)).sum(),
         last_commit_ms: own().filter_map(|it| it.committed_ms).max(),
-        ..described.group?
+        has_hidden_offsets: false, ..described.group?
     })
 }
 

@@ -7,7 +7,7 @@ use hyper::{
 };
 use prkdb_client::{ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
 use prkdb_documents::{
-    cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
+    Listing, cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
     records::preview, values,
 };
 use prkdb_node::HttpResponse;
@@ -17,7 +17,7 @@ use super::{
     conditions::{Conditions, Expected, tag},
     cursor::{self, Cursor},
     events::{self, Events},
-    reply::{self, invalid},
+    page::Page, paging::{self, Pages}, reply::{self, invalid},
 };
 
 fn key(call: &Call) -> Result<Vec<u8>> {
@@ -121,33 +121,47 @@ pub(super) async fn list(call: Call) -> Result {
             call.client().watch(watch.initial().after(call.after()?.unwrap_or_default())).await?;
         return events::stream(&call, |events| send_changes(changes, events));
     }
-    let scan = range(&call, last_key(&call).await?)?;
+    let last = last_key(&call).await?;
     if query.flag("count")? {
+        let scan = range(&call, last)?;
         query.only(&["count", "prefix", "from", "to"], "count")?;
         return call
             .found(&keys::count(call.client().scan(scan.count_only()).await?.finish().await?));
     }
-    let (keys_only, bytes_max) = (query.flag("keys_only")?, query.preview()?);
-    let (listing, scan) =
-        if keys_only { (keys::KEYS, scan.keys_only()) } else { (keys::ROWS, scan) };
-    let (mut page, mut last) = (call.page(listing)?, None);
-    page.reserve().await?;
-    // One row more shows whether the list continues.
-    let mut rows = call.client().scan(scan.limit(query.limit()? as u64 + 1)).await?;
-    while let Some(mut row) = rows.next_row().await? {
-        if page.is_full() {
-            return page.finish(last.as_deref().map(|last| cursor::next(&call, last)));
+    let keys_only = query.flag("keys_only")?;
+    let listing = if keys_only { keys::KEYS } else { keys::ROWS };
+    paging::answer(call, listing, Rows { listing, keys_only, last }).await
+}
+
+/// The keys of a list after `last`.
+struct Rows {
+    listing: Listing,
+    keys_only: bool,
+    last: Option<Vec<u8>>,
+}
+
+impl Pages for Rows {
+    async fn fill(&mut self, call: &Call, page: &mut Page<'_>) -> Result<Option<String>> {
+        let (scan, bytes_max) = (range(call, self.last.clone())?, call.query.preview()?);
+        let scan = if self.keys_only { scan.keys_only() } else { scan };
+        page.reserve().await?;
+        // One row more shows whether the list continues.
+        let mut rows = call.client().scan(scan.limit(call.query.limit()? as u64 + 1)).await?;
+        while let Some(mut row) = rows.next_row().await? {
+            if page.is_full() {
+                return Ok(self.last.as_deref().map(|last| cursor::next(call, last)));
+            }
+            let size = row.value.len();
+            row.value.truncate(preview(&row.value, bytes_max).len());
+            let mut item = self.listing.item(&keys::row(&row), TimeStyle::Utc);
+            if row.value.len() < size {
+                item.add("value_bytes", size);
+            }
+            page.add(&item);
+            self.last = Some(row.key.into());
         }
-        let size = row.value.len();
-        row.value.truncate(preview(&row.value, bytes_max).len());
-        let mut item = listing.item(&keys::row(&row), TimeStyle::Utc);
-        if row.value.len() < size {
-            item.add("value_bytes", size);
-        }
-        page.add(&item);
-        last = Some(row.key);
+        Ok(None)
     }
-    page.finish(None)
 }
 
 /// Returns the last key of the previous page.

@@ -32,6 +32,7 @@ mod keys;
 mod limits;
 mod memory;
 mod page;
+mod paging;
 mod pool;
 mod query;
 mod rates;

@@ -1,5 +1,6 @@
 //! The rows of a list, up to the limits of an answer. They are written once, into the buffer that is sent.
 
+use bytes::Bytes;
 use hyper::header::HeaderName;
 use prkdb_documents::Listing;
 use prkdb_node::quotas;
@@ -106,6 +107,17 @@ impl<'a> Page<'a> {
         self.left == 0 || self.text.len() >= self.bytes_max
     }
 
+    /// Ends the page only at its limit of bytes, so that a long list does not read each batch many times.
+    pub(super) fn lift_row_limit(&mut self) {
+        self.left = usize::MAX;
+    }
+
+    /// Returns the text, which counts against the limit of memory until it is sent.
+    pub(super) fn into_bytes(mut self) -> Result<Bytes> {
+        self.text.shrink_to_fit();
+        self.call.api.limits.hold(&self.call.ticket, self.text.into())
+    }
+
     /// Answers with one document, or with one for each row. `next` is also a header, since rows have no place for it.
     pub(super) fn finish(mut self, next: Option<String>) -> Result {
         let positions =
@@ -122,10 +134,8 @@ impl<'a> Page<'a> {
             }
             self.text.extend(b"}\n");
         }
-        self.text.shrink_to_fit();
         let kind = if self.has_lines { NDJSON } else { JSON };
-        let response =
-            reply::bytes(kind, self.call.api.limits.hold(&self.call.ticket, self.text.into())?);
+        let response = reply::bytes(kind, self.into_bytes()?);
         Ok(positions.fold(response, |response, (_, header, position)| {
             reply::with_header(response, HeaderName::from_static(header), position)
         }))

@@ -6,7 +6,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
-use hyper::body::Body as _;
+use hyper::{body::Body as _, header::CONTENT_TYPE};
 use prkdb_documents::failure::Failure;
 use prkdb_node::{
     HttpResponse, Node,
@@ -143,6 +143,7 @@ impl Metered {
             return response;
         }
         let metered = Arc::new(self);
+        let has_events = response.headers().get(CONTENT_TYPE).is_some_and(|it| it == reply::EVENTS);
         response.map(|body| {
             let frames = BodyStream::new(body).then(move |frame| {
                 let metered = Arc::clone(&metered);
@@ -156,6 +157,10 @@ impl Metered {
                     frame
                 }
             });
+            if !has_events {
+                // A list has no comments, and must not end as if it were complete.
+                return StreamBody::new(frames).boxed_unsync();
+            }
             let frames = with_comments(frames).take_until(stop.clone().cancelled_owned());
             StreamBody::new(frames).boxed_unsync()
         })

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
+use hyper::header::HeaderName;
 use memchr::memmem::Finder;
 use prkdb_client::{
     Consumer, ConsumerOptions, ErrorCode, FetchedBatch, RecordView, StartAt,
@@ -28,7 +29,7 @@ use super::{
     continues::Continues, events::{self, Events},
     identity::{CollectionId, MARK},
     page::Page,
-    reply::invalid,
+    paging::{self, Pages}, reply::{self, invalid},
     rotation,
 };
 
@@ -297,6 +298,12 @@ pub(super) async fn read(call: Call) -> Result {
         return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
     let Bounds { mut position, ends, known } = bounds(&call, call.after()?).await?;
+    if paging::is_unlimited(&call) && wait.is_none() && call.query.bytes("group").is_none() {
+        drop(page);
+        let next = Position(ends.clone()).to_string();
+        let response = paging::answer(call, RECORDS, Rest { position, ends, selection }).await?;
+        return Ok(reply::with_header(response, HeaderName::from_static("prkdb-next"), &next));
+    }
     let mut began = position.clone();
     if call.query.bytes("until").is_none()
         && (call.after()?.is_some() || call.query.bytes("group").is_some())
@@ -337,6 +344,23 @@ pub(super) async fn read(call: Call) -> Result {
     let stored = |(partition, offset)| (partition, (known.contains_key(&partition) || !is_exact).then_some(offset));
     page.continues = is_fenced.then(|| Continues(began.0.into_iter().map(stored).collect()).to_string());
     page.finish(Some(position.to_string()))
+}
+
+/// The records of a read that are not sent yet.
+struct Rest {
+    position: Position,
+    ends: BTreeMap<u32, u64>,
+    selection: Selection,
+}
+
+impl Pages for Rest {
+    async fn fill(&mut self, call: &Call, page: &mut Page<'_>) -> Result<Option<String>> {
+        page.lift_row_limit();
+        let before = self.position.0.clone();
+        fill(call, &mut self.position, self.ends.clone(), &self.selection, page).await?;
+        let has_more = self.position.0 != self.ends && self.position.0 != before;
+        Ok(has_more.then(|| self.position.to_string()))
+    }
 }
 
 /// Waits for the first batch after a position. Returns `None` after `wait`, if the node stops, or if the request is ended.

@@ -30,7 +30,7 @@ pub(super) async fn open(
     let until = args.until.map(|until| until.at(session, "--until")).transpose()?;
     let client = session.client().await?;
     Box::pin(check_positions(session, &client, args, (from, until))).await?;
-    let until = ends(&client, args, (from, until), session.stderr).await?;
+    let until = ends(session, &client, args, (from, until)).await?;
     let start = from.start();
     let mut partitions: BTreeMap<u32, StartAt> =
         args.partitions.iter().map(|partition| (*partition, start)).collect();

@@ -91,7 +91,8 @@ pub(super) struct LagArgs {
     /// Names of the groups [default: all]
     #[arg(value_name = "GROUP", add = complete::groups())]
     pub(super) groups: Vec<String>,
-    /// Exit with code 10 if the lag of a partition exceeds this number
+    /// Exit with code 10 if the lag of a partition exceeds this number, or if a group is out of range, misses an offset,
+    /// or has offsets that you may not see
     #[arg(long, value_name = "N")]
     pub(super) fail_above: Option<u64>,
 }

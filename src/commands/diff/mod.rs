@@ -37,7 +37,7 @@ The usual settings select the cluster of SOURCE. TARGET is in the same cluster, 
 --target-server. A key or a record is 'missing' if only SOURCE has it, and 'extra' if only TARGET has it.
 
 Without --keys or --records, the records are compared if a collection has no key index, and otherwise the keys. If a record has \
-headers or no key, pass --keys or --records.
+headers or no key, or if only the lengths of the logs differ, pass --keys or --records.
 
 The exit code is 0 if the collections are equal, and 7 if they differ, unlike the 1 of diff(1). It is 8 if a collection has changed \
 during the comparison, so stop its writers first.";
@@ -127,7 +127,7 @@ async fn compare(
     }
     let mut report = None;
     let compared = async {
-        let mode = mode(session, args, sides, &before).await?;
+        let (mode, lengths) = mode(session, args, sides, &before).await?;
         let report = report.insert(Report::begin(output, mode)?);
         report::warn_of_settings(session, &before);
         if mode == Mode::Records {
@@ -135,6 +135,11 @@ async fn compare(
         }
         if before.iter().all(State::has_key_index) {
             keys::compare(session, sides, report).await?;
+        }
+        if let Some([first, second]) = lengths.filter(|_| report.is_equal()) {
+            let message = format!("the current keys and values are equal, but the logs have {first} and {second} records");
+            let hint = "pass --records to compare all records, or --keys to compare only the current keys and values";
+            return Err(Failure::usage(message).hint(hint).into());
         }
         Ok(())
     };
@@ -145,12 +150,13 @@ async fn compare(
     verdict.and(ended)
 }
 
+/// Returns what to compare, and the lengths of the logs if equal keys would not show that the collections are equal.
 async fn mode(
     session: &Session,
     args: &Args,
     sides: [&Side<'_>; 2],
     states: &[State; 2],
-) -> Result<Mode> {
+) -> Result<(Mode, Option<[u64; 2]>)> {
     let unindexed = sides.into_iter().zip(states).find(|(_, state)| !state.has_key_index());
     match unindexed {
         Some((side, _)) if args.keys => {
@@ -158,9 +164,9 @@ async fn mode(
                 .hint("pass --records")
                 .into());
         }
-        None if args.keys => return Ok(Mode::Keys),
+        None if args.keys => return Ok((Mode::Keys, None)),
         None if !args.records => {}
-        _ => return Ok(Mode::Records),
+        _ => return Ok((Mode::Records, None)),
     }
     let mut counts = [0_u64; 2];
     for ((side, state), count) in sides.into_iter().zip(states).zip(&mut counts) {
@@ -179,14 +185,8 @@ async fn mode(
         checked.await.map_err(|stop| side.blame(stop))?;
     }
     // The length of a compacted log depends on the progress of compaction.
-    if counts[0] != counts[1] && !states.iter().all(State::is_compacted) {
-        session.stderr.warning(&format!(
-            "only the current value of each key is compared, but the logs have {} and {} records; pass --records to compare \
-             events, or --keys if this is intended",
-            counts[0], counts[1]
-        ));
-    }
-    Ok(Mode::Keys)
+    let has_same_length = counts[0] == counts[1] || states.iter().all(State::is_compacted);
+    Ok((Mode::Keys, (!has_same_length).then_some(counts)))
 }
 
 /// Refuses a record with data that a comparison of the keys would ignore.

@@ -139,7 +139,7 @@ impl<'a> Report<'a> {
         states: &[State; 2],
         has_verdict: bool,
     ) -> Result {
-        let is_equal = self.of_keys.0.is_empty() && self.of_partitions.0.is_empty();
+        let is_equal = self.is_equal();
         let has_keys = states.iter().all(State::has_key_index);
         let has_records = self.mode == Mode::Records;
         let summary = self.summary(is_equal, has_keys);
@@ -178,6 +178,11 @@ impl<'a> Report<'a> {
             session.stderr.hint("with ranges or compaction, equal keys can have different records; pass --keys to compare only the keys");
         }
         if is_equal { Ok(()) } else { Err(Stop::Quiet(DIFFERENT)) }
+    }
+
+    /// Returns whether no difference was found so far.
+    pub(super) fn is_equal(&self) -> bool {
+        self.of_keys.0.is_empty() && self.of_partitions.0.is_empty()
     }
 
     fn summary(&self, is_equal: bool, has_keys: bool) -> String {

@@ -24,8 +24,10 @@ struct Holder {
 pub(super) enum Attempt {
     /// The lock is taken, with this fencing token.
     Taken(u64),
-    /// The lock is not free. The text says who holds it; `None` if the key has a value that is not a lock.
-    Held(Option<String>),
+    /// The lock is not free. The text describes its holder.
+    Held(String),
+    /// The key has a value that is not a lock.
+    Foreign { expires: bool },
 }
 
 pub(super) struct Lease {
@@ -118,7 +120,8 @@ impl Lease {
             };
             self.version = match found? {
                 Some(found) if found.value != self.value => {
-                    return Ok(Attempt::Held(holder(&found)));
+                    let foreign = Attempt::Foreign { expires: found.expires.is_some() };
+                    return Ok(holder(&found).map_or(foreign, Attempt::Held));
                 }
                 found => found.map(|own| own.version),
             };

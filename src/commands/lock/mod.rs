@@ -31,8 +31,8 @@ Examples:
   prkdb lock deploy --wait 5m -- printenv PRKDB_LOCK_TOKEN
   prkdb lock cleanup --wait 0 --conflict-exit-code 0 -- echo started
 
-The exit code is that of COMMAND. It is 2 if COMMAND cannot be started, 7 if the lock is still held after --wait, and 5 if the \
-lock is lost. PRKDB_LOCK_TOKEN is a number that is higher for each new holder of the lock.
+The exit code is that of COMMAND. It is 2 if COMMAND cannot be started, 7 if the lock is still held after --wait or its key has \
+another value, and 5 if the lock is lost. PRKDB_LOCK_TOKEN is a number that is higher for each new holder of the lock.
 
 The lock is a key whose value has the host and process ID of the holder. It is renewed after each fifth of --ttl. If that fails, \
 COMMAND and all its descendants get SIGTERM after 80 % of --ttl, and SIGKILL after 90 %. They are killed immediately if a \
@@ -138,9 +138,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         }
         match timeout(args.ttl / 3, lease.release()).await {
             Ok(Ok(false)) if !matches!(ended, Err(Stop::Failed(_))) => {
-                session.stderr.warning(&format!(
-                    "the key of lock '{name}' was deleted or replaced while the command ran, so another holder may have run beside it"
-                ));
+                let message = format!("the key of lock '{name}' was deleted or replaced while the command ran");
+                let hint = "check the results of the command, because another holder may have run beside it";
+                return Err(Failure::of(ErrorCode::Deadline, message).hint(hint).asking_nodes(false).into());
             }
             Ok(Ok(_)) => {}
             _ => {
@@ -168,19 +168,13 @@ async fn take(
     give_up: Option<Instant>,
     lease: &mut Lease,
 ) -> Result<u64> {
-    let describe = |holder: Option<String>| holder.unwrap_or_else(|| "another value".to_owned());
     // The option of `flock` with this name limits the wait for the lock.
     let mut has_misleading_timeout =
         args.wait.is_none() && session.settings.timeout.option().flatten().is_some();
-    let (mut pause, mut reported, mut has_warned) = (PAUSES.0, String::new(), false);
+    let (mut pause, mut reported) = (PAUSES.0, String::new());
     loop {
         let attempt = lease.try_take().await;
         let is_over = give_up.is_some_and(|at| Instant::now() >= at);
-        if matches!(attempt, Ok(Attempt::Held(None))) && !std::mem::replace(&mut has_warned, true) {
-            session.stderr.warning(&format!(
-                "key '{name}' has a value that is not a lock; choose another name, or delete the key"
-            ));
-        }
         if matches!(attempt, Ok(Attempt::Held(_))) && std::mem::take(&mut has_misleading_timeout) {
             session.stderr.warning(&format!(
                 "lock '{name}' is held, and --timeout does not limit the wait for it; pass --wait for that"
@@ -192,13 +186,19 @@ async fn take(
                 return Err(match args.conflict_exit_code {
                     Some(code) => Stop::Quiet(code),
                     None => {
-                        let message = format!("lock '{name}' is held by {}", describe(holder));
+                        let message = format!("lock '{name}' is held by {holder}");
                         let hint = "pass a longer --wait, or omit it to wait without a limit";
                         Failure::of(ErrorCode::VersionMismatch, message).hint(hint).into()
                     }
                 });
             }
-            Ok(Attempt::Held(holder)) => format!("it is held by {}", describe(holder)),
+            Ok(Attempt::Held(holder)) => format!("it is held by {holder}"),
+            Ok(Attempt::Foreign { expires: true }) if !is_over => "its key has another value, which will expire".to_owned(),
+            Ok(Attempt::Foreign { .. }) => {
+                let message = format!("key '{name}' has a value that is not a lock");
+                let failure = Failure::of(ErrorCode::VersionMismatch, message);
+                return Err(failure.hint("choose another name, or delete the key").into());
+            }
             Err(failure) if failure.is_transient() && !is_over => {
                 "the cluster is unavailable".to_owned()
             }

@@ -193,7 +193,7 @@ async fn describe(
         lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
         out_of_range: partitions.iter().map(|partition| u32::from(partition.out_of_range)).sum(),
         missing_offsets: partitions.iter().map(|it| u32::from(it.missing_offset)).sum(),
-        last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
+        has_hidden_offsets, last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
     };
     Ok(v1::GroupDescription { group: Some(summary), partitions, members, has_hidden_offsets })
 }

@@ -1,7 +1,6 @@
 //! The paths that every node serves over HTTP: `/livez`, `/readyz`, `/metrics` and `/version`. Others go to the API.
 
 use std::{
-    convert::Infallible,
     pin::Pin,
     sync::{
         Arc,
@@ -32,7 +31,7 @@ const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-
 const OLDER_METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The body of a response.
-pub type HttpBody = UnsyncBoxBody<Bytes, Infallible>;
+pub type HttpBody = UnsyncBoxBody<Bytes, std::io::Error>;
 /// A response.
 pub type HttpResponse = Response<HttpBody>;
 
@@ -94,7 +93,7 @@ async fn dispatch(
     node.metrics().http(route.unwrap_or("other"), response.status().as_u16(), began.elapsed());
     // Simple probes read until the connection ends.
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    response.map(Full::boxed_unsync)
+    response.map(|body: Full<Bytes>| body.map_err(|never| match never {}).boxed_unsync())
 }
 
 async fn probe(
