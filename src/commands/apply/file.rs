@@ -1,14 +1,10 @@
 //! The text of a file of settings, and places in it.
 
-use std::{
-    fmt::Display,
-    io::{self, Read as _},
-    path::Path,
-};
+use std::{fmt::Display, path::Path};
 
 use prkdb_documents::failure::{Failure, Result};
 
-use crate::load::read::{buffered, decoded, with_line_feeds};
+use crate::load::read::whole_text;
 use crate::support::{config::place, input};
 
 /// Largest file that is read (`settings-file`).
@@ -28,21 +24,17 @@ impl File {
     /// # Errors
     /// 13 if it cannot be read; 2 if it is too large, or a terminal.
     pub(super) fn open(path: &Path) -> Result<Self> {
-        let (name, input) = if path.as_os_str() == "-" {
+        let name = if path.as_os_str() == "-" {
             input::refuse_terminal("apply", "specify a file, or pipe one to standard input")?;
-            ("standard input".to_owned(), Ok(buffered(io::stdin())))
+            "standard input".to_owned()
         } else {
-            (path.display().to_string(), std::fs::File::open(path).map(buffered))
+            path.display().to_string()
         };
-        let mut bytes = Vec::new();
-        let read = input.and_then(|input| {
-            with_line_feeds(decoded(input, true)?.0)?.0.take(BYTES_MAX + 1).read_to_end(&mut bytes)
-        });
-        read.map_err(|error| Failure::io(format!("read {name}"), &error))?;
-        if bytes.len() as u64 > BYTES_MAX {
+        let read = whole_text(path, BYTES_MAX).map_err(|error| Failure::io(format!("read {name}"), &error))?;
+        let Some(bytes) = read else {
             let message = format!("{name}: more than {} MiB (settings-file)", BYTES_MAX >> 20);
             return Err(Failure::usage(message).hint("split it into several files").into());
-        }
+        };
         Ok(Self::new(name, &bytes))
     }
 
@@ -51,7 +43,7 @@ impl File {
         let text = String::from_utf8_lossy(bytes).replace("\n\u{feff}", "\n");
         Self {
             name,
-            text: text.trim_start_matches('\u{feff}').to_owned(),
+            text,
             has_replacements: std::str::from_utf8(bytes).is_err(),
         }
     }

@@ -10,7 +10,7 @@ use std::{
 
 use prkdb_documents::values;
 
-use super::read::{Coding, JsonLayout, SAMPLE_BYTES, buffered, decoded, skip_lines};
+use super::read::{Coding, JsonLayout, SAMPLE_BYTES, buffered, decoded, skip_lines, without_bom};
 use crate::support::input;
 
 /// Largest number of records in a batch for a collection with a key index.
@@ -166,7 +166,7 @@ impl InputArgs {
         skip_lines(&mut file, self.skip_lines).ok()?;
         let mut begin = Vec::new();
         file.take(SAMPLE_BYTES as u64).read_to_end(&mut begin).ok()?;
-        Some((begin, coding))
+        Some((without_bom(&begin).to_vec(), coding))
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
     open::From,
     parsing::Parsing,
     read::{
-        BOM, Coding, ColumnName, Foreign, JsonLayout, foreign, starts_with_array, starts_with_value,
+        Coding, ColumnName, Foreign, JsonLayout, foreign, starts_with_array, starts_with_value,
     },
 };
 use crate::support::stderr::Stderr;
@@ -105,9 +105,8 @@ impl Judge<'_> {
     /// Decides how the records are read, or refuses them.
     pub(super) fn records(&self, begin: &[u8]) -> Result<Inspected> {
         let Self { name, job, .. } = *self;
-        let text = begin.strip_prefix(BOM).unwrap_or(begin);
-        let own_table = self.own_table(text)?;
-        let (layout, is_dump) = (JsonLayout::of(begin), is_dump(text));
+        let own_table = self.own_table(begin)?;
+        let (layout, is_dump) = (JsonLayout::of(begin), is_dump(begin));
         let is_indented = is_dump && layout == Some(JsonLayout::Object);
         let (mut parsing, mut warnings) = (job.parsing.clone(), Vec::from_iter(own_table));
         let is_event = matches!(job.kind, Kind::Events { .. });
@@ -145,13 +144,13 @@ impl Judge<'_> {
                 warnings.extend(self.json(begin)?);
                 if !separator.is_empty() {
                     warnings.extend(inspect_table::two_separators(name, begin, comment)?);
-                    warnings.extend(inspect_table::looks_like_csv(text, b','));
+                    warnings.extend(inspect_table::looks_like_csv(begin, b','));
                 }
             }
             // With other separators, such as `=` or a space, the first line often looks like names.
             Parsing::Delimited { separator, terminator: b'\n', .. } if !job.is_format_named => {
                 if let [separator @ (b';' | b'|' | b'\t')] = **separator {
-                    warnings.extend(inspect_table::looks_like_csv(text, separator));
+                    warnings.extend(inspect_table::looks_like_csv(begin, separator));
                 }
             }
             _ => {}
@@ -160,7 +159,7 @@ impl Judge<'_> {
             && !separator.is_empty()
             && job.input.separator.is_none()
         {
-            warnings.extend(inspect_table::comma_in_json(text, comment));
+            warnings.extend(inspect_table::comma_in_json(begin, comment));
         }
         Ok(Inspected { parsing, is_indented, warnings })
     }

@@ -22,8 +22,7 @@ use super::{
     parsing::Parsing,
     read::{
         Dialect, Input, InputPosition, Item, Reader, Record, Scanner, Shape, Table, skip_lines,
-        spaced_name,
-    },
+        spaced_name, without_bom },
     repeated_keys::RepeatedKeys,
 };
 use crate::support::stderr::Stderr;
@@ -128,7 +127,7 @@ impl Source {
             opened = opened.sampled(&job.parsing).map_err(unreadable)?;
         }
         let Opened { mut input, size, is_live, .. } = opened;
-        let inspected = judge.records(input.fill_buf().map_err(unreadable)?)?;
+        let inspected = judge.records(without_bom(input.fill_buf().map_err(unreadable)?))?;
         let later = (place.offset > 0).then(|| open_at(place.offset)).transpose()?;
         let later = later.map(|opened| (opened.input, place));
         let (reader, header_row) =

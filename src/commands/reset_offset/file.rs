@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,
-    io::{self, Read as _, Write as _},
+    io::{self,  Write as _},
     path::Path,
 };
 
@@ -16,7 +16,7 @@ use serde::Deserialize;
 
 use super::show::SCHEMA;
 use crate::load::read::{
-    Dialect, InputPosition, Scanner, Table, TableOptions, buffered, decoded, with_line_feeds,
+    Dialect, InputPosition, Scanner, Table, TableOptions, buffered, whole_text,
 };
 use crate::support::output::formula;
 
@@ -41,23 +41,12 @@ pub(super) struct Wanted {
 /// # Errors
 /// 13 if it cannot be read, 2 if a line is invalid.
 pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
-    let mut text = String::new();
-    let input = if path.as_os_str() == "-" {
-        Ok(buffered(io::stdin()))
-    } else {
-        std::fs::File::open(path).map(buffered)
-    };
-    let read = input.and_then(|input| {
-        with_line_feeds(decoded(input, true)?.0)?.0.take(BYTES_MAX + 1).read_to_string(&mut text)
-    });
-    read.map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
-    let text = text.trim_start_matches('\u{feff}');
-    let parsed = if text.len() as u64 > BYTES_MAX {
-        Err(format!("an offsets file can have at most {} MiB", BYTES_MAX >> 20))
-    } else if text.trim_start().starts_with('{') {
-        printed(text, group)
-    } else {
-        lines(text, group)
+    let read = whole_text(path, BYTES_MAX).map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
+    let parsed = match read.as_deref().map(str::from_utf8) {
+        None => Err(format!("an offsets file can have at most {} MiB", BYTES_MAX >> 20)),
+        Some(Err(error)) => Err(format!("byte {} is not UTF-8", error.valid_up_to())),
+        Some(Ok(text)) if text.trim_start().starts_with('{') => printed(text, group),
+        Some(Ok(text)) => lines(text, group),
     };
     parsed.map_err(|why| Failure::usage(format!("{}: {why}", path.display())).into())
 }
@@ -361,7 +350,7 @@ mod tests {
         let wanted = lines("in,0,5\n", "g").unwrap();
         for text in [
             "topic,partition,offset\nin,0,5\n",
-            "\u{feff}Group ID,Topic_Name,Partition,Current-Offset\r\ng,in,0,5\r\n",
+            "Group ID,Topic_Name,Partition,Current-Offset\r\ng,in,0,5\r\n",
             "\nGROUP  TOPIC  PARTITION  CURRENT-OFFSET  LOG-END-OFFSET  LAG\ng      in     0          5               9               4\n",
             "GROUP TOPIC PARTITION CURRENT-OFFSET NEW-OFFSET\ng in 0 2 5\n",
         ] {

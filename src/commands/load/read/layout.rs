@@ -24,7 +24,6 @@ pub(crate) struct Sample(Vec<Row>);
 impl Sample {
     /// Splits the first bytes of a table. Returns no rows if the table names its separator.
     pub(crate) fn of(begin: &[u8], separator: u8, comment: &[u8]) -> Self {
-        let begin = begin.strip_prefix(super::BOM).unwrap_or(begin);
         if begin.starts_with(b"sep=") {
             return Self(Vec::new());
         }

@@ -24,7 +24,11 @@ mod event_tests;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::{
+    fs::File,
+    io::{self, BufRead as _, BufReader, Read},
+    path::Path,
+};
 
 use prkdb_documents::{json_value as json, timestamp};
 
@@ -53,7 +57,7 @@ pub const RECORD_BYTES_MAX: usize = 34 << 20;
 pub(crate) const SAMPLE_BYTES: usize = 256 << 10;
 
 /// Byte order mark, which some editors write at the start of a file.
-pub(crate) const BOM: &[u8] = b"\xef\xbb\xbf";
+const BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// A position between two records of the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,6 +109,20 @@ pub type Input = BufReader<Box<dyn Read + Send>>;
 /// Makes an input of any reader.
 pub(crate) fn buffered(input: impl Read + Send + 'static) -> Input {
     BufReader::with_capacity(SAMPLE_BYTES, Box::new(input))
+}
+
+/// Returns a sample without its byte order mark. The functions that inspect a sample expect that.
+pub(crate) fn without_bom(sample: &[u8]) -> &[u8] {
+    sample.strip_prefix(BOM).unwrap_or(sample)
+}
+
+/// Reads a small text file, or standard input for `-`, with the encodings and line breaks that a load accepts. Returns
+/// `None` if it has more than `bytes_max` bytes.
+pub(crate) fn whole_text(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    let input = if path.as_os_str() == "-" { buffered(io::stdin()) } else { buffered(File::open(path)?) };
+    let mut text = Vec::new();
+    with_line_feeds(decoded(input, true)?.0)?.0.take(bytes_max + 1).read_to_end(&mut text)?;
+    Ok((text.len() as u64 <= bytes_max).then(|| without_bom(&text).to_vec()))
 }
 
 /// Skips the first lines of an input, and returns the position after them.

@@ -78,7 +78,6 @@ fn rows<'a>(
     mut separator: u8,
     comment: &'a [u8],
 ) -> impl Iterator<Item = (&'a [u8], u8)> {
-    let begin = begin.strip_prefix(super::BOM).unwrap_or(begin);
     let rows = begin.split(|byte| *byte == b'\n').map(|row| row.strip_suffix(b"\r").unwrap_or(row));
     rows.filter_map(move |row| {
         if let Some([other]) = row.strip_prefix(b"sep=") {
@@ -202,7 +201,7 @@ mod tests {
     fn a_first_row_of_values_is_told_from_names() {
         for (text, row) in [
             ("id,name\n7,Ada\n", FirstRow::Names),
-            ("\u{feff}id,name,,\r\n7,Ada,,\r\n", FirstRow::Names),
+            ("id,name,,\r\n7,Ada,,\r\n", FirstRow::Names),
             ("sep=;\nid;name\n7;Ada\n", FirstRow::Names),
             ("# made\n,,\nid,name\n7,Ada\n", FirstRow::Names),
             ("id,name\n", FirstRow::Names),

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, de::IgnoredAny};
 
-use super::BOM;
 
 /// Beginning of the schema in lines that `consume` prints.
 const CONSUMED: &str = "prkdb.consume/";
@@ -28,7 +27,7 @@ pub(crate) enum JsonLayout {
 impl JsonLayout {
     /// Detects the form of JSON; `None` for anything else, and for lines with other JSON values.
     pub(crate) fn of(begin: &[u8]) -> Option<Self> {
-        let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
+        let text = begin.trim_ascii_start();
         let is_array = match text.first()? {
             b'{' => false,
             b'[' => true,
@@ -60,7 +59,7 @@ impl JsonLayout {
 
 /// Returns whether the first non-empty line is a JSON value; also true for an empty input.
 pub(crate) fn starts_with_value(begin: &[u8]) -> bool {
-    let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
+    let text = begin.trim_ascii_start();
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     line.is_empty()
         || serde_json::from_slice::<IgnoredAny>(line).is_ok()
@@ -77,7 +76,7 @@ fn is_cut(text: &[u8]) -> bool {
 
 /// Returns whether the first non-empty line is a JSON array.
 pub(crate) fn starts_with_array(begin: &[u8]) -> bool {
-    let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
+    let text = begin.trim_ascii_start();
     text.starts_with(b"[") && starts_with_value(text)
 }
 
@@ -133,7 +132,7 @@ mod tests {
         let lines = |is_consumed| Some(JsonLayout::Lines { is_consumed });
         for (text, layout) in [
             ("{\"a\":1}\n{\"a\":2}\n", lines(false)),
-            ("\u{feff}\r\n {\"a\":\"}\"}\r\n", lines(false)),
+            ("\r\n {\"a\":\"}\"}\r\n", lines(false)),
             ("{\"a\":1}", lines(false)),
             ("{\"schema\":\"prkdb.consume/1\",\"value\":\"x\"}\n", lines(true)),
             ("{\"schema\":\"other\"}\n", lines(false)),
