@@ -2,8 +2,8 @@
 
 use prkdb_node::{
     context::{Admission, Context},
-    groups::{describe::describe_anywhere, start::first_offset},
     forward,
+    groups::{describe::describe_anywhere, start::first_offset},
     outcome::{Failure, Outcome},
     read::Position,
     reshape::lineage,
@@ -11,10 +11,10 @@ use prkdb_node::{
     security::{Action, Principal},
     trim,
 };
+use prkdb_proto::unread::{Cut, Reader};
 use prkdb_proto::v1::{
     self, truncate_collection_reply as reply, truncate_collection_request::Before,
 };
-use prkdb_proto::unread::{Cut, Reader};
 use prkdb_storage::kv::layout::Activity;
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 
@@ -99,16 +99,28 @@ pub(super) async fn serve(
 
 /// Refuses a truncation of records that a consumer group has not read. The caller may not be allowed to see that group,
 /// so the error does not name it.
-async fn check_unread(context: &Context, route: &Route, partitions: &[reply::Partition]) -> Result<(), Failure> {
+async fn check_unread(
+    context: &Context,
+    route: &Route,
+    partitions: &[reply::Partition],
+) -> Result<(), Failure> {
     let row = &route.collection;
     let mut cuts = Vec::new();
     for cut in partitions.iter().filter(|cut| cut.trimmed > 0) {
-        cuts.push(Cut { partition: cut.number, start: cut.log_start - cut.trimmed, end: cut.log_start });
+        cuts.push(Cut {
+            partition: cut.number,
+            start: cut.log_start - cut.trimmed,
+            end: cut.log_start,
+        });
         // The child of a split also loses the older records of its keys, which are in its ancestors.
         let mut child = cut.number;
         for partition in row.layout.ancestors(cut.number) {
             let start = forward::figures::bounds(&context.node, route.place(partition)?)?.log_start;
-            cuts.push(Cut { partition, start, end: first_offset(row, child).unwrap_or(start).max(start) });
+            cuts.push(Cut {
+                partition,
+                start,
+                end: first_offset(row, child).unwrap_or(start).max(start),
+            });
             child = partition;
         }
     }
@@ -119,10 +131,15 @@ async fn check_unread(context: &Context, route: &Route, partitions: &[reply::Par
     all_seeing.deadline = context.deadline;
     let groups = describe_anywhere(&all_seeing, Vec::new()).await?.groups;
     let mut readers = groups.into_iter().filter_map(|group| Reader::of(group, row.name.as_str()));
-    let Some(Cut { partition, .. }) = readers.find_map(|it| cuts.iter().find_map(|cut| it.unread(cut))) else {
+    let Some(Cut { partition, .. }) =
+        readers.find_map(|it| cuts.iter().find_map(|cut| it.unread(cut)))
+    else {
         return Ok(());
     };
-    let message = format!("a consumer group has not read the records of {}/{partition}; nothing was deleted", row.name);
+    let message = format!(
+        "a consumer group has not read the records of {}/{partition}; nothing was deleted",
+        row.name
+    );
     let hint = "wait until the group has read them, or pass --drop-unread (drop_unread in a request) to delete them";
     Err(Failure::new(ErrorCode::AlterRefused, message).with_hint(hint))
 }
@@ -165,7 +182,10 @@ async fn truncate(
             name,
             partition: Some(place.number),
             collection_id,
-            before, drop_unread: true, }; return forward::catalog::truncate(context, &leader, request).await;
+            before,
+            drop_unread: true,
+        };
+        return forward::catalog::truncate(context, &leader, request).await;
     }
     let handle = node.shard(place.shard)?;
     let begun = handle.shard.log_start(place.partition);

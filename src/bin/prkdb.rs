@@ -18,7 +18,10 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// Runs before the runtime of Rust, which would replace a closed standard output with a writable `/dev/null`.
 #[used]
-#[expect(unsafe_code, reason = "only a constructor can see a closed descriptor (docs/internals/unsafe.md)")]
+#[expect(
+    unsafe_code,
+    reason = "only a constructor can see a closed descriptor (docs/internals/unsafe.md)"
+)]
 #[unsafe(link_section = ".init_array")]
 static BEFORE_MAIN: extern "C" fn() = keep_closed_output_unwritable;
 

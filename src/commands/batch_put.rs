@@ -54,6 +54,9 @@ pub struct Args {
     /// For jsonl: use this field as the key, and the whole line as the value; a.b selects a nested field
     #[arg(long, value_name = "F")]
     key_field: Option<String>,
+    /// If --key-column or --key-field gives different rows the same key, keep the last row [default: fail]
+    #[arg(long, conflicts_with = "if_absent")]
+    keep_last: bool,
     /// Time to live of the values, such as 30s or 1h, or 'never' [default: the collection's setting]
     ///
     /// A JSON line can have its own time to live in the field "ttl_ms": milliseconds, or "never". If that field is
@@ -158,6 +161,7 @@ impl Args {
             is_format_named: self.format != FormatArg::Auto,
             is_csv: self.format() == Format::Csv,
             picks_columns: self.value_column.is_some(),
+            keeps_last: self.keep_last,
             shape: Shape { ttl: self.ttl, ..Shape::default() },
             zone: load::InputZone::Utc,
             collection,

@@ -183,6 +183,7 @@ impl Args {
             is_format_named: self.format != FormatArg::Auto,
             is_csv: self.format() == Format::Csv,
             picks_columns: self.value_column.is_some(),
+            keeps_last: false,
             shape: self.shape(session)?,
             zone: InputZone::of(&session.settings),
             collection: self.collection.clone(),

@@ -119,11 +119,13 @@ enum Form {
 /// that place.
 async fn refuse_collection_name(client: &Client, args: &Args, scanned: &str) -> Result {
     let prefix = args.prefix.as_ref().and_then(|it| it.to_str());
-    let is_name = |it: &&str| it.parse::<CollectionName>().is_ok() && !it.eq_ignore_ascii_case(scanned);
+    let is_name =
+        |it: &&str| it.parse::<CollectionName>().is_ok() && !it.eq_ignore_ascii_case(scanned);
     let Some(name) = prefix.filter(is_name).filter(|_| args.key_encoding.is_none()) else {
         return Ok(());
     };
-    let first = Scan::new(scanned).consistency(args.consistency.into()).prefix(name.as_bytes().to_vec());
+    let first =
+        Scan::new(scanned).consistency(args.consistency.into()).prefix(name.as_bytes().to_vec());
     if client.scan(first.keys_only().limit(1)).await?.next_row().await?.is_some() {
         return Ok(());
     }
@@ -133,8 +135,12 @@ async fn refuse_collection_name(client: &Client, args: &Args, scanned: &str) -> 
     if !names.any(|it| it.eq_ignore_ascii_case(name)) {
         return Ok(());
     }
-    let message = format!("no key of collection '{scanned}' begins with '{name}', which is the name of another collection");
-    let hint = format!("pass -c {name} to scan that collection, or add -c {scanned} to search for the prefix");
+    let message = format!(
+        "no key of collection '{scanned}' begins with '{name}', which is the name of another collection"
+    );
+    let hint = format!(
+        "pass -c {name} to scan that collection, or add -c {scanned} to search for the prefix"
+    );
     Err(Failure::usage(message).hint(hint).into())
 }
 
@@ -147,8 +153,11 @@ fn request(session: &Session, args: &Args, collection: &str) -> Result<Scan> {
     let from = args.from.as_ref().map(|key| input::key(key, encoding)).transpose()?;
     let to = args.to.as_ref().map(|key| input::key(key, encoding)).transpose()?;
     if args.reverse && to.is_some() && from > to {
-        let failure = Failure::usage("scan --reverse: the range is empty, because --from is after --to");
-        return Err(failure.hint("swap them: --from is the lower bound, also with --reverse").into());
+        let failure =
+            Failure::usage("scan --reverse: the range is empty, because --from is after --to");
+        return Err(failure
+            .hint("swap them: --from is the lower bound, also with --reverse")
+            .into());
     }
     if let Some(from) = from {
         scan = scan.from(from);

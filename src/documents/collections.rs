@@ -141,7 +141,8 @@ pub fn retention(text: &str) -> Result<RetentionArg, String> {
     // A size with a unit is read as a float, which rounds the largest ones.
     let exact = text.strip_suffix('B').and_then(|bytes| bytes.parse().ok());
     let bytes = exact.or_else(|| values::size(text).ok());
-    above_0(bytes.ok_or("write an age, such as 12h or 7d, or a size, such as 10GiB")?).map(RetentionArg::Size)
+    above_0(bytes.ok_or("write an age, such as 12h or 7d, or a size, such as 10GiB")?)
+        .map(RetentionArg::Size)
 }
 
 /// Returns advice for a text that could mean either an age or a size.
@@ -149,7 +150,9 @@ fn ambiguity(text: &str) -> Option<String> {
     let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
     match text.trim() {
         // Kafka counts a retention in milliseconds: as bytes, such a number would remove records.
-        text if is_number(text) => Some(format!("add a unit, such as {text}d, {text}ms or {text}B")),
+        text if is_number(text) => {
+            Some(format!("add a unit, such as {text}d, {text}ms or {text}B"))
+        }
         text if text.strip_suffix('M').is_some_and(is_number) => {
             Some(format!("{text} may be a size or an age: write {text}B, or days such as 30d"))
         }

@@ -75,13 +75,19 @@ pub fn row(group: wire::Group) -> Vec<Cell> {
         coordinator,
         last_commit_ms,
         out_of_range,
-        missing_offsets, has_hidden_offsets } = group;
+        missing_offsets,
+        has_hidden_offsets,
+    } = group;
     vec![
         Cell::Text(name),
         Cell::Text(state),
         Cell::Number(u64::from(members)),
         Cell::List(collections),
-        if last_commit_ms.is_some() && !has_hidden_offsets { Cell::Number(lag) } else { Cell::Absent },
+        if last_commit_ms.is_some() && !has_hidden_offsets {
+            Cell::Number(lag)
+        } else {
+            Cell::Absent
+        },
         match coordinator {
             0 => Cell::Absent,
             node => Cell::Number(node),

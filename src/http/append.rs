@@ -118,9 +118,13 @@ pub(super) async fn append(call: Call) -> Result {
 fn check_copies(partitions: &Partitions, lines: &[Line]) -> Result<()> {
     let mut copied =
         lines.iter().filter(|line| line.record.is_printed && !partitions.has_client_partitioner());
-    let is_misplaced = |line: &&Line| line.record.key.as_ref().is_some_and(|key| partitions.of(key) != line.partition);
+    let is_misplaced = |line: &&Line| {
+        line.record.key.as_ref().is_some_and(|key| partitions.of(key) != line.partition)
+    };
     let Some(Line { number, partition, .. }) = copied.find(is_misplaced) else { return Ok(()) };
-    let message = format!("line {number} is for partition {partition}, but its key belongs to another partition; nothing was appended");
+    let message = format!(
+        "line {number} is for partition {partition}, but its key belongs to another partition; nothing was appended"
+    );
     let hint = "remove the field \"partition\" to place records by key, or the field \"schema\" to keep their partitions";
     Err(invalid(message).hint(hint).into())
 }

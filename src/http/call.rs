@@ -19,7 +19,8 @@ use super::{
     cluster::NODE_TIME_MAX,
     cursor::{self, Cursor},
     page::Page,
-    paging::{self, Pages}, pool::Ticket,
+    paging::{self, Pages},
+    pool::Ticket,
     reply::{self, EVENTS, JSON, invalid},
 };
 
@@ -39,7 +40,6 @@ pub(super) struct Call {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
-
 
 /// JSON lines have no registered media type, and several usual ones.
 fn is_json_lines(kind: &str) -> bool {
@@ -152,7 +152,8 @@ impl Call {
     }
 
     /// Answers with a page of things that have names, in the order of these.
-    pub(super) async fn list<T: Send + 'static>(self,
+    pub(super) async fn list<T: Send + 'static>(
+        self,
         listing: Listing,
         mut all: Vec<T>,
         name: fn(&T) -> &str,

@@ -10,7 +10,8 @@ use prkdb_client::{ErrorCode, Listing, Ttl, wire};
 use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
-    failure::Failure, mirrors::{self, MIRRORS},
+    failure::Failure,
+    mirrors::{self, MIRRORS},
 };
 use serde::Deserialize;
 
@@ -31,7 +32,8 @@ pub(super) async fn list(call: Call) -> Result {
     call.list(LISTING, states, collections::name, |state| {
         LISTING
             .item(collections::row(state).get(..COLUMNS_SHOWN).unwrap_or_default(), TimeStyle::Utc)
-    }).await
+    })
+    .await
 }
 
 pub(super) async fn list_mirrors(call: Call) -> Result {
@@ -46,9 +48,13 @@ pub(super) async fn describe(call: Call) -> Result {
 
 pub(super) async fn create(call: Call) -> Result {
     let must_be_new = call.header(IF_NONE_MATCH).is_some();
-    if call.header(IF_MATCH).is_some() || call.header(IF_NONE_MATCH).is_some_and(|it| it.trim() != "*") {
+    if call.header(IF_MATCH).is_some()
+        || call.header(IF_NONE_MATCH).is_some_and(|it| it.trim() != "*")
+    {
         let failure = invalid("a collection has no ETag; nothing was changed");
-        return Err(failure.hint("remove the header, or send If-None-Match: * to create only a new collection").into());
+        return Err(failure
+            .hint("remove the header, or send If-None-Match: * to create only a new collection")
+            .into());
     }
     let Settings { partitions, ttl, retention, key_index, split_keys } = call.json_body()?;
     if partitions.is_some() && split_keys.is_some() {
@@ -83,10 +89,15 @@ pub(super) async fn create(call: Call) -> Result {
         ..Default::default()
     };
     let reply = call.client().create_collection_with(request).await;
-    let exists = reply.as_ref().map_or_else(|it| it.code() == ErrorCode::CollectionExists, |it| !it.changed);
+    let exists =
+        reply.as_ref().map_or_else(|it| it.code() == ErrorCode::CollectionExists, |it| !it.changed);
     if must_be_new && exists {
-        let failure = Failure::of(ErrorCode::CollectionExists, format!("collection '{}' already exists", call.name));
-        let failure = failure.hint("omit If-None-Match to accept an existing collection with the same settings");
+        let failure = Failure::of(
+            ErrorCode::CollectionExists,
+            format!("collection '{}' already exists", call.name),
+        );
+        let failure = failure
+            .hint("omit If-None-Match to accept an existing collection with the same settings");
         return Err(Error::from(failure).with_status(StatusCode::PRECONDITION_FAILED));
     }
     let reply = reply?;

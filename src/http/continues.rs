@@ -13,11 +13,17 @@ pub(super) struct Continues(pub(super) BTreeMap<u32, Option<u64>>);
 impl Continues {
     /// Parses the `continues` of a page, or the `next` of a commit.
     pub(super) fn parse(text: &str) -> Result<Self> {
-        let is_missing = |pair: &str| pair.strip_suffix(MISSING)?.strip_suffix(':')?.parse::<u32>().ok();
+        let is_missing =
+            |pair: &str| pair.strip_suffix(MISSING)?.strip_suffix(':')?.parse::<u32>().ok();
         let missing: Vec<u32> = text.split(',').filter_map(is_missing).collect();
-        let with_number = |pair: &str| is_missing(pair).map_or_else(|| pair.to_owned(), |it| format!("{it}:0"));
-        let (position, _) = Position::parse(&text.split(',').map(with_number).collect::<Vec<_>>().join(","))?;
-        let offsets = position.0.into_iter().map(|(it, offset)| (it, (!missing.contains(&it)).then_some(offset)));
+        let with_number =
+            |pair: &str| is_missing(pair).map_or_else(|| pair.to_owned(), |it| format!("{it}:0"));
+        let (position, _) =
+            Position::parse(&text.split(',').map(with_number).collect::<Vec<_>>().join(","))?;
+        let offsets = position
+            .0
+            .into_iter()
+            .map(|(it, offset)| (it, (!missing.contains(&it)).then_some(offset)));
         Ok(Self(offsets.collect()))
     }
 }

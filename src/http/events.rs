@@ -1,6 +1,6 @@
 //! Server-sent events. A reader that falls behind holds up only its own stream.
 
-use std::{ fmt::Display, io::Write as _, sync::Arc, time::Duration};
+use std::{fmt::Display, io::Write as _, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};

@@ -17,8 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Call, Error, Result,
+    continues::Continues,
     identity::CollectionId,
-    continues::Continues, records::{Position, place},
+    records::{Position, place},
     reply::invalid,
 };
 
@@ -87,7 +88,8 @@ pub(super) async fn list(call: Call) -> Result {
         all,
         |group| &group.name,
         |group| GROUPS.item(&groups::row(group.clone()), TimeStyle::Utc),
-    ).await
+    )
+    .await
 }
 
 /// Sums up only the partitions of one collection; `None` if the group does not read that collection.
@@ -100,7 +102,8 @@ fn in_collection(described: wire::GroupDescription, collection: &str) -> Option<
         out_of_range: own().map(|it| u32::from(it.out_of_range)).sum(),
         missing_offsets: own().map(|it| u32::from(it.missing_offset)).sum(),
         last_commit_ms: own().filter_map(|it| it.committed_ms).max(),
-        has_hidden_offsets: false, ..described.group?
+        has_hidden_offsets: false,
+        ..described.group?
     })
 }
 
@@ -154,8 +157,12 @@ pub(super) async fn reset(call: Call) -> Result {
     match call.json_body()? {
         Reset { plan: Some(plan), collection, to } if plan.group == group => {
             if collection.is_some() || to.is_some() {
-                let failure = invalid("'plan' cannot be combined with 'collection' or 'to'; nothing was changed");
-                return Err(failure.hint("send only 'plan' to execute it, or omit it to plan another reset").into());
+                let failure = invalid(
+                    "'plan' cannot be combined with 'collection' or 'to'; nothing was changed",
+                );
+                return Err(failure
+                    .hint("send only 'plan' to execute it, or omit it to plan another reset")
+                    .into());
             }
             carry_out(&call, plan).await
         }

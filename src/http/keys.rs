@@ -17,7 +17,9 @@ use super::{
     conditions::{Conditions, Expected, tag},
     cursor::{self, Cursor},
     events::{self, Events},
-    page::Page, paging::{self, Pages}, reply::{self, invalid},
+    page::Page,
+    paging::{self, Pages},
+    reply::{self, invalid},
 };
 
 fn key(call: &Call) -> Result<Vec<u8>> {
@@ -184,7 +186,9 @@ fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {
     let (mut scan, mut from, mut to) = (Scan::new(&call.name), bound("from")?, bound("to")?);
     if call.query.flag("reverse")? && to.is_some() && from > to {
         let failure = invalid("the range is empty, because 'from' is after 'to'");
-        return Err(failure.hint("swap them: 'from' is the lower bound, also with 'reverse'").into());
+        return Err(failure
+            .hint("swap them: 'from' is the lower bound, also with 'reverse'")
+            .into());
     }
     if call.query.flag("reverse")? {
         scan = scan.reverse();

@@ -23,7 +23,11 @@ use super::{
 /// The rows of a list that are not sent yet.
 pub(super) trait Pages: Send + 'static {
     /// Adds the next rows to a page. Returns the cursor after them, or `None` if the list is complete.
-    fn fill(&mut self, call: &Call, page: &mut Page<'_>) -> impl Future<Output = Result<Option<String>>> + Send;
+    fn fill(
+        &mut self,
+        call: &Call,
+        page: &mut Page<'_>,
+    ) -> impl Future<Output = Result<Option<String>>> + Send;
 }
 
 /// Returns whether a request asks for all pages.
@@ -45,7 +49,8 @@ pub(super) async fn answer(call: Call, listing: Listing, mut pages: impl Pages) 
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         let api = Arc::clone(&call.api);
         let sending = send_all(&call, (listing, id), pages, first, &chunks);
-        let stopping = || Err(Failure::of(ErrorCode::Stopping, "the node is stopping").hint(TRY_AGAIN).into());
+        let stopping =
+            || Err(Failure::of(ErrorCode::Stopping, "the node is stopping").hint(TRY_AGAIN).into());
         if let Err(error) = api.stop.run_until_cancelled(sending).await.unwrap_or_else(stopping) {
             let mut line = Vec::new();
             reply::add_line(&mut line, &error.failure.to_json(), false);

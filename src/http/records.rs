@@ -26,10 +26,12 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     Call, Result,
-    continues::Continues, events::{self, Events},
+    continues::Continues,
+    events::{self, Events},
     identity::{CollectionId, MARK},
     page::Page,
-    paging::{self, Pages}, reply::{self, invalid},
+    paging::{self, Pages},
+    reply::{self, invalid},
     rotation,
 };
 
@@ -149,8 +151,12 @@ pub(super) async fn refuse_position(call: &Call, collection: &str, time: &str) -
     };
     let items = call.client().list_offsets(collection, Vec::new()).await?;
     if items.iter().any(|item| item.partition == partition && offset <= item.log_end) {
-        let hint = format!("pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}:00");
-        return Err(invalid(format!("'{time}' can be a time of day or a position")).hint(hint).into());
+        let hint = format!(
+            "pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}:00"
+        );
+        return Err(invalid(format!("'{time}' can be a time of day or a position"))
+            .hint(hint)
+            .into());
     }
     Ok(())
 }
@@ -195,7 +201,9 @@ fn requested_ends(call: &Call, items: &[Item]) -> Result<BTreeMap<u32, u64>> {
         |it: &&Item| until.as_ref().is_some_and(|ends| !ends.contains_key(&it.partition));
     if let Some(Item { partition, .. }) = items.iter().find(is_unbounded) {
         let hint = "'until' is a position such as 0:100,1:80, not a time; add the partition to it, or pass ?partition=N";
-        return Err(invalid(format!("'until' has no offset for partition {partition}")).hint(hint).into());
+        return Err(invalid(format!("'until' has no offset for partition {partition}"))
+            .hint(hint)
+            .into());
     }
     Ok(until.unwrap_or_default())
 }
@@ -324,7 +332,8 @@ pub(super) async fn read(call: Call) -> Result {
             if !position.0.contains_key(&batch.partition) {
                 // Several partitions may have been added, and the next position must have them all.
                 drop((batch, consumer));
-                let Bounds { position: all, ends, .. } = bounds(&call, Some(position.to_string())).await?;
+                let Bounds { position: all, ends, .. } =
+                    bounds(&call, Some(position.to_string())).await?;
                 began.0 = all.0.clone().into_iter().chain(began.0).collect();
                 position = all;
                 fill(&call, &mut position, ends, &selection, &mut page).await?;
@@ -341,8 +350,11 @@ pub(super) async fn read(call: Call) -> Result {
     }
     let is_fenced = call.query.bytes("group").is_some() && continues::is_supported(&call.api.node);
     let is_exact = continues::is_exact(&call.api.node);
-    let stored = |(partition, offset)| (partition, (known.contains_key(&partition) || !is_exact).then_some(offset));
-    page.continues = is_fenced.then(|| Continues(began.0.into_iter().map(stored).collect()).to_string());
+    let stored = |(partition, offset)| {
+        (partition, (known.contains_key(&partition) || !is_exact).then_some(offset))
+    };
+    page.continues =
+        is_fenced.then(|| Continues(began.0.into_iter().map(stored).collect()).to_string());
     page.finish(Some(position.to_string()))
 }
 

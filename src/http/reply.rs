@@ -93,7 +93,11 @@ pub(super) fn add_line(text: &mut Vec<u8>, document: &impl Serialize, has_int_st
 
 pub(super) fn bytes(kind: &'static str, body: Bytes) -> HttpResponse {
     let length = body.len().to_string();
-    with_header(streamed(kind, Full::new(body).map_err(|never| match never {}).boxed_unsync()), header::CONTENT_LENGTH, &length)
+    with_header(
+        streamed(kind, Full::new(body).map_err(|never| match never {}).boxed_unsync()),
+        header::CONTENT_LENGTH,
+        &length,
+    )
 }
 
 /// The headers keep a browser from running a stored value as a page, and other sites from embedding it.

@@ -58,4 +58,3 @@ impl Reader {
         (start < cut.end && !has_no_record).then_some(Cut { start, ..*cut })
     }
 }
-

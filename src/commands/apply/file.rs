@@ -30,7 +30,8 @@ impl File {
         } else {
             path.display().to_string()
         };
-        let read = whole_text(path, BYTES_MAX).map_err(|error| Failure::io(format!("read {name}"), &error))?;
+        let read = whole_text(path, BYTES_MAX)
+            .map_err(|error| Failure::io(format!("read {name}"), &error))?;
         let Some(bytes) = read else {
             let message = format!("{name}: more than {} MiB (settings-file)", BYTES_MAX >> 20);
             return Err(Failure::usage(message).hint("split it into several files").into());
@@ -41,11 +42,7 @@ impl File {
     pub(crate) fn new(name: String, bytes: &[u8]) -> Self {
         // Files that were joined with `cat` have a byte order mark in the middle.
         let text = String::from_utf8_lossy(bytes).replace("\n\u{feff}", "\n");
-        Self {
-            name,
-            text,
-            has_replacements: std::str::from_utf8(bytes).is_err(),
-        }
+        Self { name, text, has_replacements: std::str::from_utf8(bytes).is_err() }
     }
 
     pub(super) fn name(&self) -> &str {

@@ -4,12 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
 use prkdb_client::Ttl;
-use prkdb_documents::{
-    collections::RetentionArg,
-    failure::Failure,
-    nearest::nearest,
-    values,
-};
+use prkdb_documents::{collections::RetentionArg, failure::Failure, nearest::nearest, values};
 use prkdb_types::{
     CollectionName, Retention, SettingsError,
     limits::MAX_PARTITIONS,
@@ -182,9 +177,7 @@ fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
                 Ttl::Never => None,
             }),
             "compaction_lag" => Setting::CompactionLag(entry.parsed(milliseconds)?),
-            "tombstone_retention" => {
-                Setting::TombstoneRetention(entry.parsed(milliseconds)?)
-            }
+            "tombstone_retention" => Setting::TombstoneRetention(entry.parsed(milliseconds)?),
             "kafka" => {
                 add_kafka(entry, "", &mut all)?;
                 continue;

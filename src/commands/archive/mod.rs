@@ -8,14 +8,12 @@ mod sync;
 use std::time::Duration;
 
 use prkdb_archive::{Archive, Folder, Location, store::Patience};
-use prkdb_documents::{
-    failure::{Failure, Result, Stop, without_numbers},
-};
+use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
 use prkdb_types::ErrorCode;
 
 pub(crate) use self::sync::{RestorePointArg, point_before};
 use crate::support::{
-    moment::{advice, Moment},
+    moment::{Moment, advice},
     runtime::block_on,
     session::{self, Session},
 };

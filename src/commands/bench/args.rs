@@ -5,7 +5,6 @@ use std::{num::NonZeroU64, path::PathBuf, time::Duration};
 use prkdb_documents::values;
 use prkdb_types::Compression;
 
-
 const EXAMPLES: &str = "\
 Examples:
   prkdb bench limits --data-dir ./data

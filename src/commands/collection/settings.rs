@@ -14,7 +14,7 @@ use prkdb_documents::{
 };
 
 use super::CreateArgs;
-use crate::support::{input};
+use crate::support::input;
 
 /// Refuses two ages, two sizes, or `none` with another value, instead of silently using the last one.
 ///

@@ -16,7 +16,10 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 const LISTED_MAX: usize = 10;
 
 /// Returns the groups of a collection that the user may see.
-pub(super) async fn readers(client: &Client, collection: &str) -> std::result::Result<Vec<Reader>, ClientError> {
+pub(super) async fn readers(
+    client: &Client,
+    collection: &str,
+) -> std::result::Result<Vec<Reader>, ClientError> {
     let groups = client.describe_groups(Vec::new()).await?;
     Ok(groups.into_iter().filter_map(|group| Reader::of(group, collection)).collect())
 }
@@ -32,7 +35,8 @@ pub(super) async fn cuts(
     client: &Client,
     collection: &str,
     partition: Option<u32>,
-    before: At) -> std::result::Result<Vec<Cut>, ClientError> {
+    before: At,
+) -> std::result::Result<Vec<Cut>, ClientError> {
     let numbers = match partition {
         Some(number) => vec![number],
         None => (0..client.partitions(collection).await?.count()).collect(),
@@ -77,7 +81,8 @@ pub(super) async fn check(client: &Client, collection: &str, cuts: &[Cut]) -> Re
         return Ok(());
     }
     let readers = readers(client, collection).await.map_err(|error| {
-        let failure = session::failure(&error).context("cannot check whether consumer groups have read the records");
+        let failure = session::failure(&error)
+            .context("cannot check whether consumer groups have read the records");
         failure.hint("pass --drop-unread to delete them without this check")
     })?;
     let describe = |reader: &Reader| {
@@ -98,12 +103,16 @@ pub(super) async fn check(client: &Client, collection: &str, cuts: &[Cut]) -> Re
 
 /// Describes the groups that read a collection, or that may do so; `None` if there is certainly none.
 pub(super) async fn possible_readers(client: &Client, collection: &str) -> Option<String> {
-    let lookup = async { Ok::<_, ClientError>((readers(client, collection).await?, client.who_am_i().await?)) };
-    let sees_all = |role: &String| matches!(role.as_str(), "admin" | "monitor") || role.ends_with(":*");
+    let lookup = async {
+        Ok::<_, ClientError>((readers(client, collection).await?, client.who_am_i().await?))
+    };
+    let sees_all =
+        |role: &String| matches!(role.as_str(), "admin" | "monitor") || role.ends_with(":*");
     match timeout(LOOKUP_TIME_MAX, Box::pin(lookup)).await {
-        Ok(Ok((found, _))) if !found.is_empty() => {
-            Some(format!("these groups read: {}", listed(found.iter().map(|it| format!("'{}'", it.name)).collect())))
-        }
+        Ok(Ok((found, _))) if !found.is_empty() => Some(format!(
+            "these groups read: {}",
+            listed(found.iter().map(|it| format!("'{}'", it.name)).collect())
+        )),
         Ok(Ok((_, user))) if user.roles.iter().any(sees_all) => None,
         Ok(Ok(_)) => Some("groups that you may not see could read".to_owned()),
         // The change itself fails with this error.

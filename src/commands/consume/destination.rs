@@ -29,15 +29,19 @@ impl Destination {
     pub(super) fn of_member(args: &Args) -> Result<Self> {
         if args.format.as_ref().is_some_and(Template::is_empty) {
             let message = "--format is empty, so records would be committed without being printed";
-            let hint = "to skip records, use prkdb reset-offset, or redirect the output to /dev/null";
+            let hint =
+                "to skip records, use prkdb reset-offset, or redirect the output to /dev/null";
             return Err(Failure::usage(message).hint(hint).into());
         }
         let failed = |error: io::Error| Failure::io("examine standard output", &error);
         let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
         let flags = fcntl_getfl(&stdout).map_err(|error| failed(error.into()))?;
         if !flags.intersects(OFlags::WRONLY | OFlags::RDWR) {
-            let message = "consume --group: standard output is closed, so the records would be lost";
-            return Err(Failure::usage(message).hint("redirect it to a file, or pass --exec").into());
+            let message =
+                "consume --group: standard output is closed, so the records would be lost";
+            return Err(Failure::usage(message)
+                .hint("redirect it to a file, or pass --exec")
+                .into());
         }
         let kind = stdout.metadata().map_err(failed)?.file_type();
         if (kind.is_fifo() || kind.is_socket()) && !args.commit_on_write {

@@ -31,7 +31,8 @@ pub(super) async fn ends(
     let mut bounds = client.list_offsets(&args.collection, Vec::new()).await?;
     check_start(args, from, &bounds)?;
     // Records that are appended during the wait do not prolong it.
-    let appended: BTreeMap<u32, u64> = bounds.iter().map(|it| (it.partition, it.log_end.saturating_add(it.held))).collect();
+    let appended: BTreeMap<u32, u64> =
+        bounds.iter().map(|it| (it.partition, it.log_end.saturating_add(it.held))).collect();
     loop {
         let until = readable_ends(client, args, wanted, &bounds).await?;
         let mut blocked = bounds.iter().filter(|bound| {
@@ -49,9 +50,17 @@ pub(super) async fn ends(
         }
         let Some(Bound { partition, log_end, .. }) = blocked.next() else { return Ok(until) };
         if deadline.is_some_and(|deadline| Instant::now() + 2 * PAUSE >= deadline) {
-            let message = format!("an open transaction still hides the records of {}/{partition} from offset {log_end}", args.collection);
-            let hint = format!("raise --timeout, stop before them with --until {log_end}, or see: prkdb transaction list");
-            return Err(Failure::of(ErrorCode::Deadline, message).hint(hint).asking_nodes(false).into());
+            let message = format!(
+                "an open transaction still hides the records of {}/{partition} from offset {log_end}",
+                args.collection
+            );
+            let hint = format!(
+                "raise --timeout, stop before them with --until {log_end}, or see: prkdb transaction list"
+            );
+            return Err(Failure::of(ErrorCode::Deadline, message)
+                .hint(hint)
+                .asking_nodes(false)
+                .into());
         }
         sleep(PAUSE).await;
         bounds = client.list_offsets(&args.collection, Vec::new()).await?;
@@ -59,7 +68,12 @@ pub(super) async fn ends(
 }
 
 /// Returns the ends that the options select among the records that are readable now.
-async fn readable_ends(client: &Client, args: &Args, wanted: Option<At>, bounds: &[Bound]) -> Result<BTreeMap<u32, u64>> {
+async fn readable_ends(
+    client: &Client,
+    args: &Args,
+    wanted: Option<At>,
+    bounds: &[Bound],
+) -> Result<BTreeMap<u32, u64>> {
     let mut until = BTreeMap::new();
     let is_at_end = args.exit_at_end || wanted == Some(At::Latest);
     for bound in bounds {

@@ -172,8 +172,7 @@ impl Handler<'_> {
         }
         let mut number = 1;
         loop {
-            let fault = match self.runner.deliver(&mut self.signals, task, &place, number).await?
-            {
+            let fault = match self.runner.deliver(&mut self.signals, task, &place, number).await? {
                 Delivery::Succeeded(signal) => {
                     self.retries.note_success();
                     return Ok(Handled::Done(signal));

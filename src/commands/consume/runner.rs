@@ -1,7 +1,8 @@
 //! Runs the command of `consume --exec` for one record or one batch. It knows neither where records come from, nor how they are committed.
 
 use std::{
-    cell::RefCell, collections::BTreeMap,
+    cell::RefCell,
+    collections::BTreeMap,
     ffi::{OsStr, OsString},
     fs::File,
     io::{self, Write},
@@ -26,7 +27,8 @@ use crate::support::{
     output::{Format, Output, OutputOptions},
     runtime::Signals,
     session::Session,
-    stderr::Stderr,  };
+    stderr::Stderr,
+};
 
 /// Longest key that is passed in a variable.
 const KEY_BYTES_MAX: usize = 64 << 10;
@@ -51,7 +53,8 @@ impl Task {
     /// Describes the records for messages.
     pub(super) fn place(&self) -> String {
         let Self { first, count, .. } = self;
-        let place = format!("offset {} of {}/{}", first.offset, first.collection(), first.partition);
+        let place =
+            format!("offset {} of {}/{}", first.offset, first.collection(), first.partition);
         if *count == 1 { place } else { format!("the batch of {count} records from {place}") }
     }
 }
@@ -81,9 +84,18 @@ impl<'a> Runner<'a> {
         session: &'a Session,
         args: &'a Args,
         command: &'a OsStr,
-        input: Input, cluster_id: Option<String>) -> Result<Self> {
+        input: Input,
+        cluster_id: Option<String>,
+    ) -> Result<Self> {
         let parent = session.settings.for_children(cluster_id);
-        Ok(Self { session, args, command, input, parent, job: Some(Job::start(session.stderr).await?) })
+        Ok(Self {
+            session,
+            args,
+            command,
+            input,
+            parent,
+            job: Some(Job::start(session.stderr).await?),
+        })
     }
 
     /// Allows the processes that successful commands have left behind to keep running.
@@ -101,11 +113,13 @@ impl<'a> Runner<'a> {
         mut more: impl FnMut() -> Option<ConsumedRecord>,
     ) -> Result<Task> {
         let starts = BTreeMap::from([(first.partition, first.offset)]);
-        let mut task = Task { input: first.value.clone().unwrap_or_default(), first, count: 1, starts };
+        let mut task =
+            Task { input: first.value.clone().unwrap_or_default(), first, count: 1, starts };
         let Input(Some(options)) = &self.input else { return Ok(task) };
         let buffer = Buffer::default();
         let mut output = Output::to(Box::new(buffer.clone()), options.clone());
-        let mut printer = Printer::begin(&mut output, &self.args.collection, self.args.format.clone())?;
+        let mut printer =
+            Printer::begin(&mut output, &self.args.collection, self.args.format.clone())?;
         printer.record(&mut output, task.first.partition, &task.first.view())?;
         while task.count < limit
             && output.position() < BATCH_BYTES_MAX
@@ -124,11 +138,12 @@ impl<'a> Runner<'a> {
     pub(super) async fn deliver(
         &mut self,
         signals: &mut Signals,
-        task: &Task, place: &str, number: u32,
+        task: &Task,
+        place: &str,
+        number: u32,
     ) -> Result<Delivery> {
-        let input =
-            file_in_memory(&task.input)
-                .map_err(|error| Failure::io("start the command of --exec", &error))?;
+        let input = file_in_memory(&task.input)
+            .map_err(|error| Failure::io("start the command of --exec", &error))?;
         let command = self.command(&task.first, number);
         let job = match self.job.take() {
             Some(job) => self.job.insert(job),
@@ -206,7 +221,8 @@ impl<'a> Runner<'a> {
             ("PRKDB_RECORD_KEY", key.map(|key| OsStr::from_bytes(key).to_owned())),
             (TOMBSTONE, record.value.is_none().then(|| "1".into())),
         ];
-        let of_record = of_record.map(|(name, value)| (name, value.filter(|_| self.args.batch.is_none())));
+        let of_record =
+            of_record.map(|(name, value)| (name, value.filter(|_| self.args.batch.is_none())));
         let variables = of_record.into_iter().chain([
             ("PRKDB_RECORD_COLLECTION", Some(record.collection().into())),
             ("PRKDB_RECORD_DELIVERY", Some(delivery.to_string().into())),
@@ -240,8 +256,11 @@ impl Input {
     pub(super) fn of(session: &mut Session, args: &Args) -> Result<Self> {
         let has_format = args.format.as_ref().map_or(session.is_format_named, |it| !it.is_empty());
         if args.batch.is_some() && !has_format {
-            let failure = Failure::usage("--batch: needs -o or -f, because bare values have no separator");
-            return Err(failure.hint("pass -o ndjson, or -f '%v\\n' for values without line breaks").into());
+            let failure =
+                Failure::usage("--batch: needs -o or -f, because bare values have no separator");
+            return Err(failure
+                .hint("pass -o ndjson, or -f '%v\\n' for values without line breaks")
+                .into());
         }
         // A format from the environment or a profile is meant for people, and must not change what a command reads.
         if !session.is_format_named {
@@ -255,7 +274,6 @@ impl Input {
         let options = session.output.options.clone();
         Ok(Self(Some(OutputOptions { has_headers: false, is_coloured: false, ..options })))
     }
-
 }
 
 /// Returns a file with the whole input of a command. A pipe would end early if this process were killed while it writes, and

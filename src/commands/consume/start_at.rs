@@ -1,10 +1,10 @@
 //! Positions in partitions, as options name them.
 
 use prkdb_client::{StartAt, wire};
-use prkdb_documents::{failure::Result};
+use prkdb_documents::failure::Result;
 
 use crate::support::{
-    moment::{advice, Moment, understood, zone_of},
+    moment::{Moment, advice, understood, zone_of},
     session::Session,
 };
 

@@ -137,7 +137,9 @@ async fn compare(
             keys::compare(session, sides, report).await?;
         }
         if let Some([first, second]) = lengths.filter(|_| report.is_equal()) {
-            let message = format!("the current keys and values are equal, but the logs have {first} and {second} records");
+            let message = format!(
+                "the current keys and values are equal, but the logs have {first} and {second} records"
+            );
             let hint = "pass --records to compare all records, or --keys to compare only the current keys and values";
             return Err(Failure::usage(message).hint(hint).into());
         }

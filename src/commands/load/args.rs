@@ -18,6 +18,7 @@ pub(crate) const BATCH_RECORDS_MAX: u32 = prkdb_types::limits::MAX_KEYED_BATCH_R
 
 /// Options of the input.
 #[derive(Clone, Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub struct InputArgs {
     /// File to read; '-' is standard input
     #[arg(default_value = "-")]
@@ -29,9 +30,9 @@ pub struct InputArgs {
     /// Records end with NUL instead of a line break
     #[arg(short = '0', long)]
     pub null: bool,
-    /// Escape sequences in keys and values
-    #[arg(long, value_name = "KIND", value_enum, default_value = "none")]
-    pub escape: Escape,
+    /// Escape sequences in keys and values [default: none, but a TSV file with escapes needs this option]
+    #[arg(long, value_name = "KIND", value_enum)]
+    pub escape: Option<Escape>,
     /// Skip lines that begin with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub comment: Option<OsString>,
@@ -41,6 +42,9 @@ pub struct InputArgs {
     /// Treat the first row as column names; implied if a column is selected by name
     #[arg(long)]
     pub header_row: bool,
+    /// Treat the first row as a record, even if it looks like column names
+    #[arg(long, conflicts_with = "header_row")]
+    pub no_header_row: bool,
     /// Accept rows with any number of columns if they contain the selected columns; requires a value column
     #[arg(long)]
     pub ragged_rows: bool,
@@ -141,14 +145,14 @@ impl InputArgs {
 
     /// Returns whether neither the file's extension nor an option says how its lines are read.
     pub(crate) fn is_plain(&self) -> bool {
-        let has_flag = self.null || self.separator.is_some() || self.escape != Escape::None;
+        let has_flag = self.null || self.separator.is_some() || self.escape == Some(Escape::C);
         !has_flag && self.format_by_extension().is_none()
     }
 
     /// Returns whether the file contains JSON lines, whatever its name is. `None` for a pipe, which can only be read
     /// once, and if an option describes the lines.
     pub(crate) fn has_json_lines(&self) -> Option<JsonLines> {
-        if self.null || self.separator.is_some() || self.escape != Escape::None {
+        if self.null || self.separator.is_some() || self.escape == Some(Escape::C) {
             return None;
         }
         match JsonLayout::of(&self.sample()?.0)? {

@@ -272,7 +272,7 @@ async fn load(
 /// Reads the whole input, or fails at the first rejected record.
 async fn read(session: &Session, job: &Job<'_>, changes: &mut Changes) -> Result<Tally> {
     let mut source = Source::start_beside(job, InputPosition::default()).await?;
-    source.warnings.iter().for_each(|warning| warning.print(session.stderr));
+    source.notices.iter().for_each(|notice| notice.print(session.stderr));
     let mut rejects = open_rejects(job, Rejected::default(), source.header_row.as_deref())?;
     let (name, mut tally) = (job.input.name(), Tally::default());
     while let Some(chunk) = source.chunks.recv().await {

@@ -128,9 +128,9 @@ async fn run(
         chunks,
         skipped,
         records: Arc::default(),
-        doubts: Arc::default(),
+        findings: Arc::default(),
         header_row: None,
-        warnings: Vec::new(),
+        notices: Vec::new(),
         size: None,
         is_live: false,
     };

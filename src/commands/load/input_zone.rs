@@ -47,7 +47,9 @@ impl InputZone {
                 "this time has no zone, and PRKDB_TIME does not apply to it; pass --time local or --time utc",
                 "UTC",
             )),
-            Self::Local => Zone::Local.is_ambiguous(civil).then_some((AMBIGUOUS, "the second occurrence")),
+            Self::Local => {
+                Zone::Local.is_ambiguous(civil).then_some((AMBIGUOUS, "the second occurrence"))
+            }
         }
     }
 

@@ -1,5 +1,5 @@
-//! Inspects the first bytes of an input. Refuses input that would be stored as something else, and warns if that is
-//! uncertain.
+//! Inspects the first bytes of an input. Refuses input that would be stored as something else, and prints a notice about
+//! signs that correct files have too.
 
 use std::borrow::Cow;
 
@@ -16,9 +16,10 @@ use super::{
     inspect_table,
     job::{Job, Kind},
     open::From,
-    parsing::Parsing,
+    parsing::{Layout, Parsing},
     read::{
-        Coding, ColumnName, Foreign, JsonLayout, foreign, starts_with_array, starts_with_value,
+        Coding, ColumnName, Dialect, Foreign, JsonLayout, LineDialect, foreign, separator_line,
+        starts_with_array, starts_with_value,
     },
 };
 use crate::support::stderr::Stderr;
@@ -28,44 +29,36 @@ const WHOLE_ARRAY: Foreign = Foreign { what: "it is a JSON array", convert: Some
 const WHOLE_OBJECT: Foreign =
     Foreign { what: "it is JSON over several lines", convert: Some("jq -c .") };
 
-/// Warning about an input that is read nevertheless.
+/// Notice about an input that is read nevertheless.
 #[derive(Debug)]
-pub(crate) struct Warning {
+pub(crate) struct Notice {
     /// Describes how the input is stored.
     pub(crate) message: Cow<'static, str>,
     /// The remedy, if that is not intended; may be empty.
     pub(crate) hint: &'static str,
-    /// The input is most likely read as intended, so `--quiet` suppresses the message.
-    pub(crate) is_notice: bool,
 }
 
-impl Warning {
+impl Notice {
     pub(super) fn new(message: impl Into<Cow<'static, str>>, hint: &'static str) -> Self {
-        Self { message: message.into(), hint, is_notice: false }
+        Self { message: message.into(), hint }
     }
 
     pub(super) fn print(&self, stderr: Stderr) {
-        if self.is_notice {
-            stderr.notice(&self.message);
-        } else {
-            stderr.warning(&self.message);
-        }
+        stderr.notice(&self.message);
         if !self.hint.is_empty() {
             stderr.hint(self.hint);
         }
-    }
-
-    pub(super) fn notice(message: &'static str, hint: &'static str) -> Self {
-        Self { is_notice: true, ..Self::new(message, hint) }
     }
 }
 
 /// How an input is read, after a look at its first rows.
 pub(crate) struct Inspected {
     pub(crate) parsing: Parsing,
-    /// Each record of JSON takes several lines.
-    pub(crate) is_indented: bool,
-    pub(crate) warnings: Vec<Warning>,
+    pub(crate) layout: Layout,
+    pub(crate) dialect: Dialect,
+    /// The first line only gives the separator of plain lines.
+    pub(crate) has_separator_line: bool,
+    pub(crate) notices: Vec<Notice>,
 }
 
 /// Judges an input by its sample. Its errors have exit code 2, and name a command or an option that helps.
@@ -78,7 +71,7 @@ pub(super) struct Judge<'a> {
 
 impl Judge<'_> {
     /// Refuses an input that is no text.
-    pub(super) fn kind(&self, begin: &[u8]) -> Result<Option<Warning>> {
+    pub(super) fn kind(&self, begin: &[u8]) -> Result<Option<Notice>> {
         let expects_nul = match &self.job.parsing {
             Parsing::Frames => return Ok(None),
             Parsing::Delimited { separator, terminator, .. } => {
@@ -96,19 +89,29 @@ impl Judge<'_> {
         // A log can have a run of NUL where its machine crashed.
         let begins_as_text = memchr::memchr(b'\n', begin).is_some_and(|end| end < at);
         if self.job.is_format_named || begins_as_text && is_utf_8(begin) {
-            return Ok(Some(Warning::new(message, "")));
+            return Ok(Some(Notice::new(message, "")));
         }
         let hint = "decompress or convert it; pass -0 if its records end with NUL, or --format to read it unchanged";
         Err(Failure::usage(message).hint(hint).into())
     }
 
     /// Decides how the records are read, or refuses them.
-    pub(super) fn records(&self, begin: &[u8]) -> Result<Inspected> {
+    pub(super) fn records(&self, mut begin: &[u8]) -> Result<Inspected> {
         let Self { name, job, .. } = *self;
+        let (mut parsing, mut has_separator_line) = (job.parsing.clone(), false);
+        let may_be_csv = !job.is_format_named && parsing.has_lines();
+        if let Parsing::Delimited { separator, .. } = &mut parsing
+            && let Some((named, rest)) =
+                separator_line(begin).filter(|_| may_be_csv && !separator.is_empty())
+            && (job.input.separator.is_none() || *separator == [named])
+        {
+            (*separator, begin, has_separator_line) = (vec![named], rest, true);
+        }
+        let has_default_separator = job.input.separator.is_none() && !has_separator_line;
         let own_table = self.own_table(begin)?;
         let (layout, is_dump) = (JsonLayout::of(begin), is_dump(begin));
         let is_indented = is_dump && layout == Some(JsonLayout::Object);
-        let (mut parsing, mut warnings) = (job.parsing.clone(), Vec::from_iter(own_table));
+        let mut notices = Vec::from_iter(own_table);
         let is_event = matches!(job.kind, Kind::Events { .. });
         match &mut parsing {
             Parsing::Table(options) => match layout {
@@ -117,7 +120,7 @@ impl Judge<'_> {
                 }
                 Some(JsonLayout::Object) => return Err(self.refused(WHOLE_OBJECT).into()),
                 Some(JsonLayout::Lines { .. }) | None => {
-                    warnings = inspect_table::inspect(name, begin, options, job)?;
+                    notices = inspect_table::inspect(name, begin, options, job)?;
                 }
             },
             // The separator would cut the array in two.
@@ -135,38 +138,41 @@ impl Judge<'_> {
             Parsing::Delimited { .. } | Parsing::Objects { .. }
                 if job.is_guessed && is_dump && is_event =>
             {
-                warnings.push(Warning::new(
+                notices.push(Notice::new(
                     "the lines are records of kcat or rpk, and each is stored as a value",
                     "pass --format jsonl to store the records themselves",
                 ));
             }
             Parsing::Delimited { separator, comment, .. } if job.is_guessed => {
-                warnings.extend(self.json(begin)?);
-                if !separator.is_empty() {
-                    warnings.extend(inspect_table::two_separators(name, begin, comment)?);
-                    warnings.extend(inspect_table::looks_like_csv(begin, b','));
+                notices.extend(self.json(begin)?);
+                if !separator.is_empty() && has_default_separator {
+                    inspect_table::check_one_separator(name, begin, comment)?;
+                    notices.extend(inspect_table::looks_like_csv(begin, b','));
                 }
             }
             // With other separators, such as `=` or a space, the first line often looks like names.
             Parsing::Delimited { separator, terminator: b'\n', .. } if !job.is_format_named => {
                 if let [separator @ (b';' | b'|' | b'\t')] = **separator {
-                    warnings.extend(inspect_table::looks_like_csv(begin, separator));
+                    notices.extend(inspect_table::looks_like_csv(begin, separator));
                 }
             }
             _ => {}
         }
         if let Parsing::Delimited { separator, comment, .. } = &parsing
             && !separator.is_empty()
-            && job.input.separator.is_none()
+            && has_default_separator
         {
-            warnings.extend(inspect_table::comma_in_json(begin, comment));
+            inspect_table::check_first_comma(name, begin, comment)?;
         }
-        Ok(Inspected { parsing, is_indented, warnings })
+        let layout =
+            Layout { is_indented, lines: LineDialect { may_be_csv, has_default_separator } };
+        let dialect = inspect_table::dialect(begin, &parsing, job);
+        Ok(Inspected { parsing, layout, dialect, has_separator_line, notices })
     }
 
-    /// Refuses the table that a command prints, whose header and rows would be stored as data. Only warns if the header
+    /// Refuses the table that a command prints, whose header and rows would be stored as data. Only prints a notice if the header
     /// may as well be from another program.
-    fn own_table(&self, text: &[u8]) -> Result<Option<Warning>> {
+    fn own_table(&self, text: &[u8]) -> Result<Option<Notice>> {
         let job = self.job;
         let reads_header = matches!(&job.parsing, Parsing::Table(options)
             if job.input.header_row || options.columns().any(ColumnName::is_name));
@@ -187,7 +193,7 @@ impl Judge<'_> {
             && !job.input.header_row
             && job.run.skip == 0
             && job.input.skip_lines == 0;
-        let mut warning = None;
+        let mut notice = None;
         for (reader, listing, shown) in readers {
             let names = || listing.columns.iter().map(|column| column.name.as_bytes());
             let is_default = fields().eq(names().take(shown));
@@ -205,17 +211,17 @@ impl Judge<'_> {
                 return Err(Failure::usage(message).hint(hint).into());
             }
             if is_stored {
-                warning = Some(Warning::new(
+                notice = Some(Notice::new(
                     "the first line looks like the header of a table, and is stored as data",
                     "copy the output of prkdb with -o ndjson and --format jsonl; for other input, pass --skip-lines 1",
                 ));
             }
         }
-        Ok(warning)
+        Ok(notice)
     }
 
     /// Inspects lines whose format was not given.
-    fn json(&self, begin: &[u8]) -> Result<Option<Warning>> {
+    fn json(&self, begin: &[u8]) -> Result<Option<Notice>> {
         let Self { name, from, job, .. } = *self;
         let is_file = matches!(from, From::File(_));
         let is_event = matches!(job.kind, Kind::Events { .. });
@@ -228,7 +234,7 @@ impl Judge<'_> {
         }
         let kind = match layout {
             Some(JsonLayout::Lines { is_consumed: false }) if is_event && !is_utf_8(begin) => {
-                return Ok(Some(Warning::new(
+                return Ok(Some(Notice::new(
                     "the lines look like JSON but are not UTF-8, and are stored unchanged",
                     "iconv -f WINDOWS-1252 -t UTF-8 converts a file of an older Windows program",
                 )));
@@ -236,7 +242,7 @@ impl Judge<'_> {
             None | Some(JsonLayout::Lines { is_consumed: false }) if is_event => return Ok(None),
             None => return Ok(None),
             Some(JsonLayout::Lines { .. }) if is_event => {
-                return Ok(Some(Warning::new(
+                return Ok(Some(Notice::new(
                     "the lines are records as consume prints them, and each is stored as a value",
                     "pass --format jsonl to store the records themselves",
                 )));
@@ -246,7 +252,7 @@ impl Judge<'_> {
                 return Err(Failure::usage(message).hint("pass --format jsonl").into());
             }
             Some(JsonLayout::ArrayOnOneLine) if is_event && !is_file => {
-                return Ok(Some(Warning::new(
+                return Ok(Some(Notice::new(
                     "the input is one JSON array, and is stored as one record",
                     "jq -c '.[]' puts each element on its own line, so that it becomes a record",
                 )));

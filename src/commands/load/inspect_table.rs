@@ -1,6 +1,7 @@
 //! Inspects the first rows of a table: its separator, a title, and whether the first row has names.
 //!
-//! A guess fills in what the options leave open. Where it contradicts them, it is only a warning.
+//! A guess fills in what the options leave open. A table with two reasonable meanings is refused, and a sign that correct
+//! files have too causes only a notice.
 
 use std::borrow::Cow;
 
@@ -8,12 +9,14 @@ use prkdb_documents::failure::{Failure, Result};
 
 use super::{
     args::{Escape, InputArgs},
-    inspect::Warning,
+    inspect::Notice,
     job::Job,
+    parsing::Parsing,
     read::{
-        ColumnName, FirstRow, Names, SAMPLE_ROWS, Sample, TableOptions, first_row,
-        has_quoted_field, has_stray_returns, looks_like_names, names_of, other_separator,
-        rival_separator,
+        COMMA_IN_JSON, ColumnName, Dialect, ESCAPES, FirstRow, Names, QUOTES, SAMPLE_ROWS, Sample,
+        TableOptions, first_row, has_only_escapes, has_quoted_field, has_spreadsheet_quotes,
+        has_stray_returns, is_inside_json, looks_like_names, names_of, other_separator,
+        rival_separator, separator_line,
     },
 };
 
@@ -26,9 +29,9 @@ pub(super) fn inspect(
     begin: &[u8],
     options: &mut TableOptions,
     job: &Job<'_>,
-) -> Result<Vec<Warning>> {
+) -> Result<Vec<Notice>> {
     let stray_returns = has_stray_returns(begin).then(|| {
-        Warning::new(
+        Notice::new(
             "the rows have a carriage return in their middle, which stays a part of its field",
             r"tr -d '\r' removes it",
         )
@@ -39,16 +42,38 @@ pub(super) fn inspect(
         begin.to_mut().retain(|byte| *byte != b'\r');
     }
     let begin = &*begin;
-    let warnings = [
+    let notices = [
         stray_returns,
         choose_separator(name, begin, options, job.input)?,
         title(name, begin, options, job.input)?,
         names(name, begin, options, job)?,
-        quotes_in_tsv(begin, options, job),
         units(begin, options, job.input),
-        escapes(begin, job),
     ];
-    Ok(warnings.into_iter().flatten().collect())
+    if doubts_quotes(options, job) && has_quotes(begin, options) {
+        return Err(refusal(name, QUOTES).into());
+    }
+    if !job.is_csv && job.input.escape.is_none() && has_only_escapes(begin) == Some(true) {
+        return Err(refusal(name, ESCAPES).into());
+    }
+    Ok(notices.into_iter().flatten().collect())
+}
+
+/// Returns the syntax of a table. What the sample has not settled is checked again in each row.
+pub(super) fn dialect(begin: &[u8], parsing: &Parsing, job: &Job<'_>) -> Dialect {
+    Dialect {
+        is_csv: job.is_csv,
+        is_separator_named: job.input.separator.is_some(),
+        has_escapes: job.input.escape == Some(Escape::C),
+        has_ragged_rows: job.input.ragged_rows,
+        doubts_escapes: !job.is_csv
+            && job.input.escape.is_none()
+            && has_only_escapes(begin).is_none(),
+        doubts_quotes: matches!(parsing, Parsing::Table(options) if doubts_quotes(options, job)),
+    }
+}
+
+fn refusal(name: &str, (why, hint): (&str, &str)) -> Failure {
+    Failure::usage(format!("{name}: {why}")).hint(hint)
 }
 
 /// Replaces the comma by the only separator that fits, unless an option has named one.
@@ -57,12 +82,12 @@ fn choose_separator(
     begin: &[u8],
     options: &mut TableOptions,
     input: &InputArgs,
-) -> Result<Option<Warning>> {
+) -> Result<Option<Notice>> {
     if input.separator.is_some() || options.separator != b',' {
         return Ok(None);
     }
     let Some(other) = other_separator(begin, &options.comment, options.has_header) else {
-        return two_separators(name, begin, &options.comment);
+        return check_one_separator(name, begin, &options.comment).map(|()| None);
     };
     let shown = other.escape_ascii();
     if !options.has_header && options.columns().all(|column| *column == ColumnName::Number(1)) {
@@ -71,30 +96,20 @@ fn choose_separator(
         return Err(Failure::usage(message).hint(hint).into());
     }
     options.separator = other;
-    Ok(Some(Warning::new(
+    Ok(Some(Notice::new(
         format!("the fields are split at '{shown}', since no comma separates them"),
         "use --separator to choose the separator",
     )))
 }
 
-/// Warns if another separator fits as well as the comma.
+/// Refuses an input in which another separator fits as well as the comma.
 ///
 /// # Errors
-/// Exit 2 if all commas may be decimal commas.
-pub(super) fn two_separators(name: &str, begin: &[u8], comment: &[u8]) -> Result<Option<Warning>> {
-    let Some(rival) = rival_separator(begin, comment) else { return Ok(None) };
+/// Exit 2.
+pub(super) fn check_one_separator(name: &str, begin: &[u8], comment: &[u8]) -> Result {
+    let Some(rival) = rival_separator(begin, comment) else { return Ok(()) };
     let shown = rival.escape_ascii();
-    let separates = |[before, byte, after]: &[u8; 3]| {
-        *byte == b',' && !(before.is_ascii_digit() && after.is_ascii_digit())
-    };
-    if begin.array_windows().any(separates) {
-        return Ok(Some(Warning::new(
-            format!("the fields are split at ',', but the separator could also be '{shown}'"),
-            "use --separator to choose the separator",
-        )));
-    }
-    let message =
-        format!("{name}: its commas may be decimal commas, with '{shown}' between the fields");
+    let message = format!("{name}: the separator can be ',' or '{shown}'");
     Err(Failure::usage(message)
         .hint(format!("pass --separator '{shown}' or --separator ','"))
         .into())
@@ -106,7 +121,7 @@ fn title(
     begin: &[u8],
     options: &TableOptions,
     input: &InputArgs,
-) -> Result<Option<Warning>> {
+) -> Result<Option<Notice>> {
     let sample = Sample::of(begin, options.separator, &options.comment);
     let Some(line) = sample.header_below_title().filter(|_| !input.header_row) else {
         return Ok(None);
@@ -115,7 +130,7 @@ fn title(
     let is_in_first_row = |column: &ColumnName| matches!(column, ColumnName::Name(name) if sample.first_row_has(name));
     let is_record = !options.has_header && sample.is_table(false);
     if is_record || input.skip_lines > 0 || options.columns().any(is_in_first_row) {
-        return Ok(Some(Warning::new(
+        return Ok(Some(Notice::new(
             format!(
                 "the rows above line {line} have fewer values, and are read as part of the table"
             ),
@@ -131,31 +146,12 @@ fn title(
     Err(Failure::usage(message).hint(hint).into())
 }
 
-/// Returns a warning if a TSV file has backslashes, and all of them are escapes.
-fn escapes(begin: &[u8], job: &Job<'_>) -> Option<Warning> {
-    if job.is_csv || job.input.escape != Escape::None {
-        return None;
-    }
-    let mut bytes = begin.iter();
-    let mut has_escape = false;
-    while bytes.any(|byte| *byte == b'\\') {
-        if bytes.next().is_some_and(|next| !br"\tnrN0bfvx'".contains(next)) {
-            return None;
-        }
-        has_escape = true;
-    }
-    has_escape.then(|| {
-        Warning::new(
-            r"the fields have escapes such as \\, \t or \N, which are stored unchanged",
-            "pass --escape c to read the exports of PostgreSQL, MySQL and ClickHouse",
-        )
-    })
-}
-
-/// Returns a warning if lines that are split at their first separator look like CSV.
-pub(super) fn looks_like_csv(begin: &[u8], separator: u8) -> Option<Warning> {
+/// Returns a notice if lines that are split at their first separator look like CSV.
+pub(super) fn looks_like_csv(begin: &[u8], separator: u8) -> Option<Notice> {
     let mut lines = begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS);
-    let what = if lines.any(|line| has_quoted_field(line.trim_ascii_end(), separator)) {
+    let what = if lines
+        .any(|line| !line.starts_with(b"\"") && has_quoted_field(line.trim_ascii_end(), separator))
+    {
         "quotes"
     } else if looks_like_names(begin, separator) {
         "a header"
@@ -171,56 +167,48 @@ pub(super) fn looks_like_csv(begin: &[u8], separator: u8) -> Option<Warning> {
         "the input looks like CSV with {what}, but each line is only split at its first {shown}; \
          pass --format csv to read it as CSV"
     );
-    Some(Warning::new(message, "pass --format delimited if this is intended"))
+    Some(Notice::new(message, "pass --format delimited if this is intended"))
 }
 
-/// Returns a warning if a TSV file has quotes as a spreadsheet writes them: around all names, or around a cell with a comma or a quote.
-fn quotes_in_tsv(begin: &[u8], options: &TableOptions, job: &Job<'_>) -> Option<Warning> {
-    if job.is_csv || options.separator != b'\t' {
-        return None;
-    }
-    let needs_quotes = |cell: &[u8]| matches!(cell, [b'"', text @ .., b'"'] if text.contains(&b',') || text.array_windows().any(|it| it == b"\"\""));
-    let is_quoted = |line: &[u8]| {
-        line.split(|byte| *byte == b'\t').any(needs_quotes) && has_quoted_field(line, b'\t')
-    };
+/// Returns whether the input is TSV, and no option shows what its quotes mean. A file with escapes has no quoted cells.
+fn doubts_quotes(options: &TableOptions, job: &Job<'_>) -> bool {
+    !job.is_csv
+        && options.separator == b'\t'
+        && !job.is_format_named
+        && job.input.escape != Some(Escape::C)
+}
+
+/// Returns whether a TSV file has quotes as a spreadsheet writes them: around all names, or around a cell with a comma or a quote.
+fn has_quotes(begin: &[u8], options: &TableOptions) -> bool {
     let has_quoted_names =
         options.has_header && names_of(begin, b'\t', &options.comment) == Some(Names::Quoted);
     let mut lines =
         begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS).map(<[u8]>::trim_ascii_end);
-    (has_quoted_names || lines.any(is_quoted)).then(|| {
-        Warning::new(
-            "the fields are in quotes, which are stored as part of the text in a TSV file",
-            "pass --format csv --separator '\\t' to read them without the quotes",
-        )
-    })
+    has_quoted_names || lines.any(has_spreadsheet_quotes)
 }
 
-/// Returns a warning if the first comma of a line is inside a JSON value, which shows that the line has another separator.
-pub(super) fn comma_in_json(begin: &[u8], comment: &[u8]) -> Option<Warning> {
+/// Refuses lines whose first comma is inside a JSON value.
+///
+/// # Errors
+/// Exit 2.
+pub(super) fn check_first_comma(name: &str, begin: &[u8], comment: &[u8]) -> Result {
     let is_cut = |line: &[u8]| {
-        let Some(key) = memchr::memchr(b',', line).and_then(|at| line.get(..at)) else {
-            return false;
-        };
-        let opens = |(open, close)| {
-            memchr::memchr_iter(open, key).count() > memchr::memchr_iter(close, key).count()
-        };
+        let key = memchr::memchr(b',', line).and_then(|at| line.get(..at));
         (comment.is_empty() || !line.starts_with(comment))
-            && [(b'{', b'}'), (b'[', b']')].into_iter().any(opens)
+            && !line.starts_with(b"\"")
+            && key.is_some_and(is_inside_json)
     };
-    begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS).any(is_cut).then(|| {
-        Warning::new(
-            "each line is split at its first comma, which seems to be inside a JSON value; select the separator with \
-             --separator",
-            "pass --separator , if this is intended",
-        )
-    })
+    if begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS).any(is_cut) {
+        return Err(refusal(name, COMMA_IN_JSON).into());
+    }
+    Ok(())
 }
 
-/// Returns a warning if the row below the header has the units of the columns.
-fn units(begin: &[u8], options: &TableOptions, input: &InputArgs) -> Option<Warning> {
+/// Returns a notice if the row below the header has the units of the columns.
+fn units(begin: &[u8], options: &TableOptions, input: &InputArgs) -> Option<Notice> {
     let sample = Sample::of(begin, options.separator, &options.comment);
     let line = input.skip_lines + sample.units_row().filter(|_| options.has_header)?;
-    Some(Warning::new(
+    Some(Notice::new(
         format!("line {line} looks like a row of units, but is loaded as a record"),
         "remove the line if it is not a record",
     ))
@@ -232,25 +220,39 @@ fn names(
     begin: &[u8],
     options: &TableOptions,
     job: &Job<'_>,
-) -> Result<Option<Warning>> {
+) -> Result<Option<Notice>> {
     let input = job.input;
+    if input.no_header_row || (!options.has_header && job.run.skip > 0) {
+        return Ok(None);
+    }
     if !options.has_header {
-        let warning = Warning::new(
+        let (separator, table) = match separator_line(begin) {
+            Some((named, rest)) => {
+                (if input.separator.is_some() { options.separator } else { named }, rest)
+            }
+            None => (options.separator, begin),
+        };
+        if Sample::of(table, separator, &options.comment).has_names_above_numbers() {
+            let why = "the first row looks like the names of the columns, because the rows below it have numbers or times";
+            let hint = "pass --header-row if it is a header, or --no-header-row if it is a record";
+            return Err(refusal(name, (why, hint)).into());
+        }
+        let notice = Notice::new(
             "the first row looks like the names of the columns, but is loaded as a record",
             "pass --header-row, or select the key column by name with --key-column",
         );
-        return Ok(looks_like_names(begin, options.separator).then_some(warning));
+        return Ok(looks_like_names(begin, options.separator).then_some(notice));
     }
     let is_named =
         input.header_row || input.skip_lines > 0 || options.columns().any(ColumnName::is_name);
     match names_of(begin, options.separator, &options.comment) {
         Some(Names::Title) => {
-            return Ok(Some(Warning::new(
+            return Ok(Some(Notice::new(
                 "the first row has a single field and may be a title, but is used as the names of the columns",
                 "--skip-lines N skips the lines above the header",
             )));
         }
-        // The quotes have their own warning.
+        // The quotes have their own check.
         Some(Names::Quoted) if !job.is_csv && options.separator == b'\t' => return Ok(None),
         _ => {}
     }
@@ -259,7 +261,7 @@ fn names(
     }
     match first_row(begin, options.separator, &options.comment) {
         FirstRow::Names => Ok(None),
-        FirstRow::Unclear => Ok(Some(Warning::notice(
+        FirstRow::Unclear => Ok(Some(Notice::new(
             "the first row is used as the names of the columns, and is not loaded as a record",
             "pass --header-row if it is a header; if it is a record, select the value column by number with \
                    --value-column",

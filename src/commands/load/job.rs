@@ -13,6 +13,7 @@ use super::{
 use crate::support::output::Object;
 
 /// A run.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about the options")]
 pub(crate) struct Job<'a> {
     /// Options of the input.
     pub input: &'a InputArgs,
@@ -28,6 +29,8 @@ pub(crate) struct Job<'a> {
     pub is_csv: bool,
     /// An option names the column of the value, so a table without a header may have further columns.
     pub picks_columns: bool,
+    /// Different rows may have the same key.
+    pub keeps_last: bool,
     /// Properties that the options add to every record.
     pub shape: Shape,
     /// The zone of timestamps that do not specify one.
@@ -127,6 +130,6 @@ impl Job<'_> {
 
     /// Returns whether the input is a table whose fields have escapes.
     pub(crate) fn has_escaped_table(&self) -> bool {
-        self.input.escape == Escape::C && matches!(self.parsing, Parsing::Table(_))
+        self.input.escape == Some(Escape::C) && matches!(self.parsing, Parsing::Table(_))
     }
 }

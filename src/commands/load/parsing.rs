@@ -8,8 +8,8 @@ use super::{
     args::{Escape, Format, InputArgs, OnError, RunArgs},
     inspect::unreadable_file,
     read::{
-        ColumnName, Delimited, Frames, JsonLines, LineFormat, ObjectFields, Reader, Scanner, Table,
-        TableOptions, TimestampFormat,
+        ColumnName, Delimited, Frames, JsonLines, LineDialect, LineFormat, ObjectFields, Reader,
+        Scanner, Table, TableOptions, TimestampFormat,
     },
 };
 use crate::support::input;
@@ -53,6 +53,14 @@ pub(crate) enum Parsing {
     Frames,
 }
 
+/// What the first bytes of an input have shown. It is not a part of [`Parsing`], whose text is in checkpoints.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Layout {
+    /// Each record of JSON takes several lines.
+    pub(crate) is_indented: bool,
+    pub(crate) lines: LineDialect,
+}
+
 impl Parsing {
     /// Returns the terminator that a file of rejected records needs; `None` if records contain their own.
     pub(crate) fn terminator(&self) -> Option<u8> {
@@ -69,19 +77,19 @@ impl Parsing {
     }
 
     /// Returns a reader of the records that the scanner finds; a table begins with its header row.
-    /// `is_indented`: each record of JSON takes several lines.
     ///
     /// # Errors
     /// Errors of the input, and `InvalidInput` if a column is missing in the header row.
     pub(crate) fn reader(
         &self,
         scanner: Scanner,
-        is_indented: bool,
+        Layout { is_indented, lines }: Layout,
     ) -> io::Result<Box<dyn Reader>> {
         Ok(match self {
             Self::Delimited { separator, terminator, is_escaped, comment } => Box::new(
                 Delimited::new(scanner, separator.clone(), *terminator)
                     .escaped(*is_escaped)
+                    .with_dialect(lines)
                     .comment(comment.clone()),
             ),
             Self::Table(options) => Box::new(Table::new(scanner, options.clone())?),
@@ -142,7 +150,7 @@ impl InputArgs {
             ("--null", self.null && !format.is_plain()),
             (
                 "--escape",
-                self.escape != Escape::None && !format.is_plain() && format != Format::Tsv,
+                self.escape == Some(Escape::C) && !format.is_plain() && format != Format::Tsv,
             ),
             ("--ragged-rows", self.ragged_rows && !format.is_table()),
             ("--header-row, --key-column", has_columns && !format.is_table()),
@@ -183,7 +191,7 @@ impl InputArgs {
         Parsing::Delimited {
             separator: Vec::new(),
             terminator: self.terminator(),
-            is_escaped: self.escape == Escape::C,
+            is_escaped: self.escape == Some(Escape::C),
             comment: self.comment(),
         }
     }
@@ -195,7 +203,7 @@ impl InputArgs {
     pub(crate) fn delimited(&self) -> Result<Parsing> {
         let separator = self.separator(b',')?;
         let terminator = self.terminator();
-        let is_escaped = self.escape == Escape::C;
+        let is_escaped = self.escape == Some(Escape::C);
         let problem = if separator.is_empty() || separator.len() > 8 {
             Some("must have 1 to 8 bytes")
         } else if separator.contains(&terminator) {

@@ -39,6 +39,8 @@ pub(crate) struct Prepared {
     pub options: Options,
     /// Checkpoint of an earlier run, or the first one of this run.
     pub state: Option<State>,
+    /// `None` in a dry run.
+    pub client: Option<Client>,
 }
 
 /// Prepares a run.
@@ -48,13 +50,10 @@ pub(crate) struct Prepared {
 pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared> {
     let mut options = options(session, job);
     if job.run.dry_run {
-        return Ok(Prepared { link: Link::Dry, options, state: None });
+        return Ok(Prepared { link: Link::Dry, options, state: None, client: None });
     }
     let client = session.client().await?;
     let metadata = metadata(session, &client, job).await?;
-    if let Some(restore_point) = job.restore_point {
-        restore_point.announce(session, &client, &job.collection).await;
-    }
     let client = client.with_deadline(session.deadline());
     let limits = metadata.limits.unwrap_or_default();
     limit(&mut options, &limits);
@@ -67,7 +66,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         let stamps = options.stamps.clone();
         let puts =
             Puts::new(unlimited, job.collection.clone(), partitions, stamps, job.sending.window)?;
-        return Ok(Prepared { link: Link::Puts(puts), options, state: None });
+        return Ok(Prepared { link: Link::Puts(puts), options, state: None, client: Some(client) });
     }
     let (partitions, count) = as_at_the_checkpoint(job, partitions)?;
     check_partition(job, partitions.count())?;
@@ -108,7 +107,12 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
             producer.log_ends = history::log_ends(&client, &job.collection).await;
         }
     }
-    Ok(Prepared { link: Link::Batches { writer, answers, partitions }, options, state })
+    Ok(Prepared {
+        link: Link::Batches { writer, answers, partitions },
+        options,
+        state,
+        client: Some(client),
+    })
 }
 
 /// Returns the ranges by which an earlier run made its batches, and the number of partitions with which it began. It must

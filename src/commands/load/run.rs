@@ -64,13 +64,20 @@ fn check_options(session: &Session, job: &Job<'_>) -> Result {
     {
         return Err(Failure::usage("--ragged-rows: needs --value-column").into());
     }
+    if job.input.no_header_row && matches!(&job.parsing, Parsing::Table(table) if table.has_header)
+    {
+        let failure = Failure::usage("--no-header-row: the columns then have no names");
+        return Err(failure
+            .hint("select the key and the value by number, with --key-column and --value-column")
+            .into());
+    }
     rejects::check(job)
 }
 
 async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Result {
     let started = Instant::now();
     let preparing = prepare(session, job);
-    let Prepared { mut link, mut options, state: noted } = tokio::select! {
+    let Prepared { mut link, mut options, state: noted, client } = tokio::select! {
         prepared = preparing => prepared?,
         code = signals.next() => return Err(Stop::Quiet(code)),
     };
@@ -80,7 +87,14 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         source = Source::start_beside(job, place) => source?,
         code = signals.next() => return Err(interrupted_early(job, code)),
     };
-    source.warnings.iter().for_each(|warning| warning.print(session.stderr));
+    source.notices.iter().for_each(|notice| notice.print(session.stderr));
+    if let Some((restore_point, client)) = job.restore_point.zip(client) {
+        let client = client.with_deadline(session.deadline());
+        tokio::select! {
+            () = restore_point.announce(session, &client, &job.collection) => {}
+            code = signals.next() => return Err(interrupted_early(job, code)),
+        }
+    }
     if source.is_live && job.run.checkpoint.is_none() {
         // A pipe can run for days.
         options.stamps = Stamps::Clock(Arc::clone(&session.options.clock));
@@ -133,8 +147,9 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     drop(pipeline);
     source.report_doubts(session.stderr);
     let printed = offsets.map_or(Ok(()), |offsets| offsets.end(session.stderr));
-    let concluded =
-        ended.and_then(|end| conclude(session, job, &tally, started.elapsed(), end, printed));
+    let concluded = ended
+        .and_then(|end| conclude(session, job, &tally, started.elapsed(), end, printed))
+        .and_then(|()| source.check_keys(job));
     if let Some(writer) = revertible {
         writer.offer_undo(session, &job.collection);
     }

@@ -3,7 +3,7 @@
 use std::{
     io::{self, BufRead as _},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -16,16 +16,17 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     input_zone::InputZone,
-    inspect::{Inspected, Judge, Warning},
+    inspect::{Inspected, Judge, Notice},
     job::{Job, Kind},
     open::{From, Opened},
     parsing::Parsing,
     read::{
-        Dialect, Input, InputPosition, Item, Reader, Record, Scanner, Shape, Table, skip_lines,
-        spaced_name, without_bom },
+        Input, InputPosition, Item, Reader, Record, Scanner, Shape, Table, skip_lines, spaced_name,
+        without_bom,
+    },
     repeated_keys::RepeatedKeys,
 };
-use crate::support::stderr::Stderr;
+use crate::support::{output::escape_bytes, stderr::Stderr};
 
 /// Size of the records that are passed on at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -43,26 +44,58 @@ pub(crate) struct Source {
     pub skipped: Arc<AtomicU64>,
     /// Number of records that were taken from the input, including those that are not passed on yet.
     pub records: Arc<AtomicU64>,
-    /// Warnings about single rows that are not reported yet.
-    pub doubts: Arc<Mutex<Vec<String>>>,
+    pub(super) findings: Arc<Mutex<Findings>>,
     /// The header row, if there is one.
     pub header_row: Option<Vec<u8>>,
-    /// Warnings about the input.
-    pub warnings: Vec<Warning>,
+    /// Notices about the input.
+    pub notices: Vec<Notice>,
     /// Size of the input, if it is known.
     pub size: Option<u64>,
     /// Records can arrive at any time, as from a pipe.
     pub is_live: bool,
 }
 
+/// What the reading thread has found.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// Messages about single rows that are not reported yet.
+    notices: Vec<String>,
+    warnings: Vec<String>,
+    /// The number of keys with different rows that were found only at the end of the input.
+    repeated_keys: usize,
+}
+
+fn lock(findings: &Mutex<Findings>) -> MutexGuard<'_, Findings> {
+    findings.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+const KEY_ADVICE: &str = "select a unique key, pass --keep-last to keep the last row of each key, or use produce for events";
+
 impl Source {
-    /// Prints the warnings about the rows that were read since the last call.
+    /// Prints the messages about the rows that were read since the last call.
     pub(super) fn report_doubts(&self, stderr: Stderr) {
-        let doubts =
-            std::mem::take(&mut *self.doubts.lock().unwrap_or_else(PoisonError::into_inner));
-        for doubt in doubts {
-            stderr.warning(&doubt);
+        let mut findings = lock(&self.findings);
+        let (notices, warnings) =
+            (std::mem::take(&mut findings.notices), std::mem::take(&mut findings.warnings));
+        drop(findings);
+        notices.iter().for_each(|notice| stderr.notice(notice));
+        warnings.iter().for_each(|warning| stderr.warning(warning));
+    }
+
+    /// Fails if rows of a completely read input have replaced each other.
+    ///
+    /// # Errors
+    /// Exit 8.
+    pub(super) fn check_keys(&self, job: &Job<'_>) -> Result {
+        let count = lock(&self.findings).repeated_keys;
+        if count == 0 {
+            return Ok(());
         }
+        let message = format!(
+            "{}: different rows have the same key, which keeps only the last of them; keys: {count}",
+            job.input.name()
+        );
+        Err(Failure::partial(message).hint(KEY_ADVICE).into())
     }
 
     /// Starts to read the input of a job in another thread: a pipe makes it wait for its writer and its first row, and
@@ -73,8 +106,17 @@ impl Source {
     pub(crate) async fn start_beside(job: &Job<'_>, place: InputPosition) -> Result<Self> {
         let (input, run, parsing) = (job.input.clone(), job.run.clone(), job.parsing.clone());
         let (shape, collection) = (job.shape.clone(), job.collection.clone());
-        let Job { is_guessed, is_format_named, is_csv, picks_columns, zone, sending, kind, .. } =
-            *job;
+        let Job {
+            is_guessed,
+            is_format_named,
+            is_csv,
+            picks_columns,
+            keeps_last,
+            zone,
+            sending,
+            kind,
+            ..
+        } = *job;
         let (sender, started) = oneshot::channel();
         spawn(kind, move || {
             let (input, run) = (&input, &run);
@@ -86,6 +128,7 @@ impl Source {
                 is_format_named,
                 is_csv,
                 picks_columns,
+                keeps_last,
                 restore_point: None,
                 shape,
                 zone,
@@ -122,30 +165,37 @@ impl Source {
         let unreadable = |error| failed("read", &error);
         let judge = Judge { name: &name, from, coding: opened.coding, job };
         let binary = judge.kind(opened.input.fill_buf().map_err(unreadable)?)?;
-        let first = skip_lines(&mut opened.input, job.input.skip_lines).map_err(unreadable)?;
+        let mut first = skip_lines(&mut opened.input, job.input.skip_lines).map_err(unreadable)?;
         if first.offset > 0 {
             opened = opened.sampled(&job.parsing).map_err(unreadable)?;
         }
         let Opened { mut input, size, is_live, .. } = opened;
         let inspected = judge.records(without_bom(input.fill_buf().map_err(unreadable)?))?;
-        let later = (place.offset > 0).then(|| open_at(place.offset)).transpose()?;
+        if inspected.has_separator_line {
+            let line = skip_lines(&mut input, 1).map_err(unreadable)?;
+            (first.offset, first.line) = (first.offset + line.offset, first.line + line.line);
+        }
+        let keys = RepeatedKeys::of(job, size);
+        // A resumed run needs the earlier keys too, so it reads the beginning again.
+        let later =
+            (place.offset > 0 && keys.is_none()).then(|| open_at(place.offset)).transpose()?;
         let later = later.map(|opened| (opened.input, place));
         let (reader, header_row) =
             reader(job, &inspected, (input, first), later, is_live).map_err(unreadable)?;
-        let Inspected { parsing, mut warnings, .. } = inspected;
-        warnings.extend(binary);
+        let Inspected { parsing, mut notices, .. } = inspected;
+        notices.extend(binary);
         if place.offset > 0 {
-            warnings.clear();
+            notices.clear();
         }
         if let (Parsing::Table(options), Some(row)) = (&parsing, &header_row)
             && let Some(name) = spaced_name(row, options.separator)
         {
             let message = format!("column '{name}': the space is part of its name");
-            warnings.push(Warning::new(message, ""));
+            notices.push(Notice::new(message, ""));
         }
         let (sender, chunks) = mpsc::channel(CHUNKS);
-        let (skipped, records, doubts) = (Arc::default(), Arc::default(), Arc::default());
-        let ahead = Ahead {
+        let (skipped, records, findings) = (Arc::default(), Arc::default(), Arc::default());
+        let mut ahead = Ahead {
             reader,
             // The thread can outlive `job`.
             shape: job.shape.clone(),
@@ -153,15 +203,24 @@ impl Source {
             zone: job.zone,
             zone_warning: None,
             ttl_warning: None,
-            keys: RepeatedKeys::of(job),
+            keys,
+            skip: job.run.skip,
+            resumes_at: place.offset,
+            skipped_earlier: 0,
+            first_doubt: None,
             sender,
             skipped: Arc::clone(&skipped),
             records: Arc::clone(&records),
-            doubts: Arc::clone(&doubts),
+            findings: Arc::clone(&findings),
             is_live,
         };
-        spawn(job.kind, move || ahead.run())?;
-        Ok(Self { chunks, skipped, records, doubts, header_row, warnings, size, is_live })
+        // A doubt about the first records of a file is reported before anything is written.
+        let first = (!is_live && place.offset == 0 && job.stops_at_error()).then(|| ahead.chunk());
+        if let Some(doubt) = &ahead.first_doubt {
+            return Err(Failure::usage(format!("{name}:{doubt}")).into());
+        }
+        spawn(job.kind, move || ahead.run(first))?;
+        Ok(Self { chunks, skipped, records, findings, header_row, notices, size, is_live })
     }
 }
 
@@ -177,7 +236,7 @@ type WithHeader = (Box<dyn Reader>, Option<Vec<u8>>);
 /// Makes the reader of an input. It reads the first rows of a table from `first`, even if it continues at `later`.
 fn reader(
     job: &Job<'_>,
-    Inspected { parsing, is_indented, .. }: &Inspected,
+    Inspected { parsing, layout, dialect, .. }: &Inspected,
     first: (Input, InputPosition),
     later: Option<(Input, InputPosition)>,
     is_live: bool,
@@ -190,16 +249,10 @@ fn reader(
         })
     };
     let Parsing::Table(options) = parsing else {
-        return Ok((parsing.reader(scan(later.unwrap_or(first))?, *is_indented)?, None));
+        return Ok((parsing.reader(scan(later.unwrap_or(first))?, *layout)?, None));
     };
-    let dialect = Dialect {
-        is_csv: job.is_csv,
-        is_separator_named: job.input.separator.is_some(),
-        has_escapes: job.has_escaped_table(),
-        has_ragged_rows: job.input.ragged_rows,
-    };
-    let table = Table::with_dialect(scan(first)?, options.clone(), dialect)?
-        .with_further_columns(job.picks_columns)
+    let table = Table::with_dialect(scan(first)?, options.clone(), *dialect)?
+        .with_further_columns(job.picks_columns)?
         .with_empty_tombstone(job.shape.tombstone.as_ref().is_some_and(Vec::is_empty));
     let header_row = table.header_row().map(<[u8]>::to_vec);
     let table = match later {
@@ -219,11 +272,19 @@ struct Ahead {
     zone_warning: Option<String>,
     /// The warning about the first record that overrides `--ttl`.
     ttl_warning: Option<String>,
-    keys: RepeatedKeys,
+    keys: Option<RepeatedKeys>,
+    /// The number of records that `--skip` leaves out.
+    skip: u64,
+    /// The records before this byte are only read for their keys.
+    resumes_at: u64,
+    /// The number of skipped lines among those records.
+    skipped_earlier: u64,
+    /// The line and the reason of the first rejection that an option can settle.
+    first_doubt: Option<String>,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
-    doubts: Arc<Mutex<Vec<String>>>,
+    findings: Arc<Mutex<Findings>>,
     is_live: bool,
 }
 
@@ -256,18 +317,21 @@ enum Ended {
 
 impl Ahead {
     /// Reads until the input ends or fails, or until the receiver is dropped.
-    fn run(mut self) {
+    fn run(mut self, mut first: Option<(Vec<Item>, Ended)>) {
         let mut known = Vec::new();
         loop {
-            let (chunk, ended) = self.chunk();
-            let mut doubts = self.reader.doubts(matches!(ended, Ended::Input));
-            doubts.extend(self.zone_warning.clone());
-            doubts.extend(self.ttl_warning.clone());
-            doubts.extend(self.keys.warning.clone());
-            let new = doubts.iter().filter(|doubt| !known.contains(*doubt));
-            self.doubts.lock().unwrap_or_else(PoisonError::into_inner).extend(new.cloned());
-            known = doubts;
-            self.skipped.store(self.reader.skipped(), Ordering::Relaxed);
+            let (chunk, ended) = first.take().unwrap_or_else(|| self.chunk());
+            let mut is_new = |text: &String| {
+                !known.contains(text) && {
+                    known.push(text.clone());
+                    true
+                }
+            };
+            let notices = self.reader.doubts(matches!(ended, Ended::Input));
+            lock(&self.findings).notices.extend(notices.into_iter().filter(&mut is_new));
+            let warnings = self.zone_warning.iter().chain(&self.ttl_warning).cloned();
+            lock(&self.findings).warnings.extend(warnings.filter(&mut is_new));
+            self.skipped.store(self.reader.skipped() - self.skipped_earlier, Ordering::Relaxed);
             let is_sent = chunk.is_empty() || self.sender.blocking_send(Ok(chunk)).is_ok();
             match ended {
                 Ended::Chunk if is_sent => {}
@@ -298,35 +362,65 @@ impl Ahead {
         if let (Some(ms), true) = (record.timestamp_ms, record.lacks_zone) {
             let time = Timestamp { ms, lacks_zone: true };
             if self.zone_warning.is_none() {
-                self.zone_warning =
-                    self.zone.doubt(time).map(|(why, reading)| format!("line {} is read as {reading}: {why}", start.line + 1));
+                self.zone_warning = self.zone.doubt(time).map(|(why, reading)| {
+                    format!("line {} is read as {reading}: {why}", start.line + 1)
+                });
             }
             record.timestamp_ms = Some(self.zone.ms(time)?);
         }
         Ok(())
     }
 
+    /// Completes or rejects the record of an item.
+    fn check(&mut self, item: &mut Item) -> io::Result<()> {
+        let is_loaded = item.start.record >= self.skip;
+        let mut is_in_doubt = self.reader.is_in_doubt();
+        if let Ok(record) = &mut item.content {
+            self.check_ttl(record, item.start);
+            if let Err(why) = complete(record, self.kind, &self.shape) {
+                item.content = Err(why.to_owned());
+            } else if let Err(why) = self.apply_zone(record, item.start) {
+                item.content = Err(why);
+            } else if let (Some(keys), Some(key), true) = (&mut self.keys, &record.key, is_loaded)
+                && !keys.add(key, record.value.as_deref())?
+            {
+                item.content = Err(format!(
+                    "an earlier row has the key '{}' too; {KEY_ADVICE}",
+                    escape_bytes(key)
+                ));
+                is_in_doubt = true;
+            }
+        }
+        if let (Err(why), true) = (&item.content, is_in_doubt && is_loaded) {
+            self.first_doubt.get_or_insert_with(|| format!("{}: {why}", item.start.line + 1));
+        }
+        Ok(())
+    }
+
+    /// Returns the next item to pass on; `None` at the end of the input.
+    fn next(&mut self) -> io::Result<Option<Item>> {
+        while let Some(mut item) = self.reader.next()? {
+            self.check(&mut item)?;
+            if item.end.offset > self.resumes_at {
+                return Ok(Some(item));
+            }
+            self.skipped_earlier = self.reader.skipped();
+        }
+        let repeated_keys = self.keys.take().map_or(Ok(0), RepeatedKeys::finish)?;
+        lock(&self.findings).repeated_keys = repeated_keys;
+        Ok(None)
+    }
+
     fn chunk(&mut self) -> (Vec<Item>, Ended) {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES.div_ceil(size_of::<Item>()));
         let mut bytes = 0;
         loop {
-            match self.reader.next() {
-                Ok(Some(mut item)) => {
+            match self.next() {
+                Ok(Some(item)) => {
                     self.records.store(item.end.record, Ordering::Relaxed);
-                    if let Ok(record) = &mut item.content {
-                        bytes += record.payload();
-                        self.check_ttl(record, item.start);
-                        if let Err(why) = complete(record, self.kind, &self.shape) {
-                            item.content = Err(why.to_owned());
-                        } else if let Err(why) = self.apply_zone(record, item.start) {
-                            item.content = Err(why);
-                        } else if let Some(key) = &record.key {
-                            self.keys.add(key, item.start);
-                        }
-                    }
                     bytes += item.raw.len()
                         + size_of::<Item>()
-                        + item.content.as_ref().err().map_or(0, String::len);
+                        + item.content.as_ref().map_or_else(String::len, Record::payload);
                     chunk.push(item);
                     if bytes >= CHUNK_BYTES || (self.is_live && self.reader.may_wait()) {
                         return (chunk, Ended::Chunk);

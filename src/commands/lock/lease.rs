@@ -113,9 +113,12 @@ impl Lease {
         loop {
             let found = match self.read().await {
                 // The hint of a refused write names the role that a lock needs.
-                Err(error) if error.code() == ErrorCode::PermissionDenied => {
-                    Err(self.client().partitions_to_write(&self.collection).await.err().unwrap_or(error))
-                }
+                Err(error) if error.code() == ErrorCode::PermissionDenied => Err(self
+                    .client()
+                    .partitions_to_write(&self.collection)
+                    .await
+                    .err()
+                    .unwrap_or(error)),
                 found => found,
             };
             self.version = match found? {

@@ -193,7 +193,9 @@ async fn take(
                 });
             }
             Ok(Attempt::Held(holder)) => format!("it is held by {holder}"),
-            Ok(Attempt::Foreign { expires: true }) if !is_over => "its key has another value, which will expire".to_owned(),
+            Ok(Attempt::Foreign { expires: true }) if !is_over => {
+                "its key has another value, which will expire".to_owned()
+            }
             Ok(Attempt::Foreign { .. }) => {
                 let message = format!("key '{name}' has a value that is not a lock");
                 let failure = Failure::of(ErrorCode::VersionMismatch, message);
@@ -215,8 +217,7 @@ async fn take(
 }
 
 fn command(args: &Args, token: u64, parent: (&'static str, Option<OsString>)) -> Command {
-    let variables =
-        [("PRKDB_LOCK_TOKEN", Some(token.to_string().into())), parent];
+    let variables = [("PRKDB_LOCK_TOKEN", Some(token.to_string().into())), parent];
     let mut words = args.command.iter().cloned();
     Command {
         program: words.next().unwrap_or_default(),

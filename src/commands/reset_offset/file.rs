@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,
-    io::{self,  Write as _},
+    io::{self, Write as _},
     path::Path,
 };
 
@@ -41,7 +41,8 @@ pub(super) struct Wanted {
 /// # Errors
 /// 13 if it cannot be read, 2 if a line is invalid.
 pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
-    let read = whole_text(path, BYTES_MAX).map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
+    let read = whole_text(path, BYTES_MAX)
+        .map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
     let parsed = match read.as_deref().map(str::from_utf8) {
         None => Err(format!("an offsets file can have at most {} MiB", BYTES_MAX >> 20)),
         Some(Err(error)) => Err(format!("byte {} is not UTF-8", error.valid_up_to())),

@@ -5,7 +5,6 @@ use std::time::Duration;
 use prkdb_archive::Location;
 use prkdb_documents::values;
 
-
 /// The value of `--archive`; `None` for the word `none`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ArchiveUrl(pub Option<Location>);

@@ -10,7 +10,6 @@ use std::{
     fs,
     io::Read as _,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
@@ -307,10 +306,7 @@ mod tests {
         let system = file("[defaults]\nretries = 9\noutput = \"csv\"\n");
         let files = Files { path: None, contents: vec![user, system] };
         let config = files.select(files.current().as_deref()).unwrap();
-        assert_eq!(
-            config.get(|layer| layer.timeout).unwrap(),
-            Duration::from_secs(1)
-        );
+        assert_eq!(config.get(|layer| layer.timeout).unwrap(), Duration::from_secs(1));
         assert_eq!(config.get(|layer| layer.retries), Some(1));
         assert_eq!(config.get(|layer| layer.output.clone()).as_deref(), Some("csv"));
         assert_eq!(config.confirm_policy(), ConfirmPolicy::Always);

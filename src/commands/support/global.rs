@@ -5,9 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{ArgAction, Args, ValueEnum, builder::FalseyValueParser};
 use prkdb_documents::values;
 
-use crate::support::{
-    output::{Format, TimeStyle},
-};
+use crate::support::output::{Format, TimeStyle};
 
 /// When to use colours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

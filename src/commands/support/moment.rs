@@ -1,8 +1,6 @@
 //! Points in time in the zone that a command uses.
 
-use prkdb_documents::{
-    failure::{Failure, Result},
-};
+use prkdb_documents::failure::{Failure, Result};
 
 use crate::support::{
     output::{Cell, TimeStyle, UnitStyle},
@@ -59,7 +57,8 @@ pub(crate) fn understood(moment: Moment, session: &Session, flag: &str, zone: Zo
 }
 
 /// Why an option cannot have a local time from the hour in which the clocks are set back.
-pub(crate) const AMBIGUOUS: &str = "this time occurs twice in the local zone; add its offset, such as +02:00";
+pub(crate) const AMBIGUOUS: &str =
+    "this time occurs twice in the local zone; add its offset, such as +02:00";
 
 /// Returns a time as the command prints times.
 pub(crate) fn time_text(session: &Session, ms: i64) -> String {

@@ -157,7 +157,8 @@ impl Session {
     pub(crate) async fn check_cluster(&self) -> Result {
         let Some(conflict) = &self.settings.cluster_conflict else { return Ok(()) };
         if conflict.allowed_cluster.is_some()
-            && let Ok(client) = self.client_until(&self.options, Purpose::Any, self.deadline()).await
+            && let Ok(client) =
+                self.client_until(&self.options, Purpose::Any, self.deadline()).await
             && client.cluster_id() == conflict.allowed_cluster
         {
             return Ok(());
@@ -291,7 +292,8 @@ fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions>
         time: settings.time.value,
         is_coloured: stderr::is_coloured(global.color, is_terminal),
         is_quiet: global.quiet,
-        escapes_formulas: (global.escape_formulas || global.no_escape_formulas).then_some(!global.no_escape_formulas),
+        escapes_formulas: (global.escape_formulas || global.no_escape_formulas)
+            .then_some(!global.no_escape_formulas),
         has_int_strings: global.json_int_strings,
         width: terminal_width(),
     })

@@ -269,7 +269,8 @@ pub(crate) fn resolve(
         );
         let hint = "export PRKDB_PROFILE or PRKDB_SERVER for both commands, or give this command its own --server";
         let failure = Failure::usage(message).hint(hint);
-        settings.cluster_conflict = Some(ClusterConflict { failure, allowed_cluster: parent.cluster_id });
+        settings.cluster_conflict =
+            Some(ClusterConflict { failure, allowed_cluster: parent.cluster_id });
     }
     settings.as_parent = Parent {
         servers,
@@ -314,7 +315,9 @@ impl Settings {
         let other_servers = leaves_profile.then(|| addresses(&servers.value).join(","));
         let overridden = options.profile.as_ref().filter(|_| !servers.is_option());
         let cluster_conflict = other_servers.as_ref().zip(overridden).map(|(other, profile)| {
-            let message = format!("--profile {profile} has other servers than PRKDB_SERVER, which is {other}");
+            let message = format!(
+                "--profile {profile} has other servers than PRKDB_SERVER, which is {other}"
+            );
             let hint = "unset PRKDB_SERVER, or pass --server to use the profile with other servers";
             ClusterConflict { failure: Failure::usage(message).hint(hint), allowed_cluster: None }
         });
@@ -340,7 +343,8 @@ impl Settings {
                 .get(|layer| layer.collection.clone())
                 .unwrap_or_else(|| DEFAULT_COLLECTION.to_owned()),
             confirmation: confirmation(options, environment, config, other_servers),
-            cluster_conflict, has_tls_ca_option: options.tls_ca.is_some(),
+            cluster_conflict,
+            has_tls_ca_option: options.tls_ca.is_some(),
             selection,
             config_file: config_file(options, environment),
             as_parent: Parent::default(),
@@ -376,7 +380,10 @@ impl Settings {
     }
 
     /// Returns the variable that tells a child command which cluster this command uses.
-    pub(crate) fn for_children(&self, cluster_id: Option<String>) -> (&'static str, Option<OsString>) {
+    pub(crate) fn for_children(
+        &self,
+        cluster_id: Option<String>,
+    ) -> (&'static str, Option<OsString>) {
         let parent = Parent { cluster_id, ..self.as_parent.clone() };
         (Variable::Parent.name(), serde_json::to_string(&parent).ok().map(OsString::from))
     }

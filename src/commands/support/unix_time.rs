@@ -14,7 +14,8 @@ const DISTANCE_MAX: u64 = RECOVERY_GAP / 2;
 
 /// Returns the error for an option whose offset is a Unix time. `instead` is the way to write that time.
 pub(crate) fn refusal(option: &str, offset: u64, instead: &str) -> Failure {
-    let message = format!("{option} {offset}: no record has this offset, which looks like a Unix time");
+    let message =
+        format!("{option} {offset}: no record has this offset, which looks like a Unix time");
     Failure::usage(message).hint(format!("for a time, write {instead} @{offset}"))
 }
 

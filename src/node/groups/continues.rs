@@ -62,9 +62,14 @@ pub(super) fn check_presence(
     continues: Option<u64>,
 ) -> Result<(), Failure> {
     let place = format!("{}/{partition}", route.collection.name);
-    let (state, hint) = match (group.committed(CommitKey { collection: route.collection.id, partition }), continues) {
+    let (state, hint) = match (
+        group.committed(CommitKey { collection: route.collection.id, partition }),
+        continues,
+    ) {
         (Some(offset), None) => (
-            format!("is at offset {offset} of {place}, but the commit does not continue from an offset"),
+            format!(
+                "is at offset {offset} of {place}, but the commit does not continue from an offset"
+            ),
             "read from the group's offsets, and send them as 'continues' with the commit",
         ),
         (None, Some(continues)) => (

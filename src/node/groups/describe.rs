@@ -69,7 +69,10 @@ pub async fn describe_all(
 ///
 /// # Errors
 /// [`ErrorCode::GroupNotFound`], and the errors of reading a group.
-pub async fn describe_anywhere(context: &Context, names: Vec<String>) -> Result<v1::DescribeGroupsReply, Failure> {
+pub async fn describe_anywhere(
+    context: &Context,
+    names: Vec<String>,
+) -> Result<v1::DescribeGroupsReply, Failure> {
     let node = &context.node;
     let (is_all, mut named, mut described) = (names.is_empty(), BTreeSet::new(), Vec::new());
     let shards = store::shards(node)?.into_iter().filter(|shard| is_all && context.covers(*shard));
@@ -193,7 +196,8 @@ async fn describe(
         lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
         out_of_range: partitions.iter().map(|partition| u32::from(partition.out_of_range)).sum(),
         missing_offsets: partitions.iter().map(|it| u32::from(it.missing_offset)).sum(),
-        has_hidden_offsets, last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
+        has_hidden_offsets,
+        last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
     };
     Ok(v1::GroupDescription { group: Some(summary), partitions, members, has_hidden_offsets })
 }

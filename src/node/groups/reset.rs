@@ -242,7 +242,8 @@ impl Planner<'_> {
         if time_ms > Some(node.clock().wall_ms().saturating_add(CLOCK_LEAD_MAX_MS))
             && found.iter().all(|it| it.timestamp_ms.is_none())
         {
-            let message = "the time is in the future, and no record has reached it; nothing was changed";
+            let message =
+                "the time is in the future, and no record has reached it; nothing was changed";
             let hint = "check the time and its zone, or reset to the latest offset to skip all records (--to-latest)";
             return Err(Failure::new(ErrorCode::ResetRefused, message).with_hint(hint));
         }

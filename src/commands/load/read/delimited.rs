@@ -1,12 +1,43 @@
-//! Reads lines with key, separator and value, or only a value. Bytes are taken unchanged: nothing is trimmed or
-//! unquoted.
+//! Reads lines with key, separator and value, or only a value. Nothing is trimmed, and only a line that is a row of
+//! CSV is unquoted.
 
 use std::io;
 
 use memchr::memmem;
 
-use super::{Item, Reader, Record, Scanner, scanner::Terminator};
-use crate::support::input::{unescape, unescape_before};
+use super::{
+    Item, Reader, Record, Scanner,
+    row::{Fields, Syntax},
+    scanner::Terminator,
+};
+use crate::support::{
+    input::{unescape, unescape_before},
+    output::formula,
+};
+
+/// Why a line is not split at the default separator, and the way out.
+pub(crate) const COMMA_IN_JSON: (&str, &str) = (
+    "the first comma of a line is inside a JSON value",
+    "select the separator with --separator, or pass --separator , if this is intended",
+);
+
+/// What the options leave open about lines.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LineDialect {
+    /// No option gives the format, so the lines may have been written as CSV.
+    pub may_be_csv: bool,
+    /// Neither an option nor the input gives the separator.
+    pub has_default_separator: bool,
+}
+
+/// Returns whether a key ends inside a JSON object or array, which shows that its line has another separator.
+pub(crate) fn is_inside_json(key: &[u8]) -> bool {
+    let opens = |(open, close)| {
+        memchr::memchr_iter(open, key).count() > memchr::memchr_iter(close, key).count()
+    };
+    memchr::memchr2(b'{', b'[', key).is_some()
+        && [(b'{', b'}'), (b'[', b']')].into_iter().any(opens)
+}
 
 /// Reader of such lines.
 pub struct Delimited {
@@ -19,8 +50,7 @@ pub struct Delimited {
     is_escaped: bool,
     comment: Vec<u8>,
     skipped: u64,
-    /// The first line that keeps a carriage return at its end.
-    return_line: Option<u64>,
+    dialect: LineDialect,
 }
 
 impl Delimited {
@@ -35,7 +65,7 @@ impl Delimited {
             is_escaped: false,
             comment: Vec::new(),
             skipped: 0,
-            return_line: None,
+            dialect: LineDialect::default(),
         }
     }
 
@@ -58,6 +88,33 @@ impl Delimited {
         self
     }
 
+    /// Sets what the options leave open.
+    #[must_use]
+    pub fn with_dialect(self, dialect: LineDialect) -> Self {
+        let scanner =
+            if dialect.may_be_csv { self.scanner.drops_all_returns() } else { self.scanner };
+        Self { scanner, dialect, ..self }
+    }
+
+    /// Reads a line as CSV if it begins with a quote, or has the formula marker of our own CSV. `None` for other lines.
+    fn parse_csv(&self, line: &[u8]) -> Option<Result<Record, String>> {
+        let [separator] = *self.separator else { return None };
+        let is_quoted = line.starts_with(b"\"");
+        if !self.dialect.may_be_csv || self.is_escaped || !(is_quoted || formula::has_marker(line))
+        {
+            return None;
+        }
+        let mut fields = Fields::default();
+        fields.split(line, Syntax { separator, has_quotes: true, has_spaces: false }).ok()?;
+        fields.unmark_formulas();
+        match fields.count() {
+            2 => Some(Ok(Record::new(fields.get(0).to_vec(), fields.get(1).to_vec()))),
+            count => is_quoted.then(|| Err(format!(
+                "the line is CSV with {count} instead of 2 fields; pass --format csv and select its columns, or --format delimited to keep the quotes"
+            ))),
+        }
+    }
+
     fn parse(&self) -> Result<Record, String> {
         if self.scanner.is_too_long {
             return Err(too_long());
@@ -68,9 +125,15 @@ impl Delimited {
             let value = if self.is_escaped { unescaped(content)? } else { content.to_vec() };
             return Ok(Record::event(value));
         }
+        if let Some(row) = self.parse_csv(content) {
+            return row;
+        }
         let at = self.find_separator(content);
         let at = at.ok_or_else(|| format!("no separator '{}' in record", self.shown))?;
         let (key, rest) = content.split_at_checked(at).unwrap_or((content, b""));
+        if self.dialect.has_default_separator && is_inside_json(key) {
+            return Err(format!("{}; {}", COMMA_IN_JSON.0, COMMA_IN_JSON.1));
+        }
         let value = rest.get(self.separator.len()..).unwrap_or_default();
         let (key, value) = if self.is_escaped {
             let key = unescape_before(key, &self.separator).map_err(|why| format!("key: {why}"))?;
@@ -114,9 +177,6 @@ impl Reader for Delimited {
                 self.skipped += 1;
                 continue;
             }
-            if self.terminator == b'\n' && self.scanner.raw.ends_with(b"\r\r\n") {
-                self.return_line.get_or_insert(start.line + 1);
-            }
             self.scanner.place.record += 1;
             let content = self.parse();
             let raw = self.scanner.original();
@@ -126,14 +186,6 @@ impl Reader for Delimited {
 
     fn skipped(&self) -> u64 {
         self.skipped
-    }
-
-    fn doubts(&self, _is_at_end: bool) -> Vec<String> {
-        Vec::from_iter(self.return_line.map(|line| {
-            format!(
-                "line {line} ends with CR CR LF, so its value keeps a carriage return; tr -d '\\r' removes it"
-            )
-        }))
     }
 
     fn may_wait(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Finds the separator of a table, and its header below a title, by the first rows.
 
-use super::names::{FirstRow, first_row};
+use super::names::{FirstRow, first_row, has_numbers_below, is_label};
 
 /// How many rows are compared.
 pub(crate) const SAMPLE_ROWS: usize = 24;
@@ -93,6 +93,20 @@ impl Sample {
         (has_units && !has_digit && !records.is_empty()).then_some(units.line)
     }
 
+    /// Returns whether the first row has only names, and a column has only numbers or times in the other rows.
+    pub(crate) fn has_names_above_numbers(&self) -> bool {
+        let rows: Vec<Vec<&[u8]>> =
+            self.0.iter().map(|row| row.text.split(|byte| *byte == b'\t').collect()).collect();
+        let Some(names) = rows.first() else { return false };
+        let column =
+            |at: usize| rows.iter().map(move |row| row.get(at).copied().unwrap_or_default());
+        names.iter().all(|name| name.is_empty() || is_label(name))
+            && names
+                .iter()
+                .enumerate()
+                .any(|(at, name)| !name.is_empty() && has_numbers_below(column(at)))
+    }
+
     /// Returns whether a field of the first row is this name.
     pub(crate) fn first_row_has(&self, name: &str) -> bool {
         let mut fields =
@@ -106,6 +120,14 @@ impl Sample {
         let mut counts = self.0.iter().filter(|row| row.line >= start).map(|row| row.fields);
         counts.next().is_some_and(|first| first > 1 && counts.all(|count| count == first))
     }
+}
+
+/// Returns the separator of a first line such as `sep=;`, which spreadsheets write, and the text after that line.
+pub(crate) fn separator_line(begin: &[u8]) -> Option<(u8, &[u8])> {
+    let (separator, rest) = begin.strip_prefix(b"sep=")?.split_first()?;
+    let returns = rest.iter().take_while(|byte| **byte == b'\r').count();
+    Some((*separator, rest.get(returns..)?.strip_prefix(b"\n")?))
+        .filter(|_| !b"\r\n".contains(separator))
 }
 
 /// Returns the one separator that fits the first rows, if the comma does not.

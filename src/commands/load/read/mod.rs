@@ -32,7 +32,8 @@ use std::{
 
 use prkdb_documents::{json_value as json, timestamp};
 
-pub use delimited::Delimited;
+pub(crate) use delimited::{COMMA_IN_JSON, is_inside_json};
+pub use delimited::{Delimited, LineDialect};
 pub use frames::Frames;
 pub use jsonl::JsonLines;
 pub use prkdb_documents::json_lines::{LineFormat, ObjectFields};
@@ -43,9 +44,9 @@ pub use timestamp::TimestampFormat;
 
 pub(crate) use decode::{Coding, decoded, has_stray_returns, inner_returns, with_line_feeds};
 pub(crate) use kind::{Foreign, foreign};
-pub(crate) use layout::{SAMPLE_ROWS, Sample, other_separator, rival_separator};
+pub(crate) use layout::{SAMPLE_ROWS, Sample, other_separator, rival_separator, separator_line};
 pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};
-pub(crate) use row::has_quoted_field;
+pub(crate) use row::{ESCAPES, QUOTES, has_only_escapes, has_quoted_field, has_spreadsheet_quotes};
 pub(crate) use sniff::{JsonLayout, starts_with_array, starts_with_value};
 
 pub use prkdb_documents::envelope::{Header, Record};
@@ -94,7 +95,12 @@ pub trait Reader: Send {
     /// Returns the number of skipped lines: empty ones and comments.
     fn skipped(&self) -> u64;
 
-    /// Returns warnings about the rows that were read so far.
+    /// Returns whether the last item was rejected because it shows that the input may have another meaning.
+    fn is_in_doubt(&self) -> bool {
+        false
+    }
+
+    /// Returns notices about the rows that were read so far.
     fn doubts(&self, _is_at_end: bool) -> Vec<String> {
         Vec::new()
     }
@@ -119,7 +125,8 @@ pub(crate) fn without_bom(sample: &[u8]) -> &[u8] {
 /// Reads a small text file, or standard input for `-`, with the encodings and line breaks that a load accepts. Returns
 /// `None` if it has more than `bytes_max` bytes.
 pub(crate) fn whole_text(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-    let input = if path.as_os_str() == "-" { buffered(io::stdin()) } else { buffered(File::open(path)?) };
+    let input =
+        if path.as_os_str() == "-" { buffered(io::stdin()) } else { buffered(File::open(path)?) };
     let mut text = Vec::new();
     with_line_feeds(decoded(input, true)?.0)?.0.take(bytes_max + 1).read_to_end(&mut text)?;
     Ok((text.len() as u64 <= bytes_max).then(|| without_bom(&text).to_vec()))

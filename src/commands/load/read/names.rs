@@ -43,6 +43,28 @@ fn fields(row: &[u8], separator: u8) -> Vec<Vec<u8>> {
     row.split(|byte| *byte == separator).map(bare).collect()
 }
 
+/// Returns whether a column has only numbers or times below its first row, and at least two.
+pub(super) fn has_numbers_below<'a>(cells: impl Iterator<Item = &'a [u8]>) -> bool {
+    let is_value = |cell: &[u8]| {
+        let cell: Vec<u8> =
+            cell.iter().map(|byte| if *byte == b',' { b'.' } else { *byte }).collect();
+        cell.iter().any(u8::is_ascii_digit)
+            && matches!(FieldKind::of(&cell), FieldKind::Number | FieldKind::Time)
+    };
+    let filled: Vec<&[u8]> =
+        cells.skip(1).map(<[u8]>::trim_ascii).filter(|cell| !cell.is_empty()).collect();
+    filled.len() >= 2 && filled.into_iter().all(is_value)
+}
+
+/// Returns whether a cell can be the name of a column, in any language.
+pub(super) fn is_label(cell: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(cell.trim_ascii());
+    text.starts_with(|it: char| it.is_alphabetic() || it == '_')
+        && text
+            .chars()
+            .all(|it| it.is_alphanumeric() || !it.is_ascii() || "_-. ()[]$%".contains(it))
+}
+
 fn is_name(field: &[u8]) -> bool {
     field.first().is_some_and(u8::is_ascii_alphabetic)
         && field.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_- ".contains(byte))
@@ -128,13 +150,28 @@ pub(super) fn alike(name: &str, names: &[String]) -> Option<usize> {
     names.iter().position(is_alike).filter(|at| names.iter().rposition(is_alike) == Some(*at))
 }
 
-/// Returns the first name that begins or ends with a space, which is part of the name.
-pub(crate) fn spaced_name(row: &[u8], separator: u8) -> Option<String> {
+/// Splits a header row at the separators that are not in quotes.
+fn raw_names(row: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
     let mut is_quoted = false;
-    let names = row.trim_ascii_end().split(|byte| {
+    row.split(move |byte| {
         is_quoted ^= *byte == b'"';
         *byte == separator && !is_quoted
-    });
+    })
+}
+
+/// Returns whether a space follows every separator of a header row.
+pub(super) fn has_spaced_separators(row: &[u8], separator: u8) -> bool {
+    let mut later = raw_names(row, separator).skip(1).peekable();
+    later.peek().is_some() && later.all(|name| name.starts_with(b" "))
+}
+
+/// Returns the first name that begins or ends with a space, which is part of the name.
+pub(crate) fn spaced_name(row: &[u8], separator: u8) -> Option<String> {
+    let row = row.trim_ascii_end();
+    let has_spaces = has_spaced_separators(row, separator);
+    let names = raw_names(row, separator)
+        .enumerate()
+        .map(|(at, name)| name.get(usize::from(has_spaces && at > 0)..).unwrap_or(name));
     let mut spaced = names.filter(|name| name.starts_with(b" ") || name.ends_with(b" "));
     spaced.next().map(|name| String::from_utf8_lossy(name).into_owned())
 }

@@ -12,6 +12,38 @@ pub(super) struct Syntax {
     pub(super) separator: u8,
     /// False in TSV, where quotes are ordinary characters.
     pub(super) has_quotes: bool,
+    /// One space after a separator is not a part of the field.
+    pub(super) has_spaces: bool,
+}
+
+/// The doubt about a TSV file with escapes, and the options that settle it.
+pub(crate) const ESCAPES: (&str, &str) = (
+    r"the fields have escapes such as \\, \t or \N",
+    "pass --escape c to read the exports of PostgreSQL, MySQL and ClickHouse, or --escape none to keep the backslashes",
+);
+/// The doubt about a TSV file with quotes, and the options that settle it.
+pub(crate) const QUOTES: (&str, &str) = (
+    "the fields are in quotes, as a spreadsheet writes them",
+    r"pass --format csv --separator '\t' to remove the quotes, or --format tsv to keep them",
+);
+
+/// Returns whether each backslash of a text begins an escape; `None` if it has no backslash.
+pub(crate) fn has_only_escapes(text: &[u8]) -> Option<bool> {
+    let mut bytes = text.get(memchr::memchr(b'\\', text)?..)?.iter();
+    while bytes.any(|byte| *byte == b'\\') {
+        if bytes.next().is_some_and(|next| !br"\tnrN0bfvx'".contains(next)) {
+            return Some(false);
+        }
+    }
+    Some(true)
+}
+
+/// Returns whether a line of TSV has quotes around a cell with a comma or a quote, as a spreadsheet writes them.
+pub(crate) fn has_spreadsheet_quotes(line: &[u8]) -> bool {
+    let needs_quotes = |cell: &[u8]| matches!(cell, [b'"', text @ .., b'"'] if text.contains(&b',') || text.array_windows().any(|it| it == b"\"\""));
+    memchr::memchr(b'"', line).is_some()
+        && line.split(|byte| *byte == b'\t').any(needs_quotes)
+        && has_quoted_field(line, b'\t')
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +87,7 @@ impl Ends for RowEnds<'_> {
         if !self.comment.is_empty() {
             self.detect_comment(bytes);
         }
-        let Syntax { separator, has_quotes } = self.syntax;
+        let Syntax { separator, has_quotes, has_spaces } = self.syntax;
         // Most rows have no quotes.
         if self.state != State::Quoted
             && let Some(at) = memchr::memchr2(b'\n', b'"', bytes)
@@ -70,6 +102,7 @@ impl Ends for RowEnds<'_> {
                 (State::Quoted, _) => State::Quoted,
                 (State::AfterQuote | State::FieldStart, b'"') if has_quotes => State::Quoted,
                 (_, b'\n') => return (at + 1, true),
+                (State::FieldStart, b' ') if has_spaces => State::FieldStart,
                 (_, byte) if byte == separator => State::FieldStart,
                 _ => State::Plain,
             };
@@ -94,7 +127,10 @@ pub(super) struct Fields {
 pub(crate) fn has_quoted_field(line: &[u8], separator: u8) -> bool {
     let has_quote =
         line.starts_with(b"\"") || memchr::memmem::find(line, &[separator, b'"']).is_some();
-    has_quote && Fields::default().split(line, Syntax { separator, has_quotes: true }).is_ok()
+    has_quote
+        && Fields::default()
+            .split(line, Syntax { separator, has_quotes: true, has_spaces: false })
+            .is_ok()
 }
 
 impl Fields {
@@ -103,8 +139,8 @@ impl Fields {
         self.bytes.clear();
         self.ends.clear();
         self.quoted.clear();
-        if syntax.has_quotes && memchr::memchr(b'"', row).is_some() {
-            self.unquote(row, syntax.separator)?;
+        if syntax.has_spaces || (syntax.has_quotes && memchr::memchr(b'"', row).is_some()) {
+            self.unquote(row, syntax)?;
         } else {
             self.bytes.extend_from_slice(row);
             for (at, byte) in self.bytes.iter_mut().enumerate() {
@@ -167,11 +203,13 @@ impl Fields {
         self.nulls.binary_search(&index).is_err().then(|| self.get(index))
     }
 
-    fn unquote(&mut self, row: &[u8], separator: u8) -> Result<(), &'static str> {
+    fn unquote(&mut self, row: &[u8], syntax: Syntax) -> Result<(), &'static str> {
+        let Syntax { separator, has_quotes, has_spaces } = syntax;
         let mut state = State::FieldStart;
-        for byte in row {
+        let mut bytes = row.iter().peekable();
+        while let Some(byte) = bytes.next() {
             state = match (state, *byte) {
-                (State::FieldStart, b'"') => {
+                (State::FieldStart, b'"') if has_quotes => {
                     if self.ends.len() <= COLUMNS_MAX {
                         self.quoted.push(self.ends.len());
                     }
@@ -184,6 +222,7 @@ impl Fields {
                 }
                 (_, byte) if byte == separator => {
                     self.end();
+                    bytes.next_if(|next| has_spaces && **next == b' ');
                     State::FieldStart
                 }
                 (State::AfterQuote, _) => {
@@ -191,7 +230,7 @@ impl Fields {
                         "text follows a closing quote; a quote inside a quoted field must be doubled",
                     );
                 }
-                (State::Plain, b'"') if self.is_blank() => {
+                (State::Plain, b'"') if has_quotes && self.is_blank() => {
                     return Err(
                         "a quote follows a space: it must be the first character of its field",
                     );

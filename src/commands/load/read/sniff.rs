@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, de::IgnoredAny};
 
-
 /// Beginning of the schema in lines that `consume` prints.
 const CONSUMED: &str = "prkdb.consume/";
 

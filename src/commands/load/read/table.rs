@@ -6,8 +6,8 @@ use super::{
     InputPosition, Item, Reader, Record, Scanner, TimestampFormat,
     delimited::too_long,
     header::{Header, Order},
-    names::{alike, check_once, check_single, is_total},
-    row::{Fields, RowEnds, Syntax},
+    names::{alike, check_once, check_single, has_spaced_separators, is_total},
+    row::{ESCAPES, Fields, QUOTES, RowEnds, Syntax, has_only_escapes, has_spreadsheet_quotes},
 };
 
 /// A column, by its number from 1, or by its name in the header row.
@@ -64,9 +64,14 @@ pub struct Dialect {
     pub has_escapes: bool,
     /// A row needs only the selected columns, and may have any number of others.
     pub has_ragged_rows: bool,
+    /// Neither an option nor the first rows show what a backslash means, so a row with escapes is rejected.
+    pub doubts_escapes: bool,
+    /// No option shows what quotes mean in this TSV file, so a row with the quotes of a spreadsheet is rejected.
+    pub doubts_quotes: bool,
 }
 
 /// Reader of a table.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about the input")]
 pub struct Table {
     scanner: Scanner,
     options: TableOptions,
@@ -77,10 +82,10 @@ pub struct Table {
     row_start: InputPosition,
     /// The first line that repeats the header row.
     repeated_line: Option<u64>,
-    /// The line of a header that has the columns in another order. The rows below it are rejected.
-    reordered_line: Option<u64>,
-    /// The first line that has most names of the header row, and is not that row.
-    similar_line: Option<u64>,
+    /// The line of a header with other columns, or another order of them. The rows below it are rejected.
+    other_header_line: Option<u64>,
+    /// A space follows each separator.
+    has_spaces: bool,
     header: Option<Header>,
     keys: Vec<usize>,
     value: Option<usize>,
@@ -90,15 +95,8 @@ pub struct Table {
     is_open: bool,
     fields: Fields,
     skipped: u64,
-    /// The value column is a default, so the user may not expect that other columns are dropped.
-    has_default_value_column: bool,
     /// The line of the last row, if it is labelled as a total.
     total_line: Option<u64>,
-    /// The first line in which a part of a compound key contains the key separator.
-    ambiguous_key_line: Option<u64>,
-    /// Without a key separator: the widths of the first key's parts, and the first line with other widths.
-    key_widths: Option<Vec<usize>>,
-    uneven_key_line: Option<u64>,
     /// An empty value deletes its key.
     has_empty_tombstone: bool,
     /// The first line in which `""` deletes a key.
@@ -128,8 +126,8 @@ impl Table {
             is_at_start: true,
             row_start: InputPosition::default(),
             repeated_line: None,
-            reordered_line: None,
-            similar_line: None,
+            other_header_line: None,
+            has_spaces: false,
             scanner: scanner.drops_all_returns(),
             header: None,
             keys: Vec::new(),
@@ -139,11 +137,7 @@ impl Table {
             is_open: false,
             fields: Fields::default(),
             skipped: 0,
-            has_default_value_column: false,
             total_line: None,
-            ambiguous_key_line: None,
-            key_widths: None,
-            uneven_key_line: None,
             has_empty_tombstone: false,
             empty_string_line: None,
             options,
@@ -153,6 +147,8 @@ impl Table {
                 // An empty input has no records, so no column needs to be found.
                 return Ok(table);
             }
+            table.has_spaces =
+                has_spaced_separators(table.scanner.content(b'\n'), table.options.separator);
             table.read_fields().map_err(wrong)?;
             let header = Header::new(&table.fields, table.scanner.content(b'\n')).map_err(wrong)?;
             if header.names.len() == 1 && !dialect.is_separator_named {
@@ -165,14 +161,18 @@ impl Table {
     }
 
     /// Sets whether an option has selected the value column. Then the first row of a table without a header sets the number of
-    /// columns, and columns that are not stored cause no warning.
-    #[must_use]
-    pub fn with_further_columns(self, is_allowed: bool) -> Self {
-        Self {
-            is_open: is_allowed && self.header.is_none() && !self.dialect.has_ragged_rows,
-            has_default_value_column: !is_allowed && self.value.is_some(),
-            ..self
+    /// columns, and other columns may be dropped.
+    ///
+    /// # Errors
+    /// `InvalidInput` if the default value column would drop a column.
+    pub fn with_further_columns(self, is_allowed: bool) -> io::Result<Self> {
+        if let Some(why) = self.dropped_columns().filter(|_| !is_allowed) {
+            return Err(wrong(why));
         }
+        Ok(Self {
+            is_open: is_allowed && self.header.is_none() && !self.dialect.has_ragged_rows,
+            ..self
+        })
     }
 
     /// Sets whether an empty value deletes its key, so that the reader can warn of empty strings.
@@ -208,27 +208,25 @@ impl Table {
         })
     }
 
-    /// Describes the columns that are not stored, unless an option has selected the value column.
+    /// Describes the columns that the default value column would drop.
     fn dropped_columns(&self) -> Option<String> {
-        if !self.has_default_value_column {
-            return None;
-        }
+        self.value?;
         let is_used = |at: &usize| self.keys.contains(at) || self.value == Some(*at);
         let Some(Header { names, .. }) = &self.header else {
             let number = (0..self.columns).find(|at| !is_used(at))? + 1;
             return Some(format!(
-                "the value is only column 2, so column {number} is not stored; select the value with --value-column"
+                "the value is only column 2, so column {number} would not be stored; select the value with --value-column"
             ));
         };
         let mut dropped =
             names.iter().enumerate().filter(|(at, name)| !is_used(at) && !name.is_empty());
         let (_, first) = dropped.next()?;
         let dropped = match dropped.count() {
-            0 => format!("column '{first}' is"),
-            more => format!("column '{first}' and {more} more are"),
+            0 => format!("column '{first}'"),
+            more => format!("column '{first}' and {more} more"),
         };
         Some(format!(
-            "the value is only column 2, so {dropped} not stored; pass --value-column 2 if this is intended, or select \
+            "the value is only column 2, so {dropped} would not be stored; pass --value-column 2 if this is intended, or select \
              the key column by name to store the whole row"
         ))
     }
@@ -311,13 +309,17 @@ impl Table {
 
     fn skip_header(&mut self) {
         self.repeated_line.get_or_insert(self.row_start.line + 1);
-        self.reordered_line = None;
+        self.other_header_line = None;
         self.skipped += 1;
     }
 
     fn syntax(&self) -> Syntax {
         let separator = self.options.separator;
-        Syntax { separator, has_quotes: self.dialect.is_csv || separator != b'\t' }
+        Syntax {
+            separator,
+            has_quotes: self.dialect.is_csv || separator != b'\t',
+            has_spaces: self.has_spaces,
+        }
     }
 
     fn read_fields(&mut self) -> Result<(), String> {
@@ -338,23 +340,40 @@ impl Table {
         Ok(Some((line, self.fields.iter().collect())))
     }
 
+    /// Rejects a row of TSV whose escapes or quotes have two meanings.
+    fn check_dialect(&mut self) -> Result<(), String> {
+        let row = self.scanner.content(b'\n');
+        match self.dialect.doubts_escapes.then(|| has_only_escapes(row)).flatten() {
+            Some(true) => return Err(format!("{}; {}", ESCAPES.0, ESCAPES.1)),
+            // No program that writes escapes has written this file.
+            Some(false) => self.dialect.doubts_escapes = false,
+            None => {}
+        }
+        if self.dialect.doubts_quotes && has_spreadsheet_quotes(row) {
+            return Err(format!("{}; {}", QUOTES.0, QUOTES.1));
+        }
+        Ok(())
+    }
+
     /// Returns the record of the current row; `None` for the header of a joined file.
     fn parse(&mut self) -> Result<Option<Record>, String> {
         if self.scanner.is_too_long {
             return Err(too_long());
         }
+        self.check_dialect()?;
         self.read_fields()?;
-        match self.header.as_ref().and_then(|header| header.order_of(&self.fields)) {
-            Some(Order::Same) => return Ok(None),
-            Some(Order::Other) => self.reordered_line = Some(self.row_start.line + 1),
-            None if self.header.as_ref().is_some_and(|it| it.is_resembled_by(&self.fields)) => {
-                self.similar_line.get_or_insert(self.row_start.line + 1);
+        if let Some(header) = &self.header {
+            let order = header.order_of(&self.fields);
+            if order == Some(Order::Same) {
+                return Ok(None);
             }
-            None => {}
+            if order.is_some() || header.is_resembled_by(&self.fields) {
+                self.other_header_line = Some(self.row_start.line + 1);
+            }
         }
-        if let Some(line) = self.reordered_line {
+        if let Some(line) = self.other_header_line {
             return Err(format!(
-                "the header in line {line} has the columns in another order; load each file separately"
+                "the header in line {line} has other columns, or has them in another order; load each file separately"
             ));
         }
         let fields = &self.fields;
@@ -370,20 +389,7 @@ impl Table {
             [only] => fields.non_null(*only).map(<[u8]>::to_vec),
             several => {
                 let parts: Vec<&[u8]> = several.iter().map(|index| fields.get(*index)).collect();
-                let separator = self.options.key_separator.as_slice();
-                let key = parts.join(separator);
-                if self.ambiguous_key_line.is_none() && occurrences(&key, separator) >= parts.len()
-                {
-                    self.ambiguous_key_line = Some(self.row_start.line + 1);
-                }
-                if separator.is_empty() {
-                    let widths = || parts.iter().rev().skip(1).map(|part| part.len());
-                    let first = self.key_widths.get_or_insert_with(|| widths().collect());
-                    if !widths().eq(first.iter().copied()) {
-                        self.uneven_key_line.get_or_insert(self.row_start.line + 1);
-                    }
-                }
-                Some(key)
+                Some(parts.join(self.options.key_separator.as_slice()))
             }
         };
         if self.has_empty_tombstone && self.value.is_some_and(|at| fields.is_empty_string(at)) {
@@ -425,24 +431,16 @@ impl Reader for Table {
         self.skipped
     }
 
+    fn is_in_doubt(&self) -> bool {
+        self.other_header_line.is_some()
+    }
+
     fn doubts(&self, is_at_end: bool) -> Vec<String> {
         let doubts = [
-            (
-                self.uneven_key_line,
-                "has key columns of another width, so different rows can get the same key: set a --key-separator",
-            ),
             (self.repeated_line, "repeats the header, as in joined files: such lines are skipped"),
-            (
-                self.similar_line,
-                "looks like the header of a joined file with other columns: load each file separately",
-            ),
             (
                 self.total_line.filter(|_| is_at_end),
                 "looks like a row of totals, but is loaded as a record",
-            ),
-            (
-                self.ambiguous_key_line,
-                "has the key separator in a key column, so different rows can get the same key: set another --key-separator",
             ),
             (
                 self.empty_string_line,
@@ -453,21 +451,12 @@ impl Reader for Table {
             .into_iter()
             .filter_map(|(line, text)| Some(format!("line {} {text}", line?)))
             .chain(self.ambiguous_number())
-            .chain(self.dropped_columns())
             .collect()
     }
 
     fn may_wait(&self) -> bool {
         // This ignores line breaks inside quotes: they are rare, and only cost a wait.
         self.scanner.may_wait(b'\n')
-    }
-}
-
-fn occurrences(key: &[u8], separator: &[u8]) -> usize {
-    match separator {
-        [] => 0,
-        [byte] => memchr::memchr_iter(*byte, key).count(),
-        _ => key.windows(separator.len()).filter(|bytes| *bytes == separator).count(),
     }
 }
 

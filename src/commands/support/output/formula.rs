@@ -12,7 +12,8 @@ const BREAKS: &[u8] = b";\t\r\n";
 /// Returns the text after a sign that begins a formula. The full-width signs count too.
 fn after_sign(text: &[u8]) -> Option<&[u8]> {
     match text {
-        [b'=' | b'+' | b'-' | b'@', rest @ ..] | [0xef, 0xbc, 0x9d | 0x8b | 0x8d | 0xa0, rest @ ..] => Some(rest),
+        [b'=' | b'+' | b'-' | b'@', rest @ ..]
+        | [0xef, 0xbc, 0x9d | 0x8b | 0x8d | 0xa0, rest @ ..] => Some(rest),
         _ => None,
     }
 }
@@ -77,7 +78,9 @@ pub(crate) fn unescaped(mut cell: &[u8]) -> Vec<u8> {
 
 /// Removes the lone apostrophe that version 0.1.9 wrote before a name, for saved files of offsets.
 pub(crate) fn original(cell: &str) -> &str {
-    let is_formula = |rest: &&str| after_sign(rest.trim_ascii_start().as_bytes()).is_some_and(|it| !it.is_empty());
+    let is_formula = |rest: &&str| {
+        after_sign(rest.trim_ascii_start().as_bytes()).is_some_and(|it| !it.is_empty())
+    };
     cell.strip_prefix('\'').filter(is_formula).unwrap_or(cell)
 }
 
@@ -87,9 +90,15 @@ mod tests {
 
     #[test]
     fn marker_precedes_each_formula_and_no_number() {
-        for expected in ["#=1", " \"#@a", "a;#+b\t#-c\n#＝d", "#+49 170", "-5", "1;-2.5;+3", "-", "a=b", "'=x"] {
+        for expected in
+            ["#=1", " \"#@a", "a;#+b\t#-c\n#＝d", "#+49 170", "-5", "1;-2.5;+3", "-", "a=b", "'=x"]
+        {
             let cell = expected.replace('#', "");
-            assert_eq!(escaped(cell.as_bytes()), expected.replace('#', "'\u{2060}").as_bytes(), "{expected}");
+            assert_eq!(
+                escaped(cell.as_bytes()),
+                expected.replace('#', "'\u{2060}").as_bytes(),
+                "{expected}"
+            );
         }
         assert_eq!(unescaped("a'\u{2060}b".as_bytes()), "a'\u{2060}b".as_bytes());
     }

@@ -107,7 +107,9 @@ impl Line {
         // Without an early exit, each instruction checks many bytes.
         let is_special = |byte| matches!(byte, b',' | b'"' | b'\r' | b'\n');
         // A reader would take U+FEFF at the start of a line for a byte order mark.
-        if text.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0 && !text.starts_with("\u{feff}".as_bytes()) {
+        if text.iter().fold(0, |found, byte| found | u8::from(is_special(*byte))) == 0
+            && !text.starts_with("\u{feff}".as_bytes())
+        {
             return self.field(text);
         }
         self.field(b"\"");

@@ -7,7 +7,8 @@ use prkdb_documents::{
 use serde::Serialize;
 
 use super::{
-    cell::{Cell, Column}, json,
+    cell::{Cell, Column},
+    json,
     line::Line,
     object::Object,
     order::compare,
@@ -147,7 +148,9 @@ impl Rows {
             return Ok(());
         }
         if !matches!(output.options.format, Format::Table | Format::Json | Format::Ndjson) {
-            return self.line(output, |line, column| row.get(column).into_iter().for_each(|it| line.cell(it)));
+            return self.line(output, |line, column| {
+                row.get(column).into_iter().for_each(|it| line.cell(it))
+            });
         }
         self.count += 1;
         if output.takes_json_lines() {

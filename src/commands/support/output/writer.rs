@@ -177,12 +177,19 @@ impl Output {
 
     /// Returns the options of lists that were given, but that the command has not applied.
     pub fn ignored_options(&self) -> Vec<&'static str> {
-        let formulas = if self.options.escapes_formulas == Some(true) { "--escape-formulas" } else { "--no-escape-formulas" };
+        let formulas = if self.options.escapes_formulas == Some(true) {
+            "--escape-formulas"
+        } else {
+            "--no-escape-formulas"
+        };
         let options = [
             ("--columns", !self.options.columns.is_empty() && !self.applied.columns),
             ("--sort", self.options.sort.is_some() && !self.applied.sort),
             ("--limit", self.options.limit.is_some() && !self.applied.limit),
-            (formulas, self.options.escapes_formulas.is_some() && self.options.format != Format::Csv),
+            (
+                formulas,
+                self.options.escapes_formulas.is_some() && self.options.format != Format::Csv,
+            ),
         ];
         options.into_iter().filter_map(|(name, is_ignored)| is_ignored.then_some(name)).collect()
     }

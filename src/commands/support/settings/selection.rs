@@ -44,7 +44,8 @@ impl Selection {
 
     /// Adds the servers that the settings have resolved to.
     pub(super) fn with_servers(self, servers: &[Endpoint]) -> Self {
-        let addresses: Vec<_> = servers.iter().map(|it| format!("{}{it}", it.scheme_prefix())).collect();
+        let addresses: Vec<_> =
+            servers.iter().map(|it| format!("{}{it}", it.scheme_prefix())).collect();
         Self { servers: Some(format!("--server={}", quoted(addresses.join(",").as_ref()))), ..self }
     }
 
@@ -100,7 +101,8 @@ mod tests {
 
     #[test]
     fn hint_gets_the_variables_once_and_a_hint_for_an_admin_gets_only_the_servers() {
-        let selection = Selection { variables: vec!["PRKDB_PROFILE='a b'".to_owned()], ..Selection::default() };
+        let selection =
+            Selection { variables: vec!["PRKDB_PROFILE='a b'".to_owned()], ..Selection::default() };
         let selection = selection.with_servers(&[Endpoint::parse("db:1").unwrap()]);
         let hint = selection.in_hint("see (prkdb status)");
         assert_eq!(hint, "see (PRKDB_PROFILE='a b' prkdb status)");
