@@ -42,6 +42,9 @@ const WAIT_MAX: Duration = Duration::from_secs(55);
 /// A read with a filter answers after this time with what it has found, so that its caller sees progress and can stop.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
 
+/// Interval at which an idle event stream checks whether it has passed offsets without records.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Which records a page has, and how much of their values.
 struct Selection {
     key: Option<Vec<u8>>,
@@ -96,6 +99,13 @@ impl Position {
 
     async fn open(&self, call: &Call, until: BTreeMap<u32, u64>) -> Result<Consumer> {
         self.open_with(call, ConsumerOptions { until, ..Default::default() }).await
+    }
+
+    /// Moves to the offsets that a consumer has reached, after all of its batches were used.
+    fn follow_cursors(&mut self, consumer: &Consumer) {
+        for (partition, next) in &mut self.0 {
+            *next = consumer.position(*partition).unwrap_or(*next);
+        }
     }
 
     /// Opens a consumer without an end, which also reads new partitions unless the request selects one.
@@ -418,9 +428,7 @@ async fn fill(
         }
     }
     // Compaction may have removed the last records.
-    for (partition, next) in &mut position.0 {
-        *next = consumer.position(*partition).unwrap_or(*next);
-    }
+    position.follow_cursors(&consumer);
     Ok(())
 }
 
@@ -454,7 +462,18 @@ async fn follow(
     let suffix = format!("{MARK}{id}");
     events.progress(format_args!("{position}{suffix}"));
     events.flush().await;
-    while let Some(batch) = consumer.next_batch().await? {
+    loop {
+        let Ok(batch) = timeout(PROGRESS_INTERVAL, consumer.next_batch()).await else {
+            // The last ID must pass offsets without records, or it is out of range once a retention removes them.
+            let before = position.0.clone();
+            position.follow_cursors(&consumer);
+            if position.0 != before {
+                events.progress(format_args!("{position}{suffix}"));
+                events.flush().await;
+            }
+            continue;
+        };
+        let Some(batch) = batch? else { break };
         for record in batch.records() {
             let record = record?;
             position.0.insert(batch.partition, record.offset + 1);

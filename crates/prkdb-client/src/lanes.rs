@@ -41,16 +41,23 @@ fn draw_producer_id() -> Result<u64, ClientError> {
     getrandom::u64().map(producer_id_of).map_err(|source| ClientError::Random { source })
 }
 
-/// Returns a producer id without the mark of a family, for which `prkdb revert` would need further proof.
+/// Returns a producer id without a mark, which `prkdb revert` would take for a family or a command.
 fn producer_id_of(random: u64) -> u64 {
     let id = random & PRODUCER_MASK;
-    if id >> 56 == u64::from(FAMILY_MARK) { id >> 1 } else { id }
+    if [FAMILY_MARK, COMMAND_MARK, COMMAND_FAMILY_MARK].map(u64::from).contains(&(id >> 56)) { id >> 1 } else { id }
 }
 
 /// The highest byte of the producer ids of a family. Its ids differ only in their lowest 16 bits, so that `prkdb revert` can
 /// select all of their writes. It is not part of the stable API.
 #[doc(hidden)]
 pub const FAMILY_MARK: u8 = 0x7d;
+/// The highest byte of the producer id of one run of a command, which `prkdb revert` may select as a whole. It is not part
+/// of the stable API.
+#[doc(hidden)]
+pub const COMMAND_MARK: u8 = 0x7c;
+/// As [`COMMAND_MARK`], for a command that writes as a family.
+#[doc(hidden)]
+pub const COMMAND_FAMILY_MARK: u8 = 0x7b;
 
 /// The producer ids of a family that are not used yet.
 #[derive(Debug, Default)]
@@ -97,6 +104,7 @@ pub(crate) struct Lanes {
     free: Mutex<Vec<Lane>>,
     pin: OnceLock<Pin>,
     family: OnceLock<Mutex<Family>>,
+    is_command: AtomicBool,
 }
 
 impl Lanes {
@@ -105,7 +113,7 @@ impl Lanes {
             permits: Arc::new(Semaphore::new(EXCHANGE_LANES_MAX)),
             free: Mutex::new(Vec::new()),
             pin: OnceLock::new(),
-            family: OnceLock::new(),
+            family: OnceLock::new(), is_command: AtomicBool::new(false),
         })
     }
 
@@ -119,12 +127,19 @@ impl Lanes {
         self.family.get_or_init(Mutex::default);
     }
 
+    /// Gives all later producer ids the mark of a command.
+    pub(crate) fn mark_as_command(&self) {
+        self.is_command.store(true, Ordering::Relaxed);
+    }
+
     /// Draws the id of a new lane or batch writer.
     pub(crate) fn draw_id(&self) -> Result<u64, ClientError> {
-        match self.family.get() {
-            Some(family) => family.lock().unwrap_or_else(PoisonError::into_inner).next_id(),
-            None => draw_producer_id(),
-        }
+        let (id, mark) = match self.family.get() {
+            Some(family) => (family.lock().unwrap_or_else(PoisonError::into_inner).next_id()?, COMMAND_FAMILY_MARK),
+            None => (draw_producer_id()?, COMMAND_MARK),
+        };
+        let marked = u64::from(mark) << 56 | id & (u64::MAX >> 8);
+        Ok(if self.is_command.load(Ordering::Relaxed) { marked } else { id })
     }
 
     /// Refuses a write to another collection than the pinned one.

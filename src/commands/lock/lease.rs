@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_client::{Client, ClientError, Delete, ErrorCode, Get, Put, Value};
+use prkdb_client::{Client, ClientError, Delete, ErrorCode, Get, Put, Ttl, Value};
 use prkdb_documents::failure::{Failure, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -18,6 +18,9 @@ struct Holder {
     pid: u32,
     /// Random, so that no two holders have the same value.
     id: String,
+    /// The time to live of each write, by which a copy of the value can be told from the lock.
+    #[serde(default)]
+    ttl_ms: Option<u64>,
 }
 
 /// The result of an attempt to take the lock.
@@ -26,8 +29,8 @@ pub(super) enum Attempt {
     Taken(u64),
     /// The lock is not free. The text describes its holder.
     Held(String),
-    /// The key has a value that is not a lock.
-    Foreign { expires: bool },
+    /// The key has a value that is not a lock. `may_wait` is set if it expires, as the lock of another program does.
+    Foreign { may_wait: bool },
 }
 
 pub(super) struct Lease {
@@ -59,7 +62,7 @@ impl Lease {
         let drawn = getrandom::fill(&mut id);
         drawn.map_err(|error| Failure::io("generate random numbers", &error.into()))?;
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let holder = Holder { host, pid: std::process::id(), id: hex::encode(id) };
+        let holder = Holder { host, pid: std::process::id(), id: hex::encode(id), ttl_ms: match Ttl::of(ttl) { Ttl::Ms(ms) => Some(ms), Ttl::Never => None } };
         let value = serde_json::to_vec(&holder).unwrap_or_default().into();
         let (key, renewed) = (key.into(), Instant::now());
         Ok(Self {
@@ -123,8 +126,7 @@ impl Lease {
             };
             self.version = match found? {
                 Some(found) if found.value != self.value => {
-                    let foreign = Attempt::Foreign { expires: found.expires.is_some() };
-                    return Ok(holder(&found).map_or(foreign, Attempt::Held));
+                    return Ok(obstacle(&found));
                 }
                 found => found.map(|own| own.version),
             };
@@ -176,13 +178,20 @@ impl Lease {
     }
 }
 
-/// Returns whether a value has the form of a lock's value.
-pub(crate) fn is_holder(value: &[u8]) -> bool {
-    value.starts_with(br#"{"host":"#) && serde_json::from_slice::<Holder>(value).is_ok()
+/// Returns whether a record with this value and this time to live was written by `lock`, and is not a copy.
+pub(crate) fn is_holder(value: &[u8], ttl_ms: u64) -> bool {
+    value.starts_with(br#"{"host":"#)
+        && serde_json::from_slice::<Holder>(value).is_ok_and(|it| it.ttl_ms.is_none_or(|own| own == ttl_ms))
 }
 
-/// Describes the holder of a lock. A copy of a lock's value that does not expire is not a lock.
-fn holder(found: &Value) -> Option<String> {
-    let Holder { host, pid, .. } = serde_json::from_slice(&found.value).ok()?;
-    found.expires.as_ref().map(|_| format!("process {pid} on {host}"))
+/// Describes the value of somebody else. A copy of a lock's value that lasts longer than the lock is not a lock.
+fn obstacle(found: &Value) -> Attempt {
+    let left_ms = found.expires.as_ref().map(|it| it.remaining.as_millis());
+    match (serde_json::from_slice(&found.value), left_ms) {
+        // The margin is for a replica whose clock is behind that of the leader which has written the lock.
+        (Ok(Holder { host, pid, ttl_ms, .. }), Some(left_ms)) if ttl_ms.is_none_or(|own| left_ms <= 2 * u128::from(own)) => {
+            Attempt::Held(format!("process {pid} on {host}"))
+        }
+        (holder, _) => Attempt::Foreign { may_wait: holder.is_err() && left_ms.is_some() },
+    }
 }

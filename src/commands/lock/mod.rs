@@ -193,7 +193,7 @@ async fn take(
                 });
             }
             Ok(Attempt::Held(holder)) => format!("it is held by {holder}"),
-            Ok(Attempt::Foreign { expires: true }) if !is_over => {
+            Ok(Attempt::Foreign { may_wait: true }) if !is_over => {
                 "its key has another value, which will expire".to_owned()
             }
             Ok(Attempt::Foreign { .. }) => {

@@ -48,7 +48,8 @@ Examples:
   prkdb revert -c prices 4f1c09aa6b2dd6f0 --yes
   prkdb revert -c prices --between -1h -0s --prefix eu/ --dry-run
 
-A WRITER is one run of batch-put, delete or revert, the HTTP requests of one user, or the producer of another client. Each key gets the value \
+A WRITER is one run of batch-put, delete or revert, the HTTP requests of one user, or the producer of another client. The last two need \
+--between if their records have several timestamps. Each key gets the value \
 that it would have if the selected records had never been written, so later writes of other clients are kept. If the log cannot \
 prove that value for every key, the command exits with code 7 before its first write.
 

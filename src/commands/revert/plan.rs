@@ -20,7 +20,7 @@ use crate::{
     lock,
     support::{
         log::{Entry, Holes, Span, State},
-        writer::Writer,
+        output::{Cell, TimeStyle, UnitStyle}, writer::Writer,
     },
 };
 
@@ -210,6 +210,14 @@ pub(super) async fn readable_state(store: &impl Store) -> Result<State> {
     Ok(state)
 }
 
+/// Returns the error for a writer that may have written correct records too.
+fn needs_period(writer: Writer, (first_ms, last_ms): (i64, i64)) -> Failure {
+    let [first, last, end] = [first_ms, last_ms, last_ms.saturating_add(1)].map(|ms| Cell::Time(ms).text(UnitStyle::Raw, TimeStyle::Utc));
+    let message = format!("writer {writer} is not one run of a command, and has written from {first} to {last}");
+    let hint = format!("select the period of its wrong records with --between; for all of them, add: --between {first} {end}");
+    Failure::revert_refused(message).hint(hint)
+}
+
 /// Returns the error for a collection that is no longer the one that was read.
 pub(super) fn changed() -> Failure {
     Failure::revert_refused("it was altered, split, replaced or recovered while the revert ran")
@@ -320,14 +328,26 @@ impl Plan {
 
     async fn find_keys(&mut self, store: &impl Store) -> Result {
         let mut unseen = self.selection.writers.clone();
+        // The first and the last timestamp of the selected writers that are not commands.
+        let mut periods = BTreeMap::<Writer, (i64, i64)>::new();
         let spans = self.state.spans();
         let visit = |entry: &Entry<'_>| {
             if let Some(writer) = &entry.writer {
                 unseen.remove(writer);
             }
-            if self.selection.matches(entry) { self.select(entry) } else { Ok(()) }
+            if !self.selection.matches(entry) {
+                return Ok(());
+            }
+            if let Some(writer) = entry.writer.filter(|it| self.selection.between.is_none() && !it.is_command()) {
+                let (first, last) = periods.entry(writer).or_insert((i64::MAX, i64::MIN));
+                (*first, *last) = (entry.timestamp_ms.min(*first), entry.timestamp_ms.max(*last));
+            }
+            self.select(entry)
         };
         store.read(&spans, Some("finding keys"), visit).await?;
+        if let Some((writer, period)) = periods.into_iter().find(|(_, (first, last))| first != last) {
+            return Err(needs_period(writer, period).into());
+        }
         let missing = match unseen.first() {
             Some(writer) => format!("it has no records of writer {writer}"),
             None if self.index.is_empty() && self.incomplete.is_none() => {
@@ -429,9 +449,11 @@ impl Plan {
         let below = (Bound::Unbounded, Bound::Included(entry.key));
         key.partition =
             self.ranges.range::<[u8], _>(below).next_back().map_or(entry.partition, |(_, it)| *it);
+        let is_lock = matches!((entry.value, entry.ttl), (Some(value), Some(Ttl::Ms(ms))) if lock::is_holder(value, ms));
         key.history.add(Version {
             offset: entry.offset,
-            value: entry.value.map_or(NO_VALUE, |value| self.digests.of(value)),
+            // A restored lock would block the next job, although its own job has ended.
+            value: entry.value.filter(|_| !is_lock).map_or(NO_VALUE, |value| self.digests.of(value)),
             headers: if entry.headers.is_empty() { 0 } else { self.digests.of(&entry.headers)[1] },
             lifetime: entry.ttl.into(),
             operation: entry.operation,
@@ -439,8 +461,8 @@ impl Plan {
             is_revert: entry.writer.is_some_and(Writer::is_revert),
             ..Version::default()
         });
-        if let Some(value) = entry.value {
-            key.history.is_lock = matches!(entry.ttl, Some(Ttl::Ms(_))) && lock::is_holder(value);
+        if entry.value.is_some() {
+            key.history.is_lock = is_lock;
         }
     }
 

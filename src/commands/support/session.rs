@@ -243,6 +243,7 @@ impl Session {
             },
         };
         let client = connected?;
+        client.write_as_command();
         token_expiry::warn(self.stderr, &client);
         Ok(client.with_deadline(deadline))
     }

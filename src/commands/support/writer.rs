@@ -16,7 +16,9 @@ struct Family {
 }
 
 const REVERTS: Family = Family { mark: 0x7e_7e7e, shift: 40, lanes: 1 << 8 };
-/// Conditional loads, deletions of many keys, and the HTTP requests of a user. They are frequent, so their mark is short.
+/// Conditional loads, and deletions of many keys.
+const PARALLEL_COMMANDS: Family = Family { mark: prkdb_client::COMMAND_FAMILY_MARK as u64, ..PARALLEL_WRITES };
+/// The HTTP requests of a user, and the parallel commands of version 0.1.9. They are frequent, so their mark is short.
 /// A random ID that happens to have it is still a writer of its own.
 const PARALLEL_WRITES: Family =
     Family { mark: prkdb_client::FAMILY_MARK as u64, shift: 56, lanes: 1 << 16 };
@@ -33,7 +35,7 @@ impl Family {
 
 /// Returns the number of producer IDs of the writer that has this one.
 fn lanes_of(producer_id: u64) -> u64 {
-    let family = [REVERTS, PARALLEL_WRITES].into_iter().find(|it| it.has(producer_id));
+    let family = [REVERTS, PARALLEL_COMMANDS, PARALLEL_WRITES].into_iter().find(|it| it.has(producer_id));
     family.map_or(1, |it| it.lanes)
 }
 
@@ -69,7 +71,7 @@ impl Writer {
     /// # Errors
     /// Exit 13.
     pub(crate) fn draw_for_conditional_load() -> Result<Self> {
-        draw().map(|random| PARALLEL_WRITES.writer(random))
+        draw().map(|random| PARALLEL_COMMANDS.writer(random))
     }
 
     /// Parses the form that commands print.
@@ -82,6 +84,11 @@ impl Writer {
 
     pub(crate) fn is_revert(self) -> bool {
         REVERTS.has(self.0)
+    }
+
+    /// Returns whether it is one run of a command. Any other writer may have written correct records at other times.
+    pub(crate) fn is_command(self) -> bool {
+        self.is_revert() || PARALLEL_COMMANDS.has(self.0) || self.0 >> 56 == u64::from(prkdb_client::COMMAND_MARK)
     }
 
     /// Returns whether it can have several producer IDs, each with its own sequences.

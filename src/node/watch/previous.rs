@@ -86,11 +86,13 @@ impl Previous {
             *searched = next.unwrap_or(*searched);
             return Ok(next.is_none());
         }
-        // The gap of a recovery has far too many offsets to search in steps.
-        let hidden = source.start_of_hidden(number, to)?;
-        if hidden < to {
-            *searched = (number, hidden.max(log_start));
-            return Ok(false);
+        // An annex can have the gap of a recovery, which has far too many offsets to search in steps.
+        if annex.is_some() {
+            let end = source.end_of_annex_batches(number, to)?;
+            if end < to {
+                *searched = (number, end.max(log_start));
+                return Ok(false);
+            }
         }
         *searched = (number, from);
         let (mut found, mut gap_end) = (Vec::new(), 0);
@@ -105,11 +107,11 @@ impl Previous {
                 }
             })?;
             // An annex has only the last record of each key before the split, so its gaps hide no later one.
-            let gap = read.gap_end.filter(|_| annex.is_none());
+            let gap = read.hole_end.filter(|_| annex.is_none());
             (from, gap_end) = (read.next_offset, gap.unwrap_or(gap_end));
         }
         if gap_end > 0 {
-            // A record before a gap may have been replaced by one that compaction removed.
+            // A record before a hole may have been replaced by one that compaction removed.
             *searched = (0, 0);
         }
         for (key, offset, has_value) in found.into_iter().rev() {

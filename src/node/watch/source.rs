@@ -50,6 +50,8 @@ pub(super) struct Read {
     pub(super) next_offset: u64,
     /// The offset after the last record that compaction has removed from the range.
     pub(super) gap_end: Option<u64>,
+    /// As `gap_end`, but aborted offsets count too: a run of them can include records that compaction has removed.
+    pub(super) hole_end: Option<u64>,
 }
 
 impl Source {
@@ -247,13 +249,9 @@ impl Source {
         self.decode((number, partition, from), fetched, READ_BYTES, visit)
     }
 
-    /// Returns the offset from which a search backwards from `end` continues, because no later offset has a visible record.
-    pub(super) fn start_of_hidden(&self, number: u32, end: u64) -> Result<u64, Failure> {
+    /// Returns the offset from which a search of an annex backwards from `end` continues, because no later offset has a record.
+    pub(super) fn end_of_annex_batches(&self, number: u32, end: u64) -> Result<u64, Failure> {
         let (shard, partition) = self.place_of_offset(number, end.saturating_sub(1))?;
-        if !is_annex(partition) {
-            return Ok(shard.start_of_hidden(partition, end));
-        }
-        // An annex has the offsets of its parent, but does not record which of them are a gap.
         let found = shard.end_of_batches_before(partition, end);
         found.map_err(|error| scrub::unreadable((self.name(), number), end..end, &error))
     }
@@ -284,7 +282,7 @@ impl Source {
             let place = format!("collection '{}', partition {number}, offset {from}", self.name());
             Failure::new(ErrorCode::Corrupt, format!("{place}: {error}"))
         };
-        let mut read = Read { next_offset: fetched.next_offset, gap_end: None };
+        let mut read = Read { next_offset: fetched.next_offset, gap_end: None, hole_end: None };
         let (mut expected, mut decoded) = (from + fetched.aborted, 0);
         for batch in Batches::new(fetched.parts) {
             let batch = batch.map_err(damaged)?;
@@ -314,6 +312,7 @@ impl Source {
         if read.next_offset > expected {
             read.gap_end = Some(read.next_offset);
         }
+        read.hole_end = read.gap_end.or((fetched.aborted > 0).then_some(from + fetched.aborted));
         Ok(read)
     }
 

@@ -12,7 +12,7 @@ use crate::{
 
 impl Shard {
     /// Returns a write that sets a key's time to live: a copy of its record, or a tombstone for
-    /// zero, which has the timestamp `now_ms`. It is conditional on the key's version.
+    /// zero. Both have the timestamp `now_ms`, so that a revert of that period selects them. It is conditional on the key's version.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -26,7 +26,6 @@ impl Shard {
     ) -> Result<WriteRequest, StorageError> {
         let (producer, condition) = (None, Condition::IfVersion(leaf.version));
         let (found, headers) = self.record(leaf)?;
-        let timestamp_ms = found.timestamp_ms;
         if ttl == Ttl::Ms(0) {
             return Ok(WriteRequest::Delete {
                 partition,
@@ -42,8 +41,7 @@ impl Shard {
             partition,
             collection,
             key,
-            value: found.value,
-            timestamp_ms,
+            value: found.value, timestamp_ms: now_ms,
             producer,
             condition,
             ttl: Some(ttl),
