@@ -161,7 +161,8 @@ pub async fn fetch(
             Start::Earliest => None,
         })
         .collect();
-    Ok(v1::FetchOffsetsReply { collection_id, offsets, partitions_at_start, starts })
+    let missed_deletions = Box::pin(super::deletions::missed(&context.node, &group, &route)).await;
+    Ok(v1::FetchOffsetsReply { collection_id, offsets, partitions_at_start, starts, missed_deletions })
 }
 
 /// Commits offsets of a group in a collection.

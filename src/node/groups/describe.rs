@@ -211,6 +211,7 @@ async fn partitions_of(
 ) -> Result<Vec<v1::GroupPartition>, Failure> {
     let (node, places) = (&context.node, &route.collection.partitions);
     catch_up(node, (0..route.table.partitions()).map(|number| (route, number))).await?;
+    let missed_deletions = Box::pin(super::deletions::missed(node, group, route)).await;
     let (mut partitions, mut behind, mut holders) = (Vec::new(), Vec::new(), Holders::default());
     for place in places {
         let key = CommitKey { collection: route.collection.id, partition: place.number };
@@ -230,8 +231,8 @@ async fn partitions_of(
             log_start: bounds.log_start,
             log_end,
             lag,
-            out_of_range: next
-                .is_some_and(|next| !is_in_range(next, bounds.log_start, bounds.high_watermark)),
+            behind_ms: None,
+            out_of_range: missed_deletions.contains(&place.number) || next.is_some_and(|next| !is_in_range(next, bounds.log_start, bounds.high_watermark)),
             committed_ms: commit.map(|commit| commit.committed_ms),
             open_transaction: (held > 0)
                 .then(|| holders.name(context, key.collection, key.partition)),

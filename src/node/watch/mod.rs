@@ -22,7 +22,7 @@ mod watcher;
 use bytes::Bytes;
 
 pub(super) use hub::{Hubs, PROGRESS_INTERVAL};
-pub(crate) use source::part_of;
+pub(crate) use source::{part_of, reader_age_max_ms};
 pub(crate) use token::Token;
 pub(crate) use watcher::PAGE_BYTES;
 pub use watcher::Watcher;

@@ -8,8 +8,7 @@ use std::{
 use bytes::Bytes;
 use prkdb_storage::{
     Bounds, Fetch, Fetched, Shard, StorageError, TOMBSTONE_GRACE_MS,
-    kv::{
-        compaction,
+    kv::{ catalog::{Catalog, CollectionEntry}, compaction,
         lineage::{annex_of, is_annex},
         state::is_indexed,
         tree::{Leaf, NEVER},
@@ -132,15 +131,9 @@ impl Source {
         }
     }
 
-    /// Returns the age of a token, in seconds, from which compaction may have removed deletions after it. The margin,
-    /// an hour of a day, covers clocks of nodes that differ.
+    /// Returns the age of a token, in seconds, from which compaction may have removed deletions after it.
     pub(super) fn token_age_max_s(&self) -> u64 {
-        let catalog = self.metadata.shard.catalog();
-        let properties = catalog.properties.get(&self.route.collection.id);
-        let own = properties
-            .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
-        let default = compaction::default_tombstone_retention_ms(self.name(), TOMBSTONE_GRACE_MS);
-        own.unwrap_or(default) / 24 * 23 / 1000
+        reader_age_max_ms(&self.metadata.shard.catalog(), &self.route.collection) / 1000
     }
 
     pub(super) fn name(&self) -> &str {
@@ -324,6 +317,14 @@ impl Source {
         );
         Failure::new(ErrorCode::TokenTooOld, message).with_hint("start again with --initial")
     }
+}
+
+/// Returns the age of a reader's position from which compaction may have removed deletions that the reader needs. The
+/// margin, an hour of a day, covers clocks of nodes that differ.
+pub(crate) fn reader_age_max_ms(catalog: &Catalog, row: &CollectionEntry) -> u64 {
+    let own = catalog.properties.get(&row.id).and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
+    let default = compaction::default_tombstone_retention_ms(row.name.as_str(), TOMBSTONE_GRACE_MS);
+    own.unwrap_or(default) / 24 * 23
 }
 
 /// Returns the partitions of a shard that a watch of only that shard reads from a token on. A child of a split is left out

@@ -64,6 +64,8 @@ pub(super) struct GroupOffsets {
     /// The first offsets of added partitions, as far as the node has reported them.
     starts: BTreeMap<u32, u64>,
     partitions_at_start: u32,
+    /// The partitions in which compaction has removed a tombstone that the group had not read.
+    missed_deletions: Vec<u32>,
 }
 
 impl GroupOffsets {
@@ -80,7 +82,7 @@ impl GroupOffsets {
             collection_id: reply.collection_id,
             committed: by_partition(&reply.offsets),
             starts: by_partition(&reply.starts),
-            partitions_at_start: reply.partitions_at_start,
+            partitions_at_start: reply.partitions_at_start, missed_deletions: reply.missed_deletions,
         })
     }
 
@@ -128,6 +130,19 @@ pub(crate) async fn preview(
         ))
     };
     bounds.iter().map(start).collect()
+}
+
+fn out_of_range(message: String, hint: String) -> ClientError {
+    ClientError::Refused(Box::new(Refusal {
+        code: ErrorCode::OffsetOutOfRange,
+        message,
+        hint,
+        leader_address: String::new(),
+        outcome: None,
+        current_version: None,
+        conflict: None,
+        detailed: true,
+    }))
 }
 
 fn item(partition: u32, start: StartAt) -> list_offsets_request::Item {
@@ -241,6 +256,18 @@ impl Asker {
         known: &GroupOffsets,
     ) -> Result<u64, ClientError> {
         let partition = bound.partition;
+        if known.missed_deletions.contains(&partition) && !self.skips_trimmed && bound.offset >= bound.log_start {
+            let message = format!(
+                "group '{}' is at offset {} of {collection}/{partition}, and compaction has removed a deletion that it had not read",
+                self.group, bound.offset
+            );
+            let arguments = prkdb_types::shell::name_with(&self.group, &format!("--topic {collection}:{partition} --to-earliest"));
+            let hint = format!(
+                "to continue without that deletion, consume with --skip-trimmed; or discard your copy of the partition's keys, and run: \
+                 prkdb reset-offset {arguments}"
+            );
+            return Err(out_of_range(message, hint));
+        }
         let verb =
             if known.committed.contains_key(&partition) { "is at" } else { "would begin at" };
         self.check(collection, bound, verb, || {
@@ -280,16 +307,7 @@ impl Asker {
             "group '{group}' {verb} offset {offset} of {collection}/{partition}, but the valid offsets are {log_start} \
              to {log_end}"
         );
-        Err(ClientError::Refused(Box::new(Refusal {
-            code: ErrorCode::OffsetOutOfRange,
-            message,
-            hint: hint(),
-            leader_address: String::new(),
-            outcome: None,
-            current_version: None,
-            conflict: None,
-            detailed: true,
-        })))
+        Err(out_of_range(message, hint()))
     }
 
     /// Commits offsets; returns those that are committed, and the error of the first that is not.

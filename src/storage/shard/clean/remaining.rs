@@ -11,7 +11,7 @@ use prkdb_types::{
     command::{CollectionProperties, PreferredLeader, ShardChange},
 };
 
-use super::Shard;
+use super::{Shard, removed::RemovedTombstones};
 use crate::{
     StorageError,
     bug::bug,
@@ -202,7 +202,7 @@ impl CleaningView {
         entry: &Entry,
         place: LogPosition,
         latest: &mut LatestReader<'_>,
-        usage: &mut Usage,
+        (usage, removed): (&mut Usage, &mut RemovedTombstones),
     ) -> Result<Option<Entry>, StorageError> {
         let Payload::Normal(write) = &entry.payload else { return Ok(None) };
         if entry.is_void {
@@ -212,7 +212,7 @@ impl CleaningView {
         for (frame, position) in write.frames.iter().zip(batch_positions(write)) {
             let place = LogPosition { position: place.position + position, ..place };
             let mut tombstones = 0;
-            let left = self.left_of_frame(write, frame, place, (latest, &mut tombstones));
+            let left = self.left_of_frame(write, frame, place, (latest, &mut tombstones, removed));
             let left = left.map_err(|error| StorageError::Apply {
                 index: entry.id.index,
                 reason: error.to_string(),
@@ -235,7 +235,7 @@ impl CleaningView {
         write: &Write,
         frame: &Frame,
         place: LogPosition,
-        (latest, tombstones): (&mut LatestReader<'_>, &mut u64),
+        (latest, tombstones, removed): (&mut LatestReader<'_>, &mut u64, &mut RemovedTombstones),
     ) -> Result<Option<Frame>, prkdb_types::BatchError> {
         if frame.partition == CONTROL_PARTITION {
             return Ok(describes_catalog(frame, &self.catalog)?.then(|| frame.clone()));
@@ -255,8 +255,12 @@ impl CleaningView {
         if let Some(marked) = self.marked.get(&frame.partition) {
             return match marked.get(&place.segment.into()) {
                 Some(obsolete) => retained(frame, |_, record| {
-                    !obsolete.contains(record.offset)
-                        || (hosted.keeps_tombstones && record.value.is_none())
+                    let stays = !obsolete.contains(record.offset)
+                        || (hosted.keeps_tombstones && record.value.is_none());
+                    if !stays && record.value.is_none() {
+                        removed.add(frame.partition, record.offset);
+                    }
+                    stays
                 }),
                 None => Ok(Some(frame.clone())),
             };
@@ -272,6 +276,9 @@ impl CleaningView {
             if record.value.is_none() {
                 let stays = !are_old || record.offset >= hosted.tombstones_needed_from;
                 *tombstones += u64::from(stays);
+                if !stays {
+                    removed.add(frame.partition, record.offset);
+                }
                 return stays && !bug!(CleanForgetsTombstones);
             }
             bug!(CleanKeepsReplaced) || latest.contains((place.segment, place.position, start))
