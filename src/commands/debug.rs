@@ -83,9 +83,9 @@ struct LevelArgs {
     /// How long the level applies, up to 24h
     #[arg(long = "for", value_name = "DUR", default_value = "10m", value_parser = level_time)]
     duration: Duration,
-    /// Only the node with this ID [default: all nodes]
+    /// Only this node, given as an ID or HOST:PORT [default: all nodes]
     #[arg(long, value_name = "NODE")]
-    node: Option<u64>,
+    node: Option<crate::support::node_arg::NodeArg>,
 }
 
 fn level_time(text: &str) -> std::result::Result<Duration, String> {
@@ -111,8 +111,8 @@ async fn set_level(session: &mut Session, args: &LevelArgs) -> Result {
     session.output.begin(LEVELS)?;
     let nodes = Nodes::find(session).await?;
     let chosen: Vec<_> =
-        nodes.all().iter().filter(|it| args.node.is_none_or(|id| id == it.id)).collect();
-    if let (Some(id), []) = (args.node, chosen.as_slice()) {
+        nodes.all().iter().filter(|it| args.node.as_ref().is_none_or(|node| node.is(it.id, &it.address))).collect();
+    if let (Some(id), []) = (&args.node, chosen.as_slice()) {
         let failure = Failure::of(ErrorCode::NodeNotFound, format!("no node {id} in the cluster"));
         return Err(failure.hint("prkdb member list").into());
     }

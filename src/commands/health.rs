@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, Get, wire};
+use prkdb_client::{Client, ClientError, ClientOptions, Get, wire};
 use prkdb_documents::{
     failure::{Failure, Result, Stop},
     status, values,
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     access::credentials::Source,
-    support::{diagnosis, output::Object, session::Session, settings::UNLIMITED},
+    support::{diagnosis, node_arg::NodeArg, output::Object, session::Session, settings::UNLIMITED},
 };
 
 const EXAMPLES: &str = "\
@@ -34,9 +34,9 @@ pub struct Args {
     /// Check that the node serves a linearizable read, and has caught up since its start (default)
     #[arg(long)]
     ready: bool,
-    /// Address of the node to check, as HOST:PORT
+    /// Node to check, given as an ID or HOST:PORT
     #[arg(long, value_name = "NODE")]
-    node: Option<String>,
+    node: Option<NodeArg>,
     /// Retry for this long, and then exit with code 5; 0 makes one attempt
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     wait: Option<Duration>,
@@ -61,10 +61,10 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     if let Err(Stop::Failed(failure)) = session.read_credentials() {
         session.stderr.warning(&format!("connecting without credentials: {}", failure.message()));
     }
-    let mut options = session.options.clone();
-    if let Some(node) = &args.node {
-        options = options.for_server(&Endpoint::parse(node)?);
-    }
+    let options = match &args.node {
+        Some(node) => Box::pin(node.options(session)).await?,
+        None => session.options.clone(),
+    };
     let answer = match args.wait {
         None => ask(session, &options, &args).await?,
         Some(wait) => wait_for(session, &options, &args, wait).await?,

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_client::Endpoint;
 use prkdb_documents::failure::Result;
 use regex_lite::Regex;
 use tokio::time::Instant;
 
-use crate::support::{
+use crate::support::{node_arg::NodeArg, 
     output::{Cell, Column, Format, Kind, Listing},
     repeat::{WatchArgs, repeat},
     session::Session,
@@ -49,9 +48,9 @@ const NAMES: Listing = Listing {
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Address of the node to check, as HOST:PORT
+    /// Node to check, given as an ID or HOST:PORT
     #[arg(long, value_name = "NODE")]
-    node: Option<String>,
+    node: Option<NodeArg>,
     /// Only metrics whose name matches this regular expression
     #[arg(long = "match", value_name = "RE", value_parser = pattern)]
     pattern: Option<Regex>,
@@ -96,10 +95,7 @@ async fn show(session: &mut Session, args: &Args, readings: &mut Readings) -> Re
     }
     let client = match &args.node {
         None => session.client().await?,
-        Some(node) => {
-            let server = Endpoint::parse(node)?;
-            session.client_of(&session.options.for_server(&server)).await?
-        }
+        Some(node) => session.client_of(&Box::pin(node.options(session)).await?).await?,
     };
     let exposition = client.metrics().await?;
     if is_text {

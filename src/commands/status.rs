@@ -36,7 +36,7 @@ pub struct Args {
     fail_on: FailOn,
     /// Show only this node, given as an ID or HOST:PORT
     #[arg(long, value_name = "NODE")]
-    node: Option<String>,
+    node: Option<crate::support::node_arg::NodeArg>,
     /// Only check that every shard keeps a quorum without these nodes, and exit with code 7 if one does not
     #[arg(
         long,
@@ -99,7 +99,7 @@ async fn show(session: &mut Session, args: &Args) -> Result {
     let mut reasons = reasons(&asked);
     let tolerance = failure_tolerance(&asked, &reasons);
     if let Some(node) = &args.node {
-        asked.retain(|asked| asked.id.to_string() == *node || asked.address == *node);
+        asked.retain(|asked| node.is(asked.id, &asked.address));
         if asked.is_empty() {
             return Err(Failure::usage(format!("--node: no node '{node}' in the cluster")).into());
         }

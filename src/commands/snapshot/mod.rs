@@ -5,7 +5,7 @@ mod inspect;
 use prkdb_client::wire::Snapshot;
 use prkdb_documents::failure::Result;
 
-use crate::support::{
+use crate::support::{node_arg::NodeArg, 
     output::{Cell, Column, Kind, Listing},
     runtime::runtime,
     session::Session,
@@ -56,9 +56,9 @@ enum Command {
     after_help = "Examples:\n  prkdb snapshot create\n  prkdb snapshot create --node 1 -o json"
 )]
 struct CreateArgs {
-    /// ID of the node [default: the connected node]
-    #[arg(long, value_name = "ID")]
-    node: Option<u64>,
+    /// Node, given as an ID or HOST:PORT [default: the connected node]
+    #[arg(long, value_name = "NODE")]
+    node: Option<NodeArg>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -78,10 +78,14 @@ pub fn run(session: &mut Session, args: Args) -> Result {
     }
 }
 
-async fn create(session: &mut Session, node: Option<u64>) -> Result {
+async fn create(session: &mut Session, node: Option<NodeArg>) -> Result {
     session.output.begin(SNAPSHOTS)?;
-    let client = session.client().await?;
-    let reply = client.create_snapshot(node).await?;
+    let client = match &node {
+        Some(node) => session.client_of(&node.options(session).await?).await?,
+        None => session.client().await?,
+    };
+    // The node refuses the request if another node has taken its address.
+    let reply = client.create_snapshot(node.and_then(|it| it.id())).await?;
     show(session, reply.node_id, reply.snapshots)
 }
 

@@ -14,6 +14,7 @@ pub mod journal;
 pub(crate) mod log;
 pub(crate) mod logging;
 pub(crate) mod moment;
+pub(crate) mod node_arg;
 pub mod output;
 pub mod owner;
 pub mod panic;

@@ -31,6 +31,9 @@ use crate::{
     transactions::Holders,
 };
 
+/// One request reads at most this many batches for their ages.
+const WAIT_READS_MAX: usize = 4096;
+
 /// Returns the state of a group.
 pub(super) fn state(node: &Node, group: &Group) -> &'static str {
     if let Some(classic) = &group.roster.classic {
@@ -108,6 +111,27 @@ pub async fn describe_anywhere(
         described.sort_by_cached_key(|one| one.group.as_ref().map(|group| group.name.clone()));
     }
     Ok(v1::DescribeGroupsReply { groups: described })
+}
+
+/// Adds the age of the oldest unread batch to the partitions with a lag. That reads the batch, so their number is limited.
+pub(crate) async fn add_waits(node: &Node, groups: &mut [v1::GroupDescription]) {
+    let mut reads_left = WAIT_READS_MAX;
+    for group in groups {
+        let behind = group.partitions.iter_mut().filter(|it| it.lag > Some(0)).take(reads_left);
+        let placed = behind.filter_map(|it| Some((node.route(&it.collection).ok()?.place(it.partition).ok()?, it)));
+        let placed: Vec<_> = placed.collect();
+        reads_left -= placed.len();
+        let requests = placed.iter().map(|(place, it)| {
+            let offset = Some(it.committed.unwrap_or(0).max(it.log_start));
+            (place.shard, figures_request::Item { partition: place.partition, offset, ..Default::default() })
+        });
+        let found = figures::look_up(node, requests.collect(), &mut 0).await;
+        let now_ms = node.clock().wall_ms();
+        for (place, described) in placed {
+            let appended_ms = found.get(&place.partition).and_then(|it| it.appended_ms.or(it.timestamp_ms));
+            described.behind_ms = appended_ms.map(|ms| now_ms.saturating_sub(ms).max(0).unsigned_abs());
+        }
+    }
 }
 
 /// Returns where a group continues that any node may coordinate; `None` is the first record of an added partition.

@@ -50,7 +50,13 @@ impl Groups for GroupsService {
         request: Request<v1::DescribeGroupsRequest>,
     ) -> Result<Response<v1::DescribeGroupsReply>, Status> {
         let context = self.admission.of(&request);
-        let described = describe_all(&context, request.into_inner().groups);
+        let described = async {
+            let mut reply = describe_all(&context, request.into_inner().groups).await?;
+            if context.part.is_none() {
+                crate::groups::describe::add_waits(&context.node, &mut reply.groups).await;
+            }
+            Ok(reply)
+        };
         context.answer_read(Method::DescribeGroups, Box::pin(described)).await
     }
 
