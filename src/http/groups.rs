@@ -76,12 +76,12 @@ pub(super) async fn list(call: Call) -> Result {
     let client = call.client();
     let all = match call.query.get::<String>("collection")? {
         None => client.list_groups().await?,
-        Some(name) => client
-            .describe_groups(Vec::new())
-            .await?
-            .into_iter()
-            .filter_map(|it| in_collection(it, &name))
-            .collect(),
+        Some(name) => {
+            // A missing or forbidden collection is an error, and not a collection without groups.
+            client.metadata(&[&name]).await?;
+            let described = client.describe_groups(Vec::new()).await?;
+            described.into_iter().filter_map(|it| in_collection(it, &name)).collect()
+        }
     };
     call.list(
         GROUPS,

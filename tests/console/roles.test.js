@@ -50,22 +50,25 @@ for (const [name, role] of CALLERS) {
 
     await go("collections/clicks/keys", "text=4 received");
     await page.waitForSelector(".tabs >> text=Keys", { state: "detached" });
+    assert.equal(await page.isDisabled("text=Send a record"), name === "reader");
     await go("collections/clicks/settings", "dd >> text=7d 0h");
     await check("settings");
-    for (const address of ["collections/missing/tail", "collections/missing/keys", "groups/missing"]) {
+    for (const address of ["collections/missing/tail", "collections/missing/keys", "collections/missing/groups", "groups/missing"]) {
       await go(address, "#page .problem");
       assert.doesNotMatch(await page.innerText("#page"), /Loading/, address);
     }
     await check("missing", 1);
     await go("collections/clicks/find?at=1700000000", "text=write a date");
     await check("beyond", 1);
-    await go("collections/clicks/find?at=-30M", "text=means months");
+    await go("collections/clicks/find?at=-30M", "text=30m or 30months");
 
     await go("groups/billing");
-    await page.fill("form input", "-30M");
+    await page.fill("form input", "2020-01-05 18:30:12 UTC");
     await page.click("text=Show the plan");
     const plan = await page.textContent("#plan");
-    assert.match(plan, /means months.*at or after [\d-]+ [\d:]+ UTC/);
+    assert.match(plan, /at or after 2020-01-05 18:30:12 UTC/);
+    assert.equal(await page.locator("#plan button:disabled").count(), name === "reader" ? 1 : 0);
+    assert.equal(plan.includes("needs the role owner:billing"), name === "reader");
     assert.doesNotMatch(plan, /Sign in/);
     await check("plan");
     await page.click("a >> text=clicks/0");
@@ -74,6 +77,11 @@ for (const [name, role] of CALLERS) {
     await check("unread");
 
     if (role) {
+      await page.route("**/v1/session?*", (route) => route.abort());
+      await page.click("text=Sign out");
+      await page.waitForSelector("text=The session has not ended");
+      assert.ok(await page.isEnabled("text=Try again"));
+      await page.unrouteAll();
       await node.prkdb("user password ann", "changed\n");
       await page.waitForSelector("[type=password]");
       assert.deepEqual(await texts("button"), ["Sign in"]);

@@ -4,7 +4,7 @@
 /** @typedef {{ method?: string, body?: string, headers?: Record<string, string>, signal?: AbortSignal }} Options */
 /**
  * @template Item
- * @typedef {{ items: Item[], next?: string, warning?: string }} List
+ * @typedef {{ items: Item[], next?: string }} List
  */
 
 export const TOKEN = "prkdb-token";

@@ -50,7 +50,7 @@ export function collections(view) {
     list.show((shown = items));
   }
   poll(view.signal, async () => {
-    mirrored = await mirrors(view.signal);
+    mirrored = (await mirrors(view.signal)) ?? mirrored;
     if (shown) list.show(shown);
   });
   const source = { path: "collections", parameter: "search", title: "Search collections" };
@@ -98,17 +98,20 @@ function settings({ signal }, name) {
  * @type {(view: View, name: string) => HTMLElement}
  */
 function problems({ signal }, name) {
-  const element = h("div", { id: "problems" });
+  const [mark, others] = [h("div"), h("div")];
   // Its errors are not shown, because the tab itself reports why a collection cannot be read.
   poll(signal, async () => {
+    /** @type {Promise<{ items: import("./groups.js").Summary[] }>} */
     const groups = call("groups", { collection: name }, { signal }).catch(() => ({ items: [] }));
-    /** @type {[Description, { items: import("./groups.js").Summary[] }]} */
-    const [{ full_quota, mirror: isMirror }, { items }] = await Promise.all([call(collectionPath(name), {}, { signal }), groups]);
-    const mirror = isMirror ? (await mirrors(signal)).get(name) : undefined;
+    /** @type {Description} */
+    const { full_quota, mirror: isMirror, name: spelled } = await call(collectionPath(name), {}, { signal });
+    // The other requests can wait long for a quorum.
+    if (!isMirror || !mark.hasChildNodes()) refresh(mark, isMirror && mirrorNote(undefined));
+    if (isMirror) refresh(mark, mirrorNote((await mirrors(signal))?.get(spelled ?? name)));
     const quota = full_quota && problem("critical", `The space quota '${full_quota}' is used up, so this collection refuses new records.`, "prkdb quota list");
-    refresh(element, mirror && mirrorNote(mirror), quota, ...groupProblems(items));
+    refresh(others, quota, ...groupProblems((await groups).items));
   });
-  return element;
+  return h("div", { id: "problems" }, mark, others);
 }
 
 /** @type {(view: View, name: string, tab?: string) => HTMLElement[]} */

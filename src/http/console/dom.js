@@ -6,6 +6,16 @@
 /** Control characters but line break and tab, and invisible marks but the joiner within an emoji. */
 const INVISIBLE = /((?![\n\t]|\u200d\p{Extended_Pictographic})[\p{Cc}\p{Cf}\u2028\u2029])/u;
 
+/** @param {string} character */
+const escapeOf = (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`;
+
+/**
+ * Each invisible character becomes an element. Returns a text with more than `limit` of them with plain escapes instead.
+ * @type {(text: string, limit: number) => string}
+ */
+export const withFewMarks = (text, limit) =>
+  text.split(INVISIBLE, 2 * limit + 2).length > 2 * limit + 1 ? text.replace(new RegExp(INVISIBLE, "gu"), escapeOf) : text;
+
 /**
  * Appends children. An invisible character stays in the text, hidden, and its escape is drawn in its place.
  * @param {Element} parent
@@ -21,8 +31,7 @@ function append(parent, children) {
       const text = new Text();
       text.textContent = part;
       if (index % 2 === 0) return parent.append(text);
-      const escape = `\\u{${part.codePointAt(0)?.toString(16)}}`;
-      parent.append(h("span", { "data-escape": escape }, h("span", { hidden: true }, text)));
+      parent.append(h("span", { "data-escape": escapeOf(part) }, h("span", { hidden: true }, text)));
     });
   }
 }

@@ -2,7 +2,7 @@
 
 import { ApiError, call, collectionPath, noAnswer, request, search } from "./api.js";
 import { button, field, h, refresh } from "./dom.js";
-import { count } from "./format.js";
+import { count, groupedDigits, plainTime } from "./format.js";
 import { recordTable } from "./records.js";
 import { distance, parsed, searchPage, written } from "./search.js";
 import { PREVIEW_BYTES } from "./value.js";
@@ -41,20 +41,21 @@ async function startOf(path, { after, before, at, partition }, end, signal) {
   if (after || before) return { wanted: parsed(after || before) };
   if (!at || at === "latest") return { wanted: end };
   // Thirteen digits are milliseconds since 1970. Offsets have more after a restore or a recovery.
-  if (/^\d+$/.test(at) && at.length !== 13) {
+  const offset = groupedDigits(at) ?? (/^\d+$/.test(at) && at.length !== 13 ? at : null);
+  if (offset) {
     const last = Math.max(...end.values());
-    if (Number(at) > last) {
-      throw wrong(`Offset ${count(at)} is beyond the end, which is at ${count(String(last))}. To find a time, write a date, such as 2024-01-15 14:00.`);
+    if (Number(offset) > last) {
+      throw wrong(`Offset ${count(offset)} is beyond the end, which is at ${count(String(last))}. To find a time, write a date, such as 2024-01-15 14:00.`);
     }
     // The gap of a restore makes every Unix time a valid offset.
-    const mayBeTime = at.length === 10 && String(last).length > 13;
+    const mayBeTime = /^\d{10}$/.test(at) && String(last).length > 13;
     const warning = mayBeTime ? `${at} was read as an offset. To find a time, write a date, such as 2024-01-15 14:00.` : undefined;
-    return { wanted: new Map([...end.keys()].map((number) => [number, Number(at)])), warning };
+    return { wanted: new Map([...end.keys()].map((number) => [number, Number(offset)])), warning };
   }
   /** @type {import("./records.js").Entries} */
-  const { items, next = "", warning } = await call(path, { from: at, partition, limit: 1, preview: 0 }, { signal });
+  const { items, next = "" } = await call(path, { from: plainTime(at), partition, limit: 1, preview: 0 }, { signal });
   const found = items.map((item) => /** @type {const} */ ([item.partition, Number(item.offset)]));
-  return { wanted: new Map([...parsed(next), ...found]), warning };
+  return { wanted: new Map([...parsed(next), ...found]) };
 }
 
 /** @type {(view: import("./view.js").View, name: string) => HTMLElement[]} */

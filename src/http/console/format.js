@@ -40,6 +40,18 @@ export function duration(value) {
 /** @param {string | null | undefined} utc RFC 3339 */
 export const time = (utc) => utc?.replace("T", " ").replace(/\.\d+Z$/, " UTC") ?? "–";
 
+/**
+ * Returns a time that `time` or `clock` has printed in a form that the API reads.
+ * @param {string} text
+ */
+export const plainTime = (text) => text.trim().replace(/\s*UTC$/i, "");
+
+/**
+ * Returns the digits of a number that `count` has printed, or else `null`.
+ * @param {string} text
+ */
+export const groupedDigits = (text) => (/^\d{1,3}(,\d{3})+$/.test(text) ? text.replaceAll(",", "") : null);
+
 /** @param {number} ms since 1970 */
 export const clock = (ms) => `${new Date(ms).toISOString().slice(11, 19)} UTC`;
 

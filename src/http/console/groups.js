@@ -3,8 +3,8 @@
 import { call, collectionPath, search } from "./api.js";
 import { Trends, chart, lines } from "./chart.js";
 import { badge, field, h, refresh, replace, table } from "./dom.js";
-import { count, duration, quoted, time } from "./format.js";
-import { insteadType, isSignedIn } from "./session.js";
+import { count, duration, plainTime, quoted, time } from "./format.js";
+import { hasLevel, insteadType, isSignedIn } from "./session.js";
 import { data } from "./value.js";
 import { form, poll, problem, searchable } from "./view.js";
 
@@ -62,7 +62,7 @@ function trend(lags, name) {
 }
 
 /**
- * Lists all groups, or those of one collection with their lag in it.
+ * Lists all groups, or those of one collection with their lag in it. The largest lag comes first.
  * @type {(view: View, collection?: string) => HTMLElement[]}
  */
 export function groupList(view, collection) {
@@ -83,7 +83,9 @@ export function groupList(view, collection) {
     lags.add(items.filter((item) => item.lag !== null).map((item) => [item.group, Number(item.lag)]));
     list.show(items);
   }
-  return [searchable(view, { path: "groups", parameter: "search", title: "Search groups", query: { collection } }, { ...list, show })];
+  /** @type {(a: Summary, b: Summary) => number} */
+  const order = (a, b) => Number(b.lag ?? -1) - Number(a.lag ?? -1);
+  return [searchable(view, { path: "groups", parameter: "search", title: "Search groups", query: { collection }, order }, { ...list, show })];
 }
 
 /** @param {View} view */
@@ -94,9 +96,9 @@ export const groups = (view) => [h("h1", {}, "Groups"), ...groupList(view)];
  * @type {(name: string, collection: string, to: string) => Promise<HTMLElement>}
  */
 async function planned(name, collection, to) {
-  /** @type {(body: object) => Promise<{ items: Partition[], plan: object, changed: boolean, timestamp_ms: string | null, warning?: string }>} */
+  /** @type {(body: object) => Promise<{ items: Partition[], plan: object, changed: boolean, timestamp_ms: string | null }>} */
   const post = (body) => call("groups/-/reset", { name }, { method: "POST", body: JSON.stringify(body) });
-  const { items, plan, timestamp_ms, warning } = await post({ collection, to });
+  const { items, plan, timestamp_ms } = await post({ collection, to });
   const steps = table("The plan is empty.", place, [
     ["Partition", place, "wide"],
     ["Offset now", (item) => count(item.current), "number"],
@@ -109,13 +111,15 @@ async function planned(name, collection, to) {
   const moment = timestamp_ms && new Date(Number(timestamp_ms)).toISOString();
   const target = moment ? `--to-datetime ${moment}` : `--to-${to}`;
   const understood = moment && h("p", {}, `The group continues with the first records at or after ${time(moment)}.`);
-  const result = h("div", { id: "plan" }, warning && problem("degraded", `Warning: ${warning}`), understood, steps.element);
+  const result = h("div", { id: "plan" }, understood, steps.element);
   async function carryOut() {
     const { changed } = await post({ plan });
     replace(result, understood, steps.element, h("p", {}, changed ? "The offsets were reset." : "Nothing had to be changed."));
   }
   const line = `prkdb reset-offset --topic=${quoted(collection)} ${target} -- ${quoted(name)}`;
-  result.append(isSignedIn() ? form("Reset as planned", carryOut) : insteadType(line));
+  if (!isSignedIn()) result.append(insteadType(line));
+  else if (hasLevel(["owner"], name)) result.append(form("Reset as planned", carryOut));
+  else result.append(h("button", { disabled: true }, "Reset as planned"), h("p", { class: "note" }, `A reset needs the role owner:${name}.`));
   return result;
 }
 
@@ -149,7 +153,7 @@ export function group({ signal }, name) {
     refresh(collection, ...[...new Set(found.items.map((item) => item.collection))].map((one) => h("option", {}, one)));
   });
   const to = h("input", { value: "earliest", required: true });
-  const reset = form("Show the plan", () => planned(name, collection.value, to.value.trim()),
+  const reset = form("Show the plan", () => planned(name, collection.value, plainTime(to.value)),
     field("Collection", collection), field("To: earliest, latest, -2h, or a time in UTC", to));
   return [h("h1", {}, name), errors, picture, h("h2", {}, "Partitions"), partitions.element, h("h2", {}, "Members"), members.element,
     h("h2", {}, "Reset"), reset];

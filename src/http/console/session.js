@@ -3,7 +3,7 @@
 import { ApiError, TOKEN, base64, call, inMemory } from "./api.js";
 import { button, command, dialog, field, h } from "./dom.js";
 import { hasClusterKey } from "./status.js";
-import { LATE_MS, form } from "./view.js";
+import { LATE_MS, failure, form } from "./view.js";
 
 /** @typedef {import("./api.js").List<{ user: string, credential: string, roles: string[] }>} Callers */
 
@@ -26,6 +26,18 @@ export async function loadRoles() {
 }
 
 export const mayMonitor = () => roles?.some((role) => role === "admin" || role === "monitor") ?? true;
+
+/**
+ * Returns whether the caller has one of some levels for a collection or a group. The node decides if the roles are unknown.
+ * @type {(levels: string[], name: string, isCollection?: boolean) => boolean}
+ */
+export function hasLevel(levels, name, isCollection = false) {
+  const folded = (/** @type {string} */ text) => (isCollection ? text.toLowerCase() : text);
+  return roles?.some((role) => {
+    const [, level, start, star] = /^([^:]*):?(.*?)(\*?)$/s.exec(role) ?? [];
+    return role === "admin" || (levels.includes(level) && (star ? folded(name).startsWith(folded(start)) : folded(name) === folded(start)));
+  }) ?? true;
+}
 
 /** @param {string} line */
 export function insteadType(line) {
@@ -68,11 +80,26 @@ export function signInForm() {
   return form("Sign in", submit, field("User (empty for a token)", name), field("Password or token", secret));
 }
 
-async function signOut() {
-  if (sessionStorage.getItem(IS_OWN)) await call("session", {}, { method: "DELETE" }).catch(() => {});
+function forgetToken() {
   sessionStorage.clear();
   location.reload();
 }
+
+/** Ends the session. A token that the node refuses has already ended. */
+async function endSession() {
+  if (sessionStorage.getItem(IS_OWN)) {
+    await call("session", {}, { method: "DELETE" }).catch((error) => {
+      if (error.code !== "unauthenticated") throw error;
+    });
+  }
+  forgetToken();
+}
+
+const signOut = () =>
+  endSession().catch((error) => {
+    const note = h("p", {}, "The session has not ended, so its token may still be valid.");
+    dialog("Sign out", note, failure(error), form("Try again", endSession), button("Only forget it in this tab", forgetToken));
+  });
 
 /** The user and the button, for the top of each page. */
 export function account() {

@@ -5,7 +5,7 @@ import { button, dialog, field, h, refresh } from "./dom.js";
 import { count, quoted } from "./format.js";
 import { PAGE_ROWS, recordTable } from "./records.js";
 import { searchPage, written } from "./search.js";
-import { insteadType, isSignedIn } from "./session.js";
+import { hasLevel, insteadType, isSignedIn } from "./session.js";
 import { streamTurn } from "./tabs.js";
 import { PREVIEW_BYTES } from "./value.js";
 import { REFRESH_MS, failure, form, pause } from "./view.js";
@@ -146,5 +146,14 @@ export function tail({ signal }, name) {
       await pause(REFRESH_MS);
     }
   })();
-  return [h("div", { class: "bar" }, toggle, newer, older, state, button("Send a record", () => send(path, name))), errors, list.element];
+  const [sending, obstacle] = [button("Send a record", () => send(path, name)), h("span", { class: "note" })];
+  /** @param {string} reason */
+  function disableSending(reason) {
+    sending.disabled = true;
+    refresh(obstacle, reason);
+  }
+  if (isSignedIn() && !hasLevel(["writer", "owner"], name, true)) disableSending(`Sending needs the role writer:${name}.`);
+  // The stream reports why a collection cannot be read.
+  call(collectionPath(name), {}, { signal }).then((found) => found.mirror && disableSending("A mirror is read-only."), () => {});
+  return [h("div", { class: "bar" }, toggle, newer, older, state, sending, obstacle), errors, list.element];
 }

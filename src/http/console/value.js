@@ -1,6 +1,6 @@
 // Keys and values: a preview in a list, and the whole in a dialog.
 
-import { button, dialog, facts, h, replace } from "./dom.js";
+import { button, dialog, facts, h, replace, withFewMarks } from "./dom.js";
 import { indented, size } from "./format.js";
 import { failure } from "./view.js";
 
@@ -13,27 +13,38 @@ import { failure } from "./view.js";
 export const PREVIEW_BYTES = 2048;
 /** A larger value is offered only as a download. */
 const SHOWN_BYTES_MAX = 2 ** 20;
-/** Each control character becomes an element, so a text with more of them is treated as binary. */
-const CONTROLS_MAX = 200;
-
-/** @param {string} text */
-const isBinary = (text) => text.split(/(?![\n\t]|\r\n)[\p{Cc}\p{Cf}]/u, CONTROLS_MAX).length === CONTROLS_MAX;
+/** The number of invisible characters that are drawn as elements: in a row of a list, and in a whole value. */
+const [PREVIEW_MARKS_MAX, WHOLE_MARKS_MAX] = [200, 20_000];
 
 /** @type {(text: string | null | undefined, base64?: string) => Uint8Array<ArrayBuffer>} */
 const bytesOf = (text, base64) =>
   base64 === undefined ? new TextEncoder().encode(text ?? "") : Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0));
 
 /**
- * Shows stored bytes as text, or their beginning in hex.
+ * Shows stored bytes as text if they are UTF-8, and otherwise in hex.
  * @param {string | null | undefined} text
  * @param {string} [base64]
+ * @param {boolean} [isWhole] otherwise, only the beginning of binary data is shown
  */
-export function data(text, base64) {
-  if (text && !isBinary(text)) return h("bdi", { class: "data" }, text);
-  if (!text && !base64) return h("i", {}, (text ?? base64) === "" ? "empty" : "none");
-  const bytes = bytesOf(text, base64);
-  const hex = Array.from(bytes.subarray(0, PREVIEW_BYTES), (byte) => byte.toString(16).padStart(2, "0"));
+export function data(text, base64, isWhole = false) {
+  if (text) return h("bdi", { class: "data" }, withFewMarks(text, isWhole ? WHOLE_MARKS_MAX : PREVIEW_MARKS_MAX));
+  if (!base64) return h("i", {}, (text ?? base64) === "" ? "empty" : "none");
+  const bytes = bytesOf(null, base64);
+  const hex = Array.from(isWhole ? bytes : bytes.subarray(0, PREVIEW_BYTES), (byte) => byte.toString(16).padStart(2, "0"));
   return h("span", { class: "data" }, h("i", {}, "binary "), hex.join(" "), bytes.length > hex.length && " …");
+}
+
+/**
+ * Shows the value of a header. All headers of a record come as base64 if one of them is binary.
+ * @param {string | null} base64
+ */
+function header(base64) {
+  if (base64 === null) return data(null);
+  try {
+    return data(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytesOf(null, base64)));
+  } catch {
+    return data(null, base64, true);
+  }
 }
 
 /** @param {Stored} item */
@@ -46,9 +57,9 @@ function download(item) {
 /** @param {Stored} item */
 function whole(item) {
   const formatted = item.value && indented(item.value);
-  const text = h("pre", { class: "value", tabindex: 0 }, data(formatted || item.value, item.value_b64));
+  const text = h("pre", { class: "value", tabindex: 0 }, data(formatted || item.value, item.value_b64, true));
   const choice = h("input", { type: "checkbox", checked: true });
-  choice.addEventListener("change", () => replace(text, data(choice.checked ? formatted : item.value)));
+  choice.addEventListener("change", () => replace(text, data(choice.checked ? formatted : item.value, undefined, true)));
   return [formatted && h("label", { class: "choice" }, choice, "Format JSON"), text];
 }
 
@@ -62,7 +73,7 @@ function whole(item) {
 export function inspect(title, about, item, load) {
   const headers = [
     ...(item.headers ?? []).map(([name, value]) => [data(name), data(value)]),
-    ...(item.headers_b64 ?? []).map(([name, value]) => [data(name), data(null, value)]),
+    ...(item.headers_b64 ?? []).map(([name, value]) => [data(name), header(value)]),
   ];
   const bytes = Number(item.value_bytes ?? bytesOf(item.value, item.value_b64).length);
   const content = h("div", {}, h("p", { class: "note" }, bytes > SHOWN_BYTES_MAX ? "The value is too large to show." : "Loading…"));
@@ -71,7 +82,7 @@ export function inspect(title, about, item, load) {
   dialog(title,
     facts([...about, ["Size", size(bytes)]]),
     h("h3", {}, "Key"),
-    h("pre", { class: "key", tabindex: 0 }, data(item.key, item.key_b64)),
+    h("pre", { class: "key", tabindex: 0 }, data(item.key, item.key_b64, true)),
     headers.length > 0 && h("h3", {}, "Headers"),
     h("dl", { class: "headers" }, ...headers.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
     h("div", { class: "bar" }, h("h3", {}, "Value"), button("Download", () => withWhole(download))),

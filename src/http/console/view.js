@@ -85,13 +85,36 @@ export function form(title, submit, ...fields) {
 }
 
 /**
+ * Returns a page of a list that the console sorts, and therefore loads as a whole. `start` is the index of its first item.
+ * @template Item
+ * @param {string} path
+ * @param {import("./api.js").Query} query
+ * @param {(a: Item, b: Item) => number} order
+ * @param {number} start
+ */
+async function sortedPage(path, query, order, start) {
+  /** @type {Item[]} */
+  const all = [];
+  /** @type {string | undefined} */
+  let after;
+  do {
+    /** @type {import("./api.js").List<Item>} */
+    const page = await call(path, { ...query, after });
+    all.push(...page.items);
+    after = page.next;
+  } while (after);
+  const end = start + PAGE_ROWS;
+  return { items: all.sort(order).slice(start, end), next: end < all.length ? String(end) : "" };
+}
+
+/**
  * Makes a list that the node searches and cuts into pages. Search and page are part of the address.
  * @template Item
  * @param {View} view
- * @param {{ path: string, parameter: string, title: string, query?: import("./api.js").Query }} source
+ * @param {{ path: string, parameter: string, title: string, query?: import("./api.js").Query, order?: (a: Item, b: Item) => number }} source
  * @param {{ element: HTMLElement, show: (items: Item[]) => void }} list
  */
-export function searchable(view, { path, parameter, title, query }, list) {
+export function searchable(view, { path, parameter, title, query, order }, list) {
   const value = view.query.get(parameter) ?? "";
   const input = h("input", { type: "search", placeholder: `${title}  ( / )`, "aria-label": title, value });
   /** The beginnings of the pages up to this one. */
@@ -104,7 +127,9 @@ export function searchable(view, { path, parameter, title, query }, list) {
   async function load() {
     const asked = search(place());
     /** @type {import("./api.js").List<Item>} */
-    const page = await call(path, { ...query, ...place(), limit: PAGE_ROWS });
+    const page = await (order
+      ? sortedPage(path, { ...query, ...place() }, order, Number(starts.at(-1)) || 0)
+      : call(path, { ...query, ...place(), limit: PAGE_ROWS }));
     if (asked !== search(place())) return;
     list.show(page.items);
     next = page.next ?? "";
@@ -116,7 +141,10 @@ export function searchable(view, { path, parameter, title, query }, list) {
   /** @param {string[]} to */
   function go(to) {
     starts = to;
-    history.replaceState(null, "", location.hash.split("?")[0] + search(place()));
+    // The address has all earlier pages, so that Previous works after a reload.
+    const address = new URLSearchParams(search({ [parameter]: input.value }));
+    for (const start of starts) address.append("after", start);
+    history.replaceState(null, "", location.hash.split("?")[0] + (address.size ? `?${address}` : ""));
     load().catch((error) => refresh(errors, failure(error)));
   }
   input.addEventListener("input", () => go([]));

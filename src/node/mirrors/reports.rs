@@ -106,7 +106,8 @@ fn describe(node: &Node, snapshot: &ShardSnapshot) -> Vec<v1::Mirror> {
                 topic_id: mirror.topic_id.clone(),
             }),
             state: state.to_owned(),
-            lag: row.lag,
+            // The source may have grown since the last report.
+            lag: row.lag.filter(|_| state != "stalled"),
             synced_ms: row.synced_ms,
             synced_ends: row.synced_ends,
             created_ms: collection.created_ms,
