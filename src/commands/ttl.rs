@@ -46,7 +46,7 @@ pub struct ExpireArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Time to live, such as 30s or 1h [default: expire now]
-    #[arg(long = "in", value_name = "DUR", value_parser = values::duration)]
+    #[arg(long = "in", value_name = "DUR", value_parser = values::lifetime)]
     after: Option<Duration>,
     /// Change the time to live only if the value has this version
     ///

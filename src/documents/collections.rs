@@ -166,7 +166,7 @@ pub fn ttl(text: &str) -> Result<Ttl, String> {
         return Err("write a duration such as 1h, or omit the setting if values should not expire"
             .to_owned());
     }
-    values::duration(text).and_then(|time| match Ttl::of(time) {
+    values::lifetime(text).and_then(|time| match Ttl::of(time) {
         Ttl::Ms(0) => Err("a collection's time to live must be greater than 0".to_owned()),
         ttl => Ok(ttl),
     })

@@ -42,6 +42,18 @@ pub fn duration_range(text: &str) -> Result<(Duration, Duration), String> {
     Ok((duration(min)?, duration(max)?))
 }
 
+/// Parses the time until a value expires. A node would shorten a longer one.
+///
+/// # Errors
+/// As [`duration`].
+pub fn lifetime(text: &str) -> Result<Duration, String> {
+    let time = duration(text)?;
+    if time > Duration::from_millis(prkdb_types::limits::MAX_TTL_MS) {
+        return Err("a time to live can be at most 36500d (max-ttl); a value without one never expires".to_owned());
+    }
+    Ok(time)
+}
+
 /// Parses the time to live of a value: a duration, or `never`. Refuses 0, which means "never" in other systems.
 ///
 /// # Errors
@@ -50,7 +62,7 @@ pub fn ttl(text: &str) -> Result<Ttl, String> {
     if text == "never" {
         return Ok(Ttl::Never);
     }
-    match Ttl::of(duration(text)?) {
+    match Ttl::of(lifetime(text)?) {
         Ttl::Ms(0) => Err("a time to live of 0 can mean now or never; write 'never' to keep the value, or use expire to remove it".to_owned()),
         ttl => Ok(ttl),
     }
@@ -117,6 +129,7 @@ mod tests {
         assert_eq!(duration("0"), Ok(Duration::ZERO));
         assert!(duration("5").unwrap_err().contains("add a unit"));
         assert!(duration("30M").unwrap_err().contains("30m or 30months"));
+        assert!(ttl("36500d").is_ok() && ttl("36501d").unwrap_err().contains("max-ttl"));
         assert!(duration("30months").is_ok() && ttl("0s").is_err() && ttl("1ms").is_ok());
         for wrong in ["", "-1s", "99999999999999999999h", "s"] {
             assert!(duration(wrong).is_err(), "{wrong}");
