@@ -152,7 +152,6 @@ fn request(method: &str) -> Bytes {
                 scopes: vec![Scope { collection, ..Default::default() }],
                 destination: Some(Destination::GroupLike("others".to_owned())),
                 allow_new: true,
-                ..Default::default()
             })
         }
         "Admin/ResetConsumerOffset" => bytes(&v1::ResetConsumerOffsetRequest {

@@ -110,8 +110,11 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 async fn set_level(session: &mut Session, args: &LevelArgs) -> Result {
     session.output.begin(LEVELS)?;
     let nodes = Nodes::find(session).await?;
-    let chosen: Vec<_> =
-        nodes.all().iter().filter(|it| args.node.as_ref().is_none_or(|node| node.is(it.id, &it.address))).collect();
+    let chosen: Vec<_> = nodes
+        .all()
+        .iter()
+        .filter(|it| args.node.as_ref().is_none_or(|node| node.is(it.id, &it.address)))
+        .collect();
     if let (Some(id), []) = (&args.node, chosen.as_slice()) {
         let failure = Failure::of(ErrorCode::NodeNotFound, format!("no node {id} in the cluster"));
         return Err(failure.hint("prkdb member list").into());

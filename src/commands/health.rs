@@ -12,7 +12,9 @@ use tokio::time::Instant;
 
 use crate::{
     access::credentials::Source,
-    support::{diagnosis, node_arg::NodeArg, output::Object, session::Session, settings::UNLIMITED},
+    support::{
+        diagnosis, node_arg::NodeArg, output::Object, session::Session, settings::UNLIMITED,
+    },
 };
 
 const EXAMPLES: &str = "\

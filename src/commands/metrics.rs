@@ -6,7 +6,8 @@ use prkdb_documents::failure::Result;
 use regex_lite::Regex;
 use tokio::time::Instant;
 
-use crate::support::{node_arg::NodeArg, 
+use crate::support::{
+    node_arg::NodeArg,
     output::{Cell, Column, Format, Kind, Listing},
     repeat::{WatchArgs, repeat},
     session::Session,

@@ -99,7 +99,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         _ if args.count => print_count(session, &mut stream).await?,
         Form::Rows(rows) => print_rows(session, rows, &mut stream).await?,
         Form::Template(printer) => {
-            print_formatted(session, printer, &collection, &mut stream).await?
+            print_formatted(session, printer, &collection, &mut stream).await?;
         }
     }
     if !args.count && stream.revisions().len() > 1 {

@@ -38,7 +38,8 @@ pub const PARTITIONS: Listing = Listing {
         Column::new("LOG-START", "log_start", Kind::Number),
         Column::new("COMMITTED", "committed", Kind::Time),
         Column::new("MEMBER", "member", Kind::Text),
-        BEHIND, Column::new("TRANSACTION", "transaction", Kind::Text),
+        BEHIND,
+        Column::new("TRANSACTION", "transaction", Kind::Text),
         Column::new("OUT-OF-RANGE", "out_of_range", Kind::Text),
         Column::new("MISSING-OFFSET", "missing_offset", Kind::Text),
     ],
@@ -144,7 +145,9 @@ pub fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
             number(partition.lag),
             Cell::Number(partition.log_start),
             partition.committed_ms.map_or(Cell::Absent, Cell::Time),
-            owner, partition.behind_ms.map_or(Cell::Absent, Cell::Duration), partition.open_transaction.map_or(Cell::Absent, |id| {
+            owner,
+            partition.behind_ms.map_or(Cell::Absent, Cell::Duration),
+            partition.open_transaction.map_or(Cell::Absent, |id| {
                 Cell::Text(if id.is_empty() { "(open)".to_owned() } else { id })
             }),
             Cell::Flag(partition.out_of_range),

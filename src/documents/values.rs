@@ -49,7 +49,10 @@ pub fn duration_range(text: &str) -> Result<(Duration, Duration), String> {
 pub fn lifetime(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
     if time > Duration::from_millis(prkdb_types::limits::MAX_TTL_MS) {
-        return Err("a time to live can be at most 36500d (max-ttl); a value without one never expires".to_owned());
+        return Err(
+            "a time to live can be at most 36500d (max-ttl); a value without one never expires"
+                .to_owned(),
+        );
     }
     Ok(time)
 }

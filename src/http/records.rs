@@ -195,8 +195,12 @@ async fn known_offsets(
         (None, Some(group)) => {
             let committed = client.fetch_offsets(&group, &call.name).await?;
             let only = call.query.get::<u32>("partition")?;
-            if let Some(partition) = committed.missed_deletions.iter().find(|it| only.is_none_or(|only| only == **it)) {
-                let message = format!("compaction has removed a deletion from partition {partition} that group '{group}' had not read");
+            if let Some(partition) =
+                committed.missed_deletions.iter().find(|it| only.is_none_or(|only| only == **it))
+            {
+                let message = format!(
+                    "compaction has removed a deletion from partition {partition} that group '{group}' had not read"
+                );
                 let hint = "reset the group to earliest, and discard your copy of the keys; or continue with ?after";
                 return Err(Failure::of(ErrorCode::OffsetOutOfRange, message).hint(hint).into());
             }

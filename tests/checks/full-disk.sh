@@ -26,7 +26,7 @@ start() {
   export PRKDB_SERVER
 }
 status() { prkdb status -o json "$@" || true; }
-next_order() { prkdb consume orders --group billing -n 1 --columns value --no-headers -o csv; }
+next_order() { prkdb consume orders --group billing --commit-on-write -n 1 --columns value --no-headers -o csv; }
 ends() { prkdb collection list --columns name,log-end; }
 
 prkdb auth init "$work/key" -q

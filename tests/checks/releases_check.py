@@ -51,10 +51,14 @@ GROUP_READ = r"consume bills --group billing --exit-at-end -f '%o\n'"
 def prkdb(node: Node, line: str, stdin: str = "") -> str:
     """Runs a command that must succeed, and returns its output."""
     env = {"HOME": str(node.home), "PRKDB_SERVER": node.server, "PRKDB_TIMEOUT": f"{TIME_LIMIT_SECONDS}s"}
-    done = subprocess.run([node.binary, *shlex.split(line)], cwd=node.home, env=env, input=stdin, capture_output=True, text=True)
-    if done.returncode:
-        raise SystemExit(f"FAILED: prkdb {line}: exit code {done.returncode}\n{done.stderr}")
-    return done.stdout
+    # A member of a group needs no option to write to a file, in any release.
+    with tempfile.TemporaryFile("w+") as output:
+        words = [node.binary, *shlex.split(line)]
+        done = subprocess.run(words, cwd=node.home, env=env, input=stdin, stdout=output, stderr=subprocess.PIPE, text=True)
+        if done.returncode:
+            raise SystemExit(f"FAILED: prkdb {line}: exit code {done.returncode}\n{done.stderr}")
+        output.seek(0)
+        return output.read()
 
 
 def write_events(node: Node, name: str) -> None:

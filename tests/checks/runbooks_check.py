@@ -148,7 +148,7 @@ def pair() -> None:
             records += 200
         begins(cluster, "disk_full")
         assert cluster.run("get k").strip() == "kept"
-        cluster.run(f"collection truncate clicks --before {records - 200} --yes")
+        cluster.run(f"collection truncate clicks --before {records - 200} --drop-unread --yes")
         ends(cluster)
 
 
@@ -194,7 +194,7 @@ def site() -> None:
         cluster.run("collection create flights")
         cluster.run(f"batch-put {FLIGHTS} -c flights --key-column year,month,day,carrier,flight,origin,sched_dep_time")
         flights = cluster.run("scan -c flights -o csv --columns key,value")
-        cluster.run("consume flights --group billing --count 100000")
+        cluster.run("consume flights --group billing --commit-on-write --count 100000")
         offsets = "consumer describe billing -o csv --columns partition,current"
         committed = cluster.run(offsets)
         cluster.run("replication wait")
@@ -305,7 +305,7 @@ def lag() -> None:
 
         cluster.run("collection create events --no-index --partitions 1")
         cluster.run("produce events", "first\n")
-        cluster.run("consume events --group billing --exit-at-end")
+        cluster.run("consume events --group billing --commit-on-write --exit-at-end")
         for remedy in "consume events --group billing --exit-at-end", "reset-offset billing --all-topics --to-latest --execute":
             cluster.run("produce events", "more\n" * 100)
             assert behind() == 100

@@ -39,12 +39,12 @@ prkdb collection create flights --partitioner range --cleanup compact -q
 prkdb batch-put flights.csv -c flights --key-column year,month,day,carrier,flight,origin,sched_dep_time -q
 
 # Both readers have begun, and wait at a full pipe.
-exec 3< <(values flights) 4< <(values flights --group slow)
+exec 3< <(values flights) 4< <(values flights --group slow --commit-on-write)
 read -r exported <&3
 read -r consumed <&4
 prkdb partition split flights:0 --auto --wait --yes -q
 { echo "$exported" && cat <&3; } | check "export"
-{ echo "$consumed" && cat <&4 && values flights --group slow; } | check "group"
+{ echo "$consumed" && cat <&4 && values flights --group slow --commit-on-write; } | check "group"
 prkdb scan -c flights -o ndjson | check "scan"
 
 # The time of this node stands still from here on, so that the short retention passes only for the backup.

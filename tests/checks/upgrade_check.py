@@ -340,7 +340,7 @@ def check_judge(cluster: Cluster, load: Load) -> None:
     event = load.writers[0].produced[-1]
     cluster.run("produce events", f"{event}\nforeign\n")
     cluster.run("produce copies", f"{event}\n")
-    cluster.run("collection truncate events --partition 0 --before 1 --yes")
+    cluster.run("collection truncate events --partition 0 --before 1 --drop-unread --yes")
     key = next(iter(load.writers[0].may_have))
     cluster.run(f"put -c keys {key} foreign")
     cluster.run("delete -c keys resting-0")

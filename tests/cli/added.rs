@@ -57,7 +57,8 @@ fn whoever_reads_all_partitions_reads_those_that_are_added() {
     let node = Node::start();
     node.done("collection create t --partitions 3 --no-index");
     produce(&node, 0, 0);
-    let mut readers = ["", "--last 1", "--group g"].map(|flags| Following::start(&node, flags));
+    let mut readers =
+        ["", "--last 1", "--group g --commit-on-write"].map(|flags| Following::start(&node, flags));
     let [all, last, group] = &mut readers;
     assert_eq!(all.take(30), (0..30).collect::<Vec<_>>());
     assert_eq!(last.take(3), [27, 28, 29]);
@@ -84,7 +85,7 @@ fn the_end_is_where_a_group_began_and_not_where_it_meets_a_new_partition() {
     let node = Node::start();
     node.done("collection create t --partitions 3 --no-index");
     produce(&node, 0, 0);
-    let read = "consume t --group g --from latest --exit-at-end --no-headers --columns value";
+    let read = "consume t --group g --commit-on-write --from latest --exit-at-end --no-headers --columns value";
     assert_eq!(node.done(read), "");
     // Nobody reads while they are added.
     node.done("collection alter t --partitions 6");
@@ -105,8 +106,8 @@ fn removed_records_are_reported_and_are_not_part_of_the_lag() {
     let node = Node::start();
     node.write("n.log", lines(20, |n| n.to_string()));
     node.done("produce t n.log --create=1");
-    node.done("consume t --group g -n 10");
-    node.done("collection truncate t --before 15 --yes");
+    node.done("consume t --group g --commit-on-write -n 10");
+    node.done("collection truncate t --before 15 --drop-unread --yes");
     for command in ["lag g", "describe g", "list"] {
         let said = node.run(&format!("consumer {command} --no-headers --columns lag"));
         assert_eq!((said.code, said.text().as_str()), (0, "5\n"));
@@ -117,7 +118,8 @@ fn removed_records_are_reported_and_are_not_part_of_the_lag() {
     assert_eq!(node.done(&out_of_range), "1\n");
     // Each failure suggests a reset, after which the group can continue.
     for group in ["g --no-commit", "new --from 99"] {
-        let read = format!("consume t --exit-at-end --no-headers --group {group}");
+        let read =
+            format!("consume t --exit-at-end --no-headers --group {group} --commit-on-write");
         let said = node.run(&read);
         assert_eq!(said.code, 1, "{}", said.stderr);
         if group.starts_with("new") {

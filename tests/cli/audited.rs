@@ -72,11 +72,15 @@ async fn each_commit_below_the_stored_offset_has_its_own_line() {
     let options = ClientOptions::at(&node.address).unwrap().with_credentials(Some(token));
     let client = Client::connect(options).await.unwrap();
     let collection_id = client.partitions("t").await.unwrap().collection().id;
+    let mut stored = BTreeMap::new();
     for offsets in
         [&[(0, 8), (1, 8)][..], &[(0, 1)], &[(0, 2), (1, 1)], &[(0, 2)], &[(0, 9), (1, 9)]]
     {
-        let offset =
-            |&(partition, offset)| wire::CommittedOffset { partition, offset, continues: None };
+        let offset = |&(partition, offset)| wire::CommittedOffset {
+            partition,
+            offset,
+            continues: stored.insert(partition, offset),
+        };
         let (group, collection, offsets) =
             ("g".to_owned(), "t".to_owned(), offsets.iter().map(offset).collect());
         let request = wire::CommitOffsetsRequest {

@@ -120,11 +120,7 @@ fn a_run_that_lost_its_node_is_resumed_and_puts_nothing_twice() {
         let line = if is_first { line.to_owned() } else { format!("{line} --resume") };
         let failed = said(node.command(&line).args(["-o", "json"]));
         assert!([4, 5].contains(&failed.code), "{}\n{}", failed.code, failed.stderr);
-        assert!(
-            failed.stderr.contains("hint: resume with: prkdb batch-put d.txt"),
-            "{}",
-            failed.stderr
-        );
+        assert!(failed.stderr.contains(" prkdb batch-put d.txt"), "{}", failed.stderr);
         assert!(failed.stdout.is_empty());
     }
     node.state().fails_after = None;

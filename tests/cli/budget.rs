@@ -81,16 +81,24 @@ fn an_idle_group_expires_only_if_the_operator_asks_for_it() {
     let has = |node: &Node, group: &str| must(node, "consumer list").contains(group);
     let node = Node::start();
     must(&node, "put k v");
-    must(&node, "consume default --group group-old --exit-at-end");
+    must(&node, "consume default --group group-old --commit-on-write --exit-at-end");
     let node = node.restart("KILL", None);
     assert!(has(&node, "group-old"));
 
     let node = Node::start_with(node.killed(), &["--group-expiry", "1s"]);
     let mut member = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
-    member.args(["-s", &node.address, "consume", "default", "--group", "group-busy"]);
+    member.args([
+        "-s",
+        &node.address,
+        "consume",
+        "default",
+        "--commit-on-write",
+        "--group",
+        "group-busy",
+    ]);
     let mut member = Process::spawn(member.stdout(Stdio::piped()));
     member.read_line();
-    must(&node, "consume default --group group-later --exit-at-end");
+    must(&node, "consume default --group group-later --commit-on-write --exit-at-end");
     wait_until("idle groups expire", || !has(&node, "group-old") && !has(&node, "group-later"));
     assert!(has(&node, "group-busy"), "a group with a member has expired");
 }

@@ -59,7 +59,7 @@ fn bytes_go_in_and_out_unchanged() {
     node.write("file", &blob);
     assert_eq!(node.run("put blob2 --value-file file").code, 0);
     assert_eq!(node.run("get blob2 -o raw").stdout, blob);
-    assert_eq!(said(node.command("put empty -").write_stdin("")).code, 0);
+    assert_eq!(said(node.command("put empty - --allow-empty").write_stdin("")).code, 0);
     assert_eq!(node.run("get --raw empty").stdout, b"");
     assert_eq!(node.run("get empty").stdout, b"\n");
     said(node.command("put line --chomp").write_stdin("x\n\n"));
@@ -87,7 +87,8 @@ fn a_variable_that_is_not_set_replaces_nothing() {
     assert_eq!(node.run("put important --value-file nothing").code, 0);
     assert_eq!(node.value("important").unwrap(), b"");
     node.run("put important precious");
-    assert_eq!(node.run("put important -").code, 0);
+    assert_eq!(node.run("put important -").code, 2);
+    assert_eq!(node.run("put important - --allow-empty").code, 0);
     assert_eq!(node.value("important").unwrap(), b"");
 }
 

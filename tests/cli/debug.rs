@@ -65,10 +65,13 @@ fn a_bundle_needs_an_admin_and_has_names_but_no_keys_values_or_tokens() {
     node.must("collection create shop.users --partitioner range --split-keys private-split");
     node.must("put -c shop.users private-key private-value");
     node.must("partition split shop.users:0 --at private-bound --wait --yes");
-    node.must("consume shop.users --group shop.readers --exit-at-end");
+    node.must("consume shop.users --group shop.readers --commit-on-write --exit-at-end");
     // A refusal that names a key, and a token where a name belongs.
     assert_ne!(node.admin("partition split shop.users:0 --at private-zz --yes").code, 0);
-    node.must(&format!("consume shop.users --group shop.{} --exit-at-end", token.trim()));
+    node.must(&format!(
+        "consume shop.users --group shop.{} --commit-on-write --exit-at-end",
+        token.trim()
+    ));
     make_bundle(&node);
     let all = part(&node.home, "");
     for secret in ["private-", &token.trim()[token.len() - 20..], "PRIVATE KEY"] {

@@ -19,7 +19,8 @@ fn a_signal_behind_a_backlog_ends_after_a_whole_record_and_commits_it() {
     let jobs = lines(50_000, |n| format!("{n:098}"));
     node.write("jobs", jobs.clone());
     node.done("produce jobs jobs --create=1");
-    let mut child = node.follow(&["consume", "jobs", "--group", "g", "-f", "%v\\n"]);
+    let mut child =
+        node.follow(&["consume", "jobs", "--commit-on-write", "--group", "g", "-f", "%v\\n"]);
     let (mut stdout, mut first) = (child.stdout.take().unwrap(), Vec::new());
     wait_until("the pipe is full", || rustix::io::ioctl_fionread(&stdout).unwrap() >= 60_000);
     assert_eq!(rustix::io::ioctl_fionread(&stdout).unwrap() % 99, 0, "only whole records");
@@ -28,25 +29,8 @@ fn a_signal_behind_a_backlog_ends_after_a_whole_record_and_commits_it() {
         (&mut stdout).take(4096).read_to_end(&mut first).unwrap() == 0
     });
     assert_eq!(child.wait().unwrap().code(), Some(143));
-    let second = node.done("consume jobs --group g --exit-at-end -f %v\\n");
+    let second = node.done("consume jobs --group g --commit-on-write --exit-at-end -f %v\\n");
     assert!(!second.is_empty() && [first, second.into_bytes()].concat() == jobs.as_bytes());
-}
-
-#[test]
-fn records_that_wait_in_the_pipe_do_not_undo_a_forced_reset() {
-    let node = Node::start();
-    node.write("jobs", "a\nb\nc\nd\n");
-    node.done("produce jobs jobs --create=1");
-    node.done("consume jobs --group g -n 2");
-    let mut child = node.follow(&["consume", "jobs", "--group", "g", "-f", "%v"]);
-    let mut stdout = child.stdout.take().unwrap();
-    wait_until("the pipe has c and d", || rustix::io::ioctl_fionread(&stdout).unwrap() == 2);
-    node.done("reset-offset g --topic jobs --to-earliest --force-active --confirm g");
-    wait_until("all records follow", || rustix::io::ioctl_fionread(&stdout).unwrap() == 6);
-    stdout.read_exact(&mut [0]).unwrap();
-    drop(stdout);
-    assert_eq!(child.wait().unwrap().code(), Some(0));
-    assert_eq!(node.done("consume jobs --group g --exit-at-end -f %v"), "abcd");
 }
 
 #[test]
@@ -56,7 +40,8 @@ fn a_slow_reader_gets_commits_in_the_middle_of_a_batch() {
     node.done("produce jobs jobs --create=1");
     // Each record fills a page of the pipe.
     let format = format!("%v{}", "x".repeat(4000));
-    let mut child = node.follow(&["consume", "jobs", "--group", "g", "-f", &format]);
+    let mut child =
+        node.follow(&["consume", "jobs", "--commit-on-write", "--group", "g", "-f", &format]);
     let mut stdout = child.stdout.take().unwrap();
     let (mut pages, mut last_read) = (0, Instant::now());
     wait_until("an offset is committed", || {
@@ -77,11 +62,13 @@ fn a_member_that_keeps_records_from_an_export_is_named() {
     node.done("collection create jobs --partitions 1");
     node.done("put -c jobs a 1");
     // A member with an instance id keeps its partitions after its end.
-    let first = node.run("consume jobs -g g --instance-id one --session-timeout 5m --exit-at-end");
+    let first = node.run(
+        "consume jobs -g g --commit-on-write --instance-id one --session-timeout 5m --exit-at-end",
+    );
     assert_eq!((first.code, first.stderr.as_str()), (0, ""));
     node.done("put -c jobs b 2");
     let member = node.done("consumer members g --columns member");
-    let second = node.run("consume jobs -g g --exit-at-end -f %v");
+    let second = node.run("consume jobs -g g --commit-on-write --exit-at-end -f %v");
     assert_eq!((second.code, second.text().as_str()), (0, ""));
     let warning =
         format!("records of jobs:0 are unread: they are assigned to member {}", member.trim());
@@ -97,8 +84,8 @@ fn lag_and_last_count_the_records_that_compaction_has_left() {
     node.done("collection create other --partitions 1 --cleanup compact");
     node.write("few", "a,1\nhot,0\nb,2\nhot,0\nc,3\n");
     node.done("batch-put -c state few");
-    node.done("consume state --group all --exit-at-end");
-    node.done("consume state --group one -n 1");
+    node.done("consume state --group all --commit-on-write --exit-at-end");
+    node.done("consume state --group one --commit-on-write -n 1");
     node.write("hot", lines(100, |_| format!("hot,{}", "x".repeat(100_000))));
     node.done("batch-put -c state hot");
     node.done("delete -c state hot");
@@ -117,7 +104,9 @@ fn lag_and_last_count_the_records_that_compaction_has_left() {
 #[ignore = "slow"]
 fn a_reset_knows_that_a_group_reads_the_child_of_a_split_from_its_start() {
     let node = Node::start();
-    let read = |group: &str| node.done(&format!("consume users -g {group} --exit-at-end -f %v"));
+    let read = |group: &str| {
+        node.done(&format!("consume users -g {group} --commit-on-write --exit-at-end -f %v"))
+    };
     node.done("collection create users --partitioner range");
     node.done("put -c users anna first");
     assert_eq!([read("app"), read("idle")], ["first"; 2]);

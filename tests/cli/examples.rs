@@ -43,7 +43,7 @@ fn prepare(node: &Node) {
         "collection create prices-restored --if-not-exists",
         "put blob d",
         "delete lock",
-        "consume flights --group my-group --exit-at-end",
+        "consume flights --group my-group --commit-on-write --exit-at-end",
         "reset-offset auditor --topic flights --to-earliest --allow-new",
     ] {
         let said = node.run(line);

@@ -122,7 +122,7 @@ fn empty_command_is_refused_and_the_hint_of_a_failure_skips_exactly_one_record()
     assert_eq!(node.run_script(line, " ").code, 2);
     let failed = node.run_script(line, "false").stderr;
     node.done(&format!("{} --execute", failed.split_once(" prkdb ").unwrap().1.trim()));
-    assert_eq!(node.done("consume c --group h -n 1 -f %v"), "2");
+    assert_eq!(node.done("consume c --group h --commit-on-write -n 1 -f %v"), "2");
 }
 
 #[test]

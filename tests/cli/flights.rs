@@ -115,7 +115,7 @@ fn a_group_is_reset_to_a_time_and_goes_back() {
     let since = "2013-10-01T00:00:00Z";
     let later = rows.iter().filter(|row| time_of(row).as_str() >= since).count();
     assert!((1..ROWS).contains(&later), "{later}");
-    let line = "consume flights --group g --exit-at-end --no-headers --columns partition,offset";
+    let line = "consume flights --group g --commit-on-write --exit-at-end --no-headers --columns partition,offset";
     let read = || node.done(line).lines().count();
     let behind = || {
         let lags = node.done("consumer lag g --no-headers --columns lag");

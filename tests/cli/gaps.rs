@@ -39,12 +39,12 @@ pub(crate) fn with_gap() -> (Node, String) {
 #[test]
 fn unix_time_is_not_taken_for_an_offset_in_a_gap() {
     let (node, token) = with_gap();
-    node.done("consume t --group g --exit-at-end");
+    node.done("consume t --group g --commit-on-write --exit-at-end");
     for time in ["1767225600", "1767225600000"] {
         for scope in ["", "--partition 0", "--partition 1"] {
             let said = node.run(&format!("collection truncate t --before {time} {scope} --yes"));
             assert_eq!(said.code, 2, "{}", said.stderr);
-            assert!(said.stderr.contains(&format!("write @{time}")), "{}", said.stderr);
+            assert!(said.stderr.contains(&format!("--before @{time}")), "{}", said.stderr);
         }
         for line in [
             format!("consume t --from {time} --exit-at-end"),
@@ -52,7 +52,7 @@ fn unix_time_is_not_taken_for_an_offset_in_a_gap() {
             format!("reset-offset g --topic t --to-offset {time} --dry-run"),
         ] {
             let said = node.run(&line);
-            assert!(said.code == 0 && said.stderr.contains(&format!("@{time}")), "{}", said.stderr);
+            assert!(said.code == 2 && said.stderr.contains(&format!("@{time}")), "{}", said.stderr);
         }
     }
     assert_eq!(node.done("consume t --exit-at-end --no-headers").lines().count(), 105);

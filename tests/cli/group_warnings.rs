@@ -28,10 +28,10 @@ fn reset_to_the_oldest_record_warns_only_while_a_retention_removes_records() {
     }
     (0..4).for_each(|_| drop(node.done("produce t large")));
     wait_until("the retention removes records", || log_start(&node) > 0);
-    for to in ["--to-earliest", "--to-offset 0", "--by-duration 7d --strict"] {
+    for to in ["--to-earliest", "--to-offset 0", "--by-duration 7d"] {
         assert!(reset(to).stderr.contains("auto.offset.reset=earliest"), "{to}");
     }
-    assert!(reset("--by-duration 7d --strict").text().contains("older records were removed"));
+    assert!(reset("--by-duration 7d").text().contains("older records were removed"));
     assert!(!reset("--to-latest").stderr.contains("warning"));
     node.done("collection alter t --retention 1GiB --retention 30d --yes");
     assert!(!reset("--to-earliest").stderr.contains("warning"), "the hint was followed");
@@ -69,7 +69,8 @@ fn from_warns_if_committed_offsets_override_it() {
     node.write("n", lines(3, |number| number.to_string()));
     node.done("produce t n --create=1");
     let warns = |from| {
-        let said = node.run(&format!("consume t --group g --exit-at-end --from {from}"));
+        let said =
+            node.run(&format!("consume t --group g --commit-on-write --exit-at-end --from {from}"));
         said.stderr.contains("continues at its committed offsets")
     };
     assert_eq!(
@@ -85,7 +86,7 @@ fn new_group_starts_where_a_consumer_without_a_group_does() {
     let record = |day| format!(r#"{{"value":"{day}","timestamp":"2020-01-1{day}T00:00:00Z"}}"#);
     node.write("days.jsonl", lines(4, record));
     node.done("produce t days.jsonl --create=1");
-    node.done("collection truncate t --before 1 --yes");
+    node.done("collection truncate t --before 1 --drop-unread --yes");
     let cases = [
         ("earliest", "123"),
         ("@2020-01-01", "123"),
@@ -110,9 +111,9 @@ fn delete_offsets_is_refused_only_for_a_collection_in_use_and_then_deletes_nothi
     node.write("n", lines(3, |number| number.to_string()));
     for name in ["old", "used"] {
         node.done(&format!("produce {name} n --create=1"));
-        node.done(&format!("consume {name} --group g --exit-at-end"));
+        node.done(&format!("consume {name} --group g --commit-on-write --exit-at-end"));
     }
-    let mut member = node.follow(&["consume", "used", "--group", "g"]);
+    let mut member = node.follow(&["consume", "used", "--commit-on-write", "--group", "g"]);
     node.done("consumer wait g --state stable");
     let delete = |topics: &str| {
         let line = format!("consumer delete-offsets g --yes --topic old {topics}");

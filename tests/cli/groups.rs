@@ -24,7 +24,7 @@ fn sorted(text: &str) -> Vec<u32> {
     numbers
 }
 
-const READ: &str = "consume t --group g --no-headers --columns value";
+const READ: &str = "consume t --group g --commit-on-write --no-headers --columns value";
 
 #[test]
 fn the_next_reader_goes_on_with_the_next_record() {
@@ -64,7 +64,8 @@ fn a_place_to_begin_counts_where_there_is_no_commit() {
     // Looking changes nothing.
     node.done("reset-offset g --topic t --to-earliest");
     for _ in 0..2 {
-        let looked = node.done(&format!("{READ} --no-commit --exit-at-end"));
+        let looked =
+            node.done(&format!("{READ} --exit-at-end").replace("--commit-on-write", "--no-commit"));
         assert_eq!(sorted(&looked).len(), 41);
     }
 }
@@ -74,7 +75,7 @@ fn a_place_to_begin_counts_where_there_is_no_commit() {
 fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
     let node = with_numbers();
     node.done(&format!("{READ} -n 2"));
-    node.done("collection truncate t --before 10 --yes");
+    node.done("collection truncate t --before 10 --drop-unread --yes");
     let said = node.run(&format!("{READ} --exit-at-end"));
     assert_eq!(said.code, 1, "{}", said.stderr);
     assert!(said.stderr.contains("valid offsets are 10 to 20"), "{}", said.stderr);
@@ -82,7 +83,7 @@ fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
     // It goes on by itself if it is told to, and says what it has missed.
     node.done("consumer delete g --yes");
     node.done("reset-offset g --topic t --to-earliest --allow-new");
-    node.done("collection truncate t --before 12 --yes");
+    node.done("collection truncate t --before 12 --drop-unread --yes");
     let said = node.run(&format!("{READ} --exit-at-end --skip-trimmed"));
     assert_eq!((said.code, said.text().lines().count()), (0, 16), "{}", said.stderr);
     assert!(
@@ -102,10 +103,12 @@ fn skipped_records_are_reported_without_a_later_record() {
     for (group, _) in readers {
         node.done(&format!("reset-offset {group} --topic t --to-earliest --allow-new"));
     }
-    node.done("collection truncate t --before latest --yes");
+    node.done("collection truncate t --before latest --drop-unread --yes");
     for (group, options) in readers {
-        let (home, line) =
-            (node.home.dir.path(), format!("consume t -g {group} --skip-trimmed {options}"));
+        let (home, line) = (
+            node.home.dir.path(),
+            format!("consume t -g {group} --commit-on-write --skip-trimmed {options}"),
+        );
         let log = home.join(group);
         let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home);
         command.env("PRKDB_SERVER", &node.address).args(line.split_whitespace());
@@ -190,7 +193,7 @@ fn a_group_with_members_is_left_alone_unless_they_are_put_out() {
 #[test]
 fn of_two_members_with_one_instance_id_the_first_ends_and_says_why() {
     let node = with_numbers();
-    let flags = ["consume", "t", "--group", "g", "--instance-id", "pod-0"];
+    let flags = ["consume", "t", "--commit-on-write", "--group", "g", "--instance-id", "pod-0"];
     let mut first = node.follow(&flags);
     let mut output = BufReader::new(first.stdout.take().unwrap());
     output.read_line(&mut String::new()).unwrap();
@@ -209,8 +212,17 @@ fn a_member_is_put_out_by_its_name_and_a_group_is_waited_for_before_it_exists() 
     assert_eq!(node.run("consumer wait late --state empty").code, 3);
     let mut waiting =
         node.follow(&["consumer", "wait", "late", "--state", "stable", "--allow-new"]);
-    let member =
-        ["consume", "t", "--group", "late", "--instance-id", "pod-0", "--session-timeout", "30m"];
+    let member = [
+        "consume",
+        "t",
+        "--commit-on-write",
+        "--group",
+        "late",
+        "--instance-id",
+        "pod-0",
+        "--session-timeout",
+        "30m",
+    ];
     let mut gone = node.follow(&member);
     assert_eq!(waiting.wait().unwrap().code(), Some(0));
     gone.kill().unwrap();
@@ -228,9 +240,9 @@ fn no_commit_reports_removed_records_of_an_added_partition() {
     node.done(&format!("{READ} --exit-at-end"));
     node.done("collection alter t --partitions 3 --yes");
     node.done("produce t numbers.jsonl --partition 2");
-    let line = format!("{READ} --no-commit --exit-at-end");
+    let line = format!("{READ} --exit-at-end").replace("--commit-on-write", "--no-commit");
     assert_eq!(node.done(&line).lines().count(), 40);
-    node.done("collection truncate t --partition 2 --before 5 --yes");
+    node.done("collection truncate t --partition 2 --before 5 --drop-unread --yes");
     assert_eq!(node.run(&line).code, 1);
 }
 

@@ -1,4 +1,4 @@
-//! A load that has to guess prints a warning, and an error reports its real cause.
+//! A load that would have to guess is refused, and an error reports its real cause.
 
 use crate::{
     exports::shell,
@@ -12,59 +12,53 @@ fn put(node: &Node, name: &str, text: &str, options: &str) -> (String, String) {
     node.run("collection drop in --confirm in");
     node.done("collection create in --partitions 1");
     let loaded = node.run(&format!("batch-put -c in -q {name} {options}"));
-    assert_eq!(loaded.code, 0, "{name} {options}: {}", loaded.stderr);
+    assert_eq!(
+        loaded.code,
+        if loaded.stderr.is_empty() { 0 } else { 2 },
+        "{name} {options}: {}",
+        loaded.stderr
+    );
     (loaded.stderr, node.done("consume in --exit-at-end -f %k=%v;"))
 }
 
 #[test]
-fn load_warns_only_if_it_may_have_guessed_wrong() {
+fn load_is_refused_only_if_it_could_store_wrong_keys_or_values() {
     let node = Node::start();
     let people = "id,name,city\n1,Ann,Rome\n";
     let columns = "--key-column id --value-column name";
     for (name, text, options, stored, warning) in [
-        ("a.csv", people, "--key-column 1 --header-row", "1=Ann;", "'city' is not stored"),
+        ("a.csv", people, "--key-column 1 --header-row", "", "'city' would not be stored"),
         ("a.csv", people, "--key-column 1 --header-row --value-column 2", "1=Ann;", ""),
         ("a.csv", people, "--key-column 1,3 --header-row", "1|Rome=Ann;", ""),
         ("a.csv", "id,name,\n1,Ann,\n", "--key-column 1 --header-row", "1=Ann;", ""),
-        ("a", "1|{\"a\":1,\"b\":2}\n", "", "1|{\"a\":1=\"b\":2};", "inside a JSON value"),
-        ("a", "1|[1,2]\n", "--format delimited", "1|[1=2];", "--separator"),
+        ("a", "1|{\"a\":1,\"b\":2}\n", "", "", "inside a JSON value"),
+        ("a", "1|[1,2]\n", "--format delimited", "", "--separator"),
         ("a", "1|[1,2]\n", "--separator ,", "1|[1=2];", ""),
         ("a", "a[1],[1,2]\n", "", "a[1]=[1,2];", ""),
         ("a.csv", "name,id\r\r\nAnn,1\r\r\n\r\r\n\"Bo\",\"2\"\r\r", columns, "1=Ann;2=Bo;", ""),
-        ("a", "1,a\r\r\n", "", "1=a\r;", "line 1 ends with CR CR LF"),
-        (
-            "a.csv",
-            "id,name,x\r,y\n1,Ann,5\" nail\r,b\n2,Bo,c\r,d\n",
-            columns,
-            "1=Ann;2=Bo;",
-            "carriage",
-        ),
+        ("a", "1,a\r\r\n", "", "1=a;", ""),
+        ("a", "1,a\r\r\n", "--format delimited", "1=a\r;", ""),
+        ("a.csv", "id,name,x\r,y\n1,Ann,5\" nail\r,b\n2,Bo,c\r,d\n", columns, "1=Ann;2=Bo;", ""),
         ("a.csv", "id,name\r1,\"A\nn\"\r2,\"B\no\"\r", columns, "1=A\nn;2=B\no;", ""),
         ("a.csv", "", "--key-column id --allow-empty", "", ""),
-        ("a.csv", "Ann,17\n", "--key-column 2", "17=17;", "column 1 is not stored"),
+        ("a.csv", "Ann,17\n", "--key-column 2", "", "column 1 would not be stored"),
         ("a.csv", "Ann,17\n", "--key-column 2 --value-column 1", "17=Ann;", ""),
         (
             "a.csv",
             "id,name\n1,A\n2,B\n1,C\n2,D\n",
             columns,
-            "1=A;2=B;1=C;2=D;",
-            "line 4 repeats the key '1'",
+            "",
+            "a.csv:4: an earlier row has the key '1'",
         ),
         ("a.csv", "1,A\n1,B\n", "--key-column 1 --skip 1", "1=B;", ""),
         ("a.csv", "1,A\n1,B\n", "", "1=A;1=B;", ""),
-        (
-            "a",
-            "{\"a\":1}\n{\"a\":1}\n",
-            "--key-field a",
-            "1={\"a\":1};1={\"a\":1};",
-            "line 2 repeats",
-        ),
-        ("a", "id|name\n1|Ann\n", "--separator |", "id=name;1=Ann;", "CSV with a header"),
+        ("a", "{\"a\":1}\n{\"a\":1}\n", "--key-field a", "1={\"a\":1};1={\"a\":1};", ""),
+        ("a", "id|name\n1|Ann\n", "--separator |", "id=name;1=Ann;", ""),
         ("a", "id|name\n1|Ann\n", "--separator | --format delimited", "id=name;1=Ann;", ""),
-        ("a", "1;\"Ann\"\n", "--separator ;", "1=\"Ann\";", "CSV with quotes"),
+        ("a", "1;\"Ann\"\n", "--separator ;", "1=\"Ann\";", ""),
         ("a", "host=db\nport=5432\n", "--separator =", "host=db;port=5432;", ""),
-        ("a.tsv", "1\t\"Smith, Ann\"\n", "", "1=\"Smith, Ann\";", "in quotes"),
-        ("a.tsv", "1\t\"5\"\" nail\"\n", "", "1=\"5\"\" nail\";", "in quotes"),
+        ("a.tsv", "1\t\"Smith, Ann\"\n", "", "", "in quotes"),
+        ("a.tsv", "1\t\"5\"\" nail\"\n", "", "", "in quotes"),
         ("a.tsv", "1\t\"Smith, Ann\"\n", "--format csv --separator \\t", "1=Smith, Ann;", ""),
         ("a.tsv", "1|a\t\"x,y\"\n", "--separator | --value-column 2", "1=a\t\"x,y\";", ""),
         ("a.tsv", "1\t\"Ann\"\n2\t\"a\", \"b\"\n", "", "1=\"Ann\";2=\"a\", \"b\";", ""),
@@ -141,7 +135,7 @@ fn failed_load_keeps_the_hint_of_its_error() {
 }
 
 #[test]
-fn csv_output_warns_of_formulas_or_escapes_them() {
+fn csv_output_marks_formulas_with_one_warning() {
     let node = Node::start();
     node.write("pairs", "a,=1+1\nb,@x\nc,-5\nd,+1.5e3\n");
     node.done("batch-put pairs");
@@ -149,23 +143,22 @@ fn csv_output_warns_of_formulas_or_escapes_them() {
     let scan = "scan -o csv --no-headers --columns value";
     let headers = "consume c -n 1 -o csv --no-headers --columns headers";
     for (line, printed, warnings) in [
-        (scan.to_owned(), "=1+1\n@x\n-5\n+1.5e3\n", 1),
-        (format!("{scan},key"), "=1+1,a\n@x,b\n-5,c\n+1.5e3,d\n", 1),
+        (scan.to_owned(), "'=1+1\n'@x\n-5\n+1.5e3\n", 1),
+        (format!("{scan},key"), "'=1+1,a\n'@x,b\n-5,c\n+1.5e3,d\n", 1),
         (format!("{scan} --from c"), "-5\n+1.5e3\n", 0),
-        (format!("{scan} --escape-formulas"), "'=1+1\n'@x\n-5\n+1.5e3\n", 0),
-        (format!("{headers} --exec /bin/cat"), "@a=b\n", 1),
-        (headers.to_owned(), "@a=b\n", 1),
-        (format!("{headers} --escape-formulas"), "'@a=b\n", 0),
-        ("get a -o plain --escape-formulas".to_owned(), "=1+1\n", 1),
+        (format!("{scan} --no-escape-formulas"), "=1+1\n@x\n-5\n+1.5e3\n", 0),
+        (format!("{headers} --exec /bin/cat"), "'@a=b\n", 1),
+        (headers.to_owned(), "'@a=b\n", 1),
+        ("get a -o plain --no-escape-formulas".to_owned(), "=1+1\n", 1),
     ] {
         let run = node.run(&line);
-        let count = run.stderr.matches("--escape-formulas").count();
-        assert_eq!((run.text().as_str(), count), (printed, warnings), "{line}");
+        let count = run.stderr.matches("--no-escape-formulas").count();
+        assert_eq!((run.text(), count), (printed.replace('\'', "'\u{2060}"), warnings), "{line}");
     }
 }
 
 #[test]
-fn events_may_repeat_their_keys_and_diff_warns_if_it_ignores_some() {
+fn events_may_repeat_their_keys_and_diff_does_not_ignore_them_silently() {
     let node = Node::start();
     for (name, text) in [("all", "a,1\na,2\n"), ("last", "a,2\n"), ("other", "a,0\na,2\n")] {
         node.write("events.csv", text);
@@ -181,13 +174,14 @@ fn events_may_repeat_their_keys_and_diff_warns_if_it_ignores_some() {
         ("new default", "empty"),
     ] {
         let Said { code, stderr, .. } = node.run(&format!("diff {line} -q"));
-        assert!(code == 0 && stderr.contains(warning), "{line}: {stderr}");
+        assert_eq!(code, if warning == "--records" { 2 } else { 0 }, "{line}: {stderr}");
+        assert!(stderr.contains(warning), "{line}: {stderr}");
         assert_eq!(stderr.is_empty(), warning.is_empty(), "{line}: {stderr}");
     }
 }
 
 #[test]
-fn empty_scan_warns_if_its_prefix_is_the_name_of_a_collection() {
+fn empty_scan_fails_if_its_prefix_is_the_name_of_a_collection() {
     let node = Node::start();
     node.done("collection create prices");
     let is_warned = |line: &str| node.run(&format!("scan {line}")).stderr.contains("pass -c");

@@ -103,7 +103,12 @@ fn flag_wins_over_environment_over_profile() {
     named(&home.run("get k --profile a"), "127.0.0.1:2:");
     let by_variable =
         said(home.command(["get", "k", "--profile", "a"]).env("PRKDB_SERVER", "127.0.0.1:3"));
-    named(&by_variable, "127.0.0.1:3:");
+    assert_eq!(by_variable.code, 2, "{}", by_variable.stderr);
+    let mut by_variables = home.command(["get", "k"]);
+    named(
+        &said(by_variables.env("PRKDB_PROFILE", "a").env("PRKDB_SERVER", "127.0.0.1:3")),
+        "127.0.0.1:3:",
+    );
     let by_flag = said(
         home.command(["get", "k", "--profile", "a", "-s", "127.0.0.1:4"])
             .env("PRKDB_SERVER", "127.0.0.1:3"),

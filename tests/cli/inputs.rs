@@ -67,7 +67,7 @@ fn row_2_inner_quote() {
 fn row_3_extension_in_capitals() {
     let node = Node::start();
     node.stores("NOTES.CSV", NOTES, &[], NOTES_READ);
-    node.done("batch-put NOTES.CSV");
+    node.done("batch-put NOTES.CSV --header-row");
     assert_eq!(node.done("get 1"), "Hello, world\n");
 }
 
@@ -157,7 +157,7 @@ fn row_11_carriage_returns_alone() {
 fn rows_of_units_and_totals_are_named() {
     let node = Node::start();
     node.write("sheet.csv", "item,weight\n-,kg\nTotal,1\nnails,2\nTotal,3\n");
-    let said = node.run("batch-put sheet.csv --key-column item");
+    let said = node.run("batch-put sheet.csv --key-column item --keep-last");
     assert_eq!(said.code, 0, "{}", said.stderr);
     assert!(said.stderr.contains("line 2 looks like a row of units"), "{}", said.stderr);
     assert!(said.stderr.contains("line 5 looks like a row of totals"), "{}", said.stderr);

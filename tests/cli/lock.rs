@@ -201,11 +201,11 @@ fn key_of_somebody_else_is_neither_replaced_nor_deleted() {
     let binary = env!("CARGO_BIN_EXE_prkdb");
     for change in ["delete l", "put l other"] {
         let said = node.run_script("lock l --ttl 5m -- sh -c", &format!("{binary} {change}"));
-        assert!(said.code == 0 && said.stderr.contains("deleted or replaced"), "{}", said.stderr);
+        assert!(said.code == 5 && said.stderr.contains("deleted or replaced"), "{}", said.stderr);
     }
     assert_eq!(node.run_script("lock l --wait 0 -- touch", "ran").code, 7);
     let said = node.run_script("lock l --wait 30ms --conflict-exit-code 0 -- touch", "ran");
-    assert_eq!((said.code, said.stderr.matches("is not a lock").count()), (0, 1));
+    assert_eq!((said.code, said.stderr.matches("is not a lock").count()), (7, 1));
     assert_eq!(
         (node.done("get l").as_str(), node.home.dir.path().join("ran").exists()),
         ("other\n", false)

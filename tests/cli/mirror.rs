@@ -39,8 +39,8 @@ impl Sites {
         for line in [
             "collection create orders --partitions 2 --no-index --retention 3d",
             "produce orders lines --partition 1",
-            "collection truncate orders --partition 1 --before 2 --yes",
-            "consume orders --group billing -n 3",
+            "collection truncate orders --partition 1 --before 2 --drop-unread --yes",
+            "consume orders --group billing --commit-on-write -n 3",
             "collection create prices --partitions 2 --cleanup compact",
             "put -c prices tea 1",
             "put -c prices tea 2",
@@ -88,7 +88,7 @@ fn cutover_keeps_records_versions_and_groups(sites: &Sites) {
     }
 
     sites.source.done("produce orders lines --partition 0");
-    sites.source.done("consume orders --group billing -n 2");
+    sites.source.done("consume orders --group billing --commit-on-write -n 2");
     sites.mirror("promote orders prices", 9);
     let promoted = sites.mirror("promote orders prices --yes", 0);
     assert!(promoted.stderr.contains("promoted 2 mirrors"), "{}", promoted.stderr);

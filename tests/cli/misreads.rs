@@ -112,5 +112,5 @@ fn offsets_are_read_as_other_tables_are() {
     node.stores("three", b"a\nb\nc\n", &[], "a\nb\nc\n");
     node.write("offsets.csv", utf_16("\u{feff}topic;partition;offset\r\nin;0;2\r\n;;\r\n"));
     node.done("reset-offset g --allow-new --from-file offsets.csv --yes");
-    assert_eq!(node.done("consume in --group g --exit-at-end -f %v"), "c");
+    assert_eq!(node.done("consume in --group g --commit-on-write --exit-at-end -f %v"), "c");
 }

@@ -12,7 +12,7 @@ fn a_collection_and_its_groups_have_series_until_it_is_dropped() {
     };
     std::fs::write(node.home.dir.path().join("three.log"), "a\nb\nc\n").unwrap();
     run("produce events three.log --create=1");
-    run(r#"consume events --group a"\b --exit-at-end"#);
+    run(r#"consume events --group a"\b --commit-on-write --exit-at-end"#);
     run("produce events three.log");
     run("produce __bench_1 three.log --create=1");
 

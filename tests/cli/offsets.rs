@@ -63,16 +63,15 @@ fn every_destination_leads_to_an_offset_that_is_there() {
     node.done("reset-offset g --from-file at.csv --allow-new");
     node.write("other.csv", "t,0,4\nt,1,2\n");
     node.done("reset-offset other --from-file other.csv --allow-new");
-    node.done("collection truncate t --partition 0 --before 2 --yes");
+    node.done("collection truncate t --partition 0 --before 2 --drop-unread --yes");
     let cases = [
         ("--to-earliest", "0:2 1:0 2:0"),
         ("--to-latest", "0:5 1:3 2:0"),
-        ("--to-current", "0:2<1 1:3 2:0"),
+        ("--to-current", "0:2<1 2:0"),
         ("--to-offset 0", "0:2<0 1:0 2:0"),
-        ("--to-offset 3", "0:3 1:3 2:0<3"),
-        ("--to-offset 99", "0:5<99 1:3<99 2:0<99"),
-        ("--to-offset 3 --strict", "exit 7"),
-        ("--to-offset 3 --strict --topic t:0-1", "0:3 1:3"),
+        ("--to-offset 3", "exit 7"),
+        ("--to-offset 99", "exit 7"),
+        ("--to-offset 3 --topic t:0-1", "0:3 1:3"),
         // From where the group is, which lies before the beginning.
         ("--shift-by 2 --topic t:0", "0:3"),
         ("--shift-by -1 --topic t:0", "0:2<0"),
@@ -108,7 +107,7 @@ fn every_destination_leads_to_an_offset_that_is_there() {
         .collect();
     assert!(failed.is_empty(), "{} of {} failed\n{}", failed.len(), cases.len(), failed.join("\n"));
     // Nothing of that was carried out.
-    assert_eq!(node.planned("--to-current --strict --topic t:2"), "2:0");
+    assert_eq!(node.planned("--to-current --topic t:2"), "2:0");
 }
 
 #[test]
@@ -137,7 +136,7 @@ fn reset_warns_of_a_copy_that_omits_records_and_of_an_undo_to_removed_records() 
         [""; 0]
     );
 
-    node.done("collection truncate t --partition 0 --before 2 --yes");
+    node.done("collection truncate t --partition 0 --before 2 --drop-unread --yes");
     let removed = warnings(&format!("{undo} --dry-run"));
     assert!(removed.iter().any(|it| it.contains("were removed from 't'")), "{removed:?}");
 }
@@ -288,7 +287,7 @@ fn forced_reset_reports_what_it_has_applied() {
     let node = Node::start();
     node.write("line", "v\n");
     node.done("produce t line --create=1");
-    node.done("consume t -g g --from earliest --exit-at-end");
+    node.done("consume t -g g --commit-on-write --from earliest --exit-at-end");
     for (target, applied, undo) in [
         ("--to-latest", "t/0: 2 -> 2", "are unchanged"),
         ("--to-offset=2", "t/0: 3 -> 2", "printf 't,0,3"),
@@ -297,7 +296,7 @@ fn forced_reset_reports_what_it_has_applied() {
         let mut reset = start_with(node.home.dir.path(), &node.address, "xterm", &args);
         reset.exp_string("type its name to confirm").unwrap();
         node.done("produce t line");
-        node.done("consume t -g g --exit-at-end");
+        node.done("consume t -g g --commit-on-write --exit-at-end");
         reset.send("g\r").unwrap();
         reset.flush().unwrap();
         let (output, _) = end(reset);

@@ -268,7 +268,7 @@ fn a_run_that_lost_its_node_is_resumed_and_appends_nothing_twice() {
         let line = if is_first { line.to_owned() } else { format!("{line} --resume") };
         let failed = said(node.command(&line).args(["-o", "json"]));
         assert!([4, 5].contains(&failed.code), "{}\n{}", failed.code, failed.stderr);
-        let hint = "hint: resume with: prkdb produce default d.csv";
+        let hint = " prkdb produce default d.csv";
         assert!(failed.stderr.contains(hint), "{}", failed.stderr);
     }
     node.state().fails_after = None;

@@ -8,7 +8,7 @@ fn a_renamed_collection_keeps_everything_but_its_name() {
     node.write("d.csv", "id,name\n1,a\n2,b\n");
     node.done("collection create Old --partitions 2");
     node.done("batch-put d.csv -c old --key-column id");
-    node.done("consume old --group g -n 1");
+    node.done("consume old --group g --commit-on-write -n 1");
     let lag = node.done("consumer lag g --no-headers --columns lag");
     node.done("collection create other");
     for (line, code) in [

@@ -274,7 +274,7 @@ fn refusal_names_a_truncation_as_its_cause_also_in_a_compacted_collection() {
 fn revert_by_time_keeps_locks_and_warns_of_groups() {
     let node = with_collection("--partitions 1");
     let writer = load(&node, "price,3\n", "");
-    node.done("consume c --group billing --exit-at-end");
+    node.done("consume c --group billing --commit-on-write --exit-at-end");
     let first: i64 = node.done("get -c c price -f %T").parse().unwrap();
     wait_until("the clock has advanced", || {
         node.done("put -c c price 3");

@@ -122,7 +122,7 @@ fn documents_have_the_fields_they_always_had() {
         ("diff default c --keys", 7),
         ("diff default c --records", 7),
         ("consumer list", 0),
-        ("consume c --group g --exit-at-end", 0),
+        ("consume c --group g --commit-on-write --exit-at-end", 0),
         ("consumer describe g", 0),
         ("consumer wait g --state empty", 0),
         ("consumer delete-offsets g --topic c --yes", 0),

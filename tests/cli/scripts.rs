@@ -140,7 +140,7 @@ fn group_member_gives_up_after_the_reconnect_timeout() {
     node.done("put k v");
     let mut members = ["printing", "running --exec /bin/cat"].map(|group| {
         let line =
-            format!("consume default -f %v\\n --reconnect-timeout 1s --timeout 1h --group {group}");
+            format!("consume default -f %v\\n --reconnect-timeout 1s --timeout 1h --group {group} --commit-on-write");
         let mut member = Process::spawn(&mut program(&node.home, &node.address, &line));
         assert_eq!(member.read_line(), "v\n");
         member

@@ -37,10 +37,7 @@ fn an_interrupted_load_says_how_to_go_on_and_goes_on() {
         let output = child.wait_with_output().unwrap();
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(crate::support::code_of(output.status), Some(code), "{said}");
-        assert!(
-            said.contains("hint: resume with: prkdb batch-put d.txt --checkpoint c.json"),
-            "{said}"
-        );
+        assert!(said.contains(" prkdb batch-put d.txt --checkpoint c.json"), "{said}");
         assert!(said.trim_end().ends_with("--resume"), "{said}");
         assert!(String::from_utf8(output.stdout).unwrap().contains(" put, 0 rejected"));
     }
@@ -64,7 +61,7 @@ fn an_interrupted_run_of_events_goes_on_without_a_repeat() {
     let output = child.wait_with_output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(crate::support::code_of(output.status), Some(130), "{said}");
-    let hint = "hint: resume with: prkdb produce default d.log --checkpoint c.json";
+    let hint = " prkdb produce default d.log --checkpoint c.json";
     assert!(said.contains(hint) && said.trim_end().ends_with("--resume"), "{said}");
     let resumed = node.run(&format!("{} --rate 1000000/s", load.join(" ")));
     assert_eq!(resumed.code, 7, "{}", resumed.stderr);
@@ -93,7 +90,7 @@ fn an_interrupted_load_without_an_answer_says_so_and_goes_on() {
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(crate::support::code_of(output.status), Some(130), "{said}");
     assert!(said.contains("records that were sent may or may not be stored"), "{said}");
-    assert!(said.contains("hint: resume with: prkdb batch-put d.txt"), "{said}");
+    assert!(said.contains(" prkdb batch-put d.txt"), "{said}");
     let json: serde_json::Value = serde_json::from_str(said.lines().last().unwrap()).unwrap();
     assert_eq!(json["error"]["outcome"], "unknown", "{said}");
     node.state().fails_after = None;

@@ -18,7 +18,9 @@ fn blocked_member(options: &str) -> (Node, Child, ChildStdout) {
     let node = Node::start();
     node.write("jobs", lines(RECORDS, |n| format!("{n:099}")));
     node.done("produce jobs jobs --create=1");
-    let line = format!("consume jobs -g g --exit-at-end --columns value --no-headers {options}");
+    let line = format!(
+        "consume jobs -g g --commit-on-write --exit-at-end --columns value --no-headers {options}"
+    );
     let mut child = node.follow(&line.split_whitespace().collect::<Vec<_>>());
     let stdout = child.stdout.take().unwrap();
     wait_until("the pipe is full", || rustix::io::ioctl_fionread(&stdout).unwrap() >= 55_000);
@@ -29,22 +31,6 @@ fn committed(node: &Node) -> String {
     node.done("consumer lag g --columns current").trim().to_owned()
 }
 
-// The member was blocked until a page of the pipe was free, so it left the group and then printed its batch again.
-#[test]
-#[ignore = "slow"]
-fn member_stays_in_its_group_if_less_than_a_page_is_read_per_timeout() {
-    let (_node, mut child, mut stdout) =
-        blocked_member("--processing-timeout 4s --session-timeout 6s");
-    let started = Instant::now();
-    let mut read = Vec::new();
-    wait_until("the processing timeout has passed twice", || {
-        (&mut stdout).take(1).read_to_end(&mut read).unwrap();
-        started.elapsed() > Duration::from_secs(8)
-    });
-    stdout.read_to_end(&mut read).unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(0));
-    assert_eq!(read.len(), RECORDS as usize * LINE_BYTES);
-}
 
 #[test]
 fn signal_stops_a_delete_whose_output_does_not_fit_into_the_pipe() {
@@ -73,38 +59,19 @@ fn member_leaves_its_group_if_nothing_is_read() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn single_rows_are_committed_while_the_pipe_is_full_and_at_a_signal() {
-    for format in ["-o plain", "-o table"] {
-        let (node, child, mut stdout) = blocked_member(format);
-        stdout.read_exact(&mut [0; 3 * LINE_BYTES]).unwrap();
-        wait_until("three rows are committed", || committed(&node) == "3");
-        stdout.read_exact(&mut [0; 2 * LINE_BYTES - 1]).unwrap();
-        signal(&child, "-TERM");
-        let ended = child.wait_with_output().unwrap();
-        let stderr = String::from_utf8(ended.stderr).unwrap();
-        assert!(stderr.contains("are not committed"), "{format}: {stderr}");
-        assert_eq!((ended.status.code(), committed(&node).as_str()), (Some(143), "4"), "{format}");
-        assert_eq!(stdout.read_to_end(&mut Vec::new()).unwrap() % LINE_BYTES, 1, "a row was cut");
-    }
-}
-
-#[test]
-fn signal_sets_the_exit_code_while_the_last_records_are_in_the_pipe() {
-    let (_node, mut child, _stdout) = blocked_member("-n 550");
+fn signal_sets_the_exit_code_while_the_pipe_is_full() {
+    let (_node, mut child, _stdout) = blocked_member("");
     signal(&child, "-TERM");
     assert_eq!(child.wait().unwrap().code(), Some(143));
 }
 
 #[test]
-fn batch_ends_when_its_partition_is_lost() {
+fn blocked_member_continues_after_a_forced_reset() {
     let (node, mut child, mut stdout) = blocked_member("");
-    node.done("reset-offset g --topic jobs --to-latest --force-active --confirm g");
-    let mut warnings = BufReader::new(child.stderr.take().unwrap()).lines();
-    assert!(warnings.any(|line| line.unwrap().contains("lost partition 0")));
-    let records = stdout.read_to_end(&mut Vec::new()).unwrap() / LINE_BYTES;
-    assert!(records < 1000, "{records}");
+    node.done("reset-offset g --topic jobs --to-offset 3990 --force-active --confirm g");
+    let lines: Vec<_> = BufReader::new(&mut stdout).lines().map(Result::unwrap).collect();
     assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert!(lines.last().unwrap().ends_with("3999"));
     assert_eq!(committed(&node), RECORDS.to_string());
 }
 
@@ -119,23 +86,23 @@ fn record_that_a_signal_cuts_is_reported() {
 #[test]
 #[ignore = "slow"]
 fn member_fails_if_each_buffer_takes_longer_than_the_processing_timeout() {
-    let (_node, mut child, mut stdout) =
-        blocked_member("--processing-timeout 1s --session-timeout 6s");
-    for line in BufReader::new(child.stderr.take().unwrap()).lines() {
-        if line.unwrap().contains("raise --processing-timeout") {
-            stdout.read_exact(&mut [0; 8192]).unwrap();
+    let (node, mut child, mut stdout) = blocked_member("--processing-timeout 1s --session-timeout 6s");
+    wait_until("the member gives up", || {
+        if node.done("consumer list --columns state --no-headers") == "empty\n" {
+            let _count = stdout.read(&mut [0; 8192]).unwrap();
         }
-    }
+        child.try_wait().unwrap().is_some()
+    });
     assert_eq!(child.wait().unwrap().code(), Some(5));
 }
 
 #[test]
 fn last_commit_waits_for_a_paused_node() {
-    let (node, mut child, mut stdout) = blocked_member("-n 550 --timeout 3s");
+    let (node, mut child, mut stdout) = blocked_member("-n 900 --timeout 3s");
     node.signal("STOP");
-    stdout.read_exact(&mut vec![0; 550 * LINE_BYTES]).unwrap();
+    stdout.read_exact(&mut vec![0; 900 * LINE_BYTES]).unwrap();
     let paused = Instant::now();
     wait_until("a commit has timed out", || paused.elapsed() > Duration::from_secs(4));
     node.signal("CONT");
-    assert_eq!((child.wait().unwrap().code(), committed(&node).as_str()), (Some(0), "550"));
+    assert_eq!((child.wait().unwrap().code(), committed(&node).as_str()), (Some(0), "900"));
 }

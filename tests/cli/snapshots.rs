@@ -44,7 +44,7 @@ fn a_snapshot_has_what_was_acknowledged_and_is_listed() {
     assert_eq!(listed["items"].as_array().unwrap().len(), 2, "one of each shard: {listed}");
     let said = node.run("snapshot create --node 9");
     assert_eq!((said.code, said.stdout.as_slice()), (3, b"".as_slice()), "{}", said.stderr);
-    assert!(said.stderr.contains("no node 9: this is node 1"), "{}", said.stderr);
+    assert!(said.stderr.contains("no node 9 in the cluster"), "{}", said.stderr);
 }
 
 #[test]

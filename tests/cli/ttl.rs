@@ -43,8 +43,7 @@ fn a_time_to_live_is_a_duration() {
     }
     assert_eq!(node.run("collection create c --ttl 0").code, 2);
     assert_eq!(node.run("collection create c --ttl 1h --no-index").code, 1);
-    // Over when it is applied.
-    assert_eq!(node.run("put k v --ttl 0").code, 0);
+    assert_eq!(node.run("put k v --ttl 0").code, 2);
     assert_eq!(node.run("get k").code, 3);
 }
 

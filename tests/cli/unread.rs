@@ -24,21 +24,20 @@ fn starts(node: &Node) -> String {
 }
 
 #[test]
-fn warning_precedes_the_confirmation_and_lists_only_groups_with_unread_records() {
+fn refusal_precedes_the_confirmation_and_lists_only_groups_with_unread_records() {
     let node = Node::start();
     add_events(&node);
     commit(&node, "billing", &[4, 10]);
     commit(&node, "reports", &[10, 10]);
-    let warning = "warning: group 'billing' has not read offsets 4 to 9 of events/0; to keep them, add --keep-unread\n";
     let line = "collection truncate events --before latest -q";
-    let unconfirmed = node.run(line);
-    assert!(
-        unconfirmed.code == 9 && unconfirmed.stderr.starts_with(warning),
-        "{}",
-        unconfirmed.stderr
-    );
-    let planned = node.run(&format!("{line} --dry-run"));
-    assert_eq!((planned.code, planned.stderr.as_str()), (0, warning));
+    for option in ["", "--dry-run", "--yes"] {
+        let words = [
+            "records: 'billing' (from offset 4 of partition 0)\n",
+            "--keep-unread",
+            "--drop-unread",
+        ];
+        node.exits(&format!("prkdb {line} {option}"), 7, &words);
+    }
     assert_eq!(starts(&node), "0 0 ");
     assert!(
         node.run("collection truncate default --before 0 --dry-run")
@@ -48,34 +47,29 @@ fn warning_precedes_the_confirmation_and_lists_only_groups_with_unread_records()
     assert_eq!(node.run(&format!("{line} --dry-run --partition 1")).stderr, "");
     assert_eq!(node.run(&format!("{line} --dry-run --partition 2")).code, 3);
     assert_eq!(node.run("collection truncate events --before @2020-01-01 --yes -q").stderr, "");
-    let shortened = node.run("collection alter events --retention 1d").stderr;
-    assert!(shortened.contains("have not read: 'billing'\n"), "{shortened}");
-    assert!(!node.run("collection alter events --retention 2d").stderr.contains("billing"));
-    let done = node.run(&format!("{line} --yes"));
-    assert_eq!((done.text(), done.stderr.as_str()), (planned.text(), warning));
+    node.exits("prkdb collection alter events --retention 1d", 9, &["'billing'"]);
+    node.done("collection alter events --retention 1d --yes");
+    node.done("collection alter events --retention 2d");
+    node.done(&format!("{line} --drop-unread --yes"));
     assert_eq!(starts(&node), "10 10 ");
 }
 
 #[test]
 #[ignore = "slow"]
-fn warning_lists_at_most_ten_groups() {
+fn refusal_does_not_list_every_group() {
     let node = Node::start();
     add_events(&node);
     (0..12).for_each(|number| commit(&node, &format!("g{number}"), &[1, 1]));
-    let warnings = node.run("collection truncate events --before 2 --dry-run").stderr;
-    let each = "has not read offset 1 of events/0, and records of 1 more partition;";
-    assert!(warnings.matches(each).count() == 10 && warnings.contains("12 groups"), "{warnings}");
+    let refusal = node.run("collection truncate events --before 2 --dry-run").stderr;
+    assert!((1..12).contains(&refusal.matches("from offset 1").count()), "{refusal}");
 }
 
 #[test]
-fn failed_lookup_of_the_groups_is_only_a_warning() {
+fn failed_lookup_of_the_groups_stops_a_truncation() {
     let node = Fake::new();
+    node.run("put k v");
     let said = node.run("collection truncate default --before latest --dry-run");
-    assert!(
-        said.code == 0 && said.stderr.contains("cannot check whether consumer groups"),
-        "{}",
-        said.stderr
-    );
+    assert!(said.code != 0 && said.stderr.contains("--drop-unread"), "{}", said.stderr);
 }
 
 #[test]
@@ -137,7 +131,7 @@ fn keep_unread_needs_a_role_that_sees_all_groups() {
 
 #[test]
 #[ignore = "slow"]
-fn results_that_omit_groups_or_offsets_of_other_users_cause_a_warning_without_their_names() {
+fn groups_and_offsets_of_other_users_count_without_their_names() {
     let node = Node::secured();
     for name in ["shop.orders", "tax.rates"] {
         node.must(&format!("collection create {name} --partitions 1"));
@@ -148,22 +142,24 @@ fn results_that_omit_groups_or_offsets_of_other_users_cause_a_warning_without_th
     }
     node.write("shop", node.must("user create shop --role owner:shop.*"));
     node.write("all", node.must("user create all --role owner:*"));
-    let is_warned = |user: &str, line: &str| {
+    let code = |user: &str, line: &str| {
         let done = node.run(&format!("{line} --token-file {user}"));
-        assert!(done.code == 0 && !done.stderr.contains("tax."), "{line}: {}", done.stderr);
-        done.stderr.contains("may not see")
+        assert!(user == "all" || !done.stderr.contains("tax."), "{line}: {}", done.stderr);
+        done.code
     };
-    let (lag, reset) = (
-        "consumer lag shop.billing --fail-above 5",
-        "reset-offset shop.billing --to-earliest --dry-run",
-    );
-    let all_topics = format!("{reset} --all-topics");
-    let truncate = "collection truncate shop.orders --before latest --dry-run";
-    for line in [truncate, lag, &all_topics] {
-        assert_eq!(["shop", "all"].map(|user| is_warned(user, line)), [true, false], "{line}");
+    let lag = "consumer lag shop.billing --fail-above 5";
+    let reset = "reset-offset shop.billing --to-earliest --dry-run";
+    for (line, refused) in [(lag, 10), (&format!("{reset} --all-topics"), 6)] {
+        assert_eq!(["shop", "all"].map(|user| code(user, line)), [refused, 0], "{line}");
     }
-    assert!(is_warned("shop", "collection alter shop.orders --retention 1d --yes"));
-    assert!(!is_warned("shop", &format!("{reset} --topic shop.orders")));
+    assert_eq!(code("shop", &format!("{reset} --topic shop.orders")), 0);
+    let listed = node.done("consumer list --columns lag --no-headers --token-file shop");
+    assert_eq!(listed, "-\n");
     node.must("collection drop tax.rates --confirm tax.rates");
-    assert!(!is_warned("shop", lag));
+    assert_eq!(code("shop", lag), 0);
+
+    node.must("reset-offset shop.billing --topic shop.orders --to-latest --yes");
+    node.must("reset-offset tax.audit --topic shop.orders --to-earliest --allow-new --yes");
+    assert_eq!(code("shop", "collection truncate shop.orders --before latest --yes"), 7);
+    assert_eq!(code("shop", "collection alter shop.orders --retention 1d"), 9);
 }

@@ -97,7 +97,10 @@ fn streams_groups_and_backups_cover_all_nodes() {
         cluster.append(node, "events", &lines.concat());
         assert_eq!(cluster.rows(node, "consume events --exit-at-end").len(), 60 * (node + 1));
         assert_eq!(cluster.rows(node, "consume default --exit-at-end").len(), 3500);
-        cluster.must(node, &format!("consume default --group g{node} --exit-at-end"));
+        cluster.must(
+            node,
+            &format!("consume default --group g{node} --commit-on-write --exit-at-end"),
+        );
         cluster.must(node, &format!("consumer wait g{node} --state empty"));
     }
     follower.wait_for("e59");
@@ -119,7 +122,7 @@ fn streams_groups_and_backups_cover_all_nodes() {
     cluster.must(1, "reset-offset g1 --topic default --to-datetime 2001-01-01T00:00:00Z --yes");
     cluster.must(2, "reset-offset g2 --topic default --to-group g1 --yes");
     assert_eq!([lag(0, "g1"), lag(0, "g2")], [7000; 2]);
-    cluster.must(1, "collection truncate events --before latest --yes");
+    cluster.must(1, "collection truncate events --before latest --drop-unread --yes");
     assert_eq!(cluster.rows(0, "consume events --exit-at-end").len(), 0);
 
     cluster.must(2, "backup create whole");

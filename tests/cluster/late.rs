@@ -51,9 +51,9 @@ const ON_ONE_NODE: &[Row] = &[
     ("Admin/ResetConsumerOffset", "", "reset-offset g --topic t --to-earliest --yes", "reset-offset g --topic t --to-latest --yes", OFFSETS),
     ("Groups/DeleteOffsets", "", "consumer delete-offsets g --topic t --yes", "@commit", OFFSETS),
     ("Groups/DeleteGroup", "", "consumer delete g --yes", "@commit", OFFSETS),
-    ("Groups/Join", "", "consume t --group g --exit-at-end", "consumer wait g --state empty", READERS),
+    ("Groups/Join", "", "consume t --group g --commit-on-write --exit-at-end", "consumer wait g --state empty", READERS),
     ("Groups/RemoveMember", "@reader;@kill-reader", "consumer remove-member g pod", "@reader", READERS),
-    ("Collections/Truncate", "", "collection truncate t --before latest --yes", "put -c t k later", RECORDS),
+    ("Collections/Truncate", "", "collection truncate t --before latest --drop-unread --yes", "put -c t k later", RECORDS),
     ("Collections/Create", "", "collection create u", "collection drop u --confirm u", "collection list --columns name"),
     ("Collections/Alter", "collection create u", "collection alter u --ttl 1h", "collection alter u --ttl 2h", "collection describe u"),
     ("Collections/Define", "", "@define", "collection drop d --confirm d", "collection list --columns name"),
@@ -244,8 +244,9 @@ impl Scene {
                 transaction.commit().await.unwrap();
             }
             "commit" => {
-                let offsets =
-                    vec![wire::CommittedOffset { continues: None, partition: 0, offset: 1 }];
+                let stored = client.fetch_offsets("g", "t").await.unwrap().offsets;
+                let continues = stored.first().map(|it| it.offset);
+                let offsets = vec![wire::CommittedOffset { continues, partition: 0, offset: 1 }];
                 let request = wire::CommitOffsetsRequest {
                     group: "g".into(),
                     collection: "t".into(),
@@ -279,10 +280,10 @@ impl Scene {
                 return self.command(at, &format!("token revoke {}", id.lines().next().unwrap()));
             }
             "reader" => {
-                self.reader = Some(Follower::start(
-                    &mut cluster
-                        .line(0, "consume t --group g --instance-id pod --session-timeout 5m"),
-                ));
+                self.reader = Some(Follower::start(&mut cluster.line(
+                    0,
+                    "consume t --group g --commit-on-write --instance-id pod --session-timeout 5m",
+                )));
                 cluster.must(0, "consumer wait g --state stable");
             }
             // Its member stays until the session ends.
@@ -334,7 +335,7 @@ fn a_dry_run_changes_nothing() {
     for line in [
         "rebalance --wait",
         "put k v",
-        "consume default --group g --exit-at-end",
+        "consume default --group g --commit-on-write --exit-at-end",
         "consumer wait g --state empty",
     ] {
         cluster.must(0, line);

@@ -45,7 +45,7 @@ async fn a_reader_leaves_a_leader_that_is_cut_off() {
     cluster.append(0, "t", "before\n");
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let readers = ["consume t", "consume t --group g"]
+    let readers = ["consume t", "consume t --group g --commit-on-write"]
         .map(|line| Follower::start(&mut cluster.line(leader, line)));
     readers.iter().for_each(|reader| reader.wait_for("before"));
     cluster.wires().cut(others.into_iter().flat_map(|other| [(leader, other), (other, leader)]));

@@ -193,7 +193,7 @@ async fn a_coordinator_that_hears_late_of_a_collection_keeps_members_and_commits
         .with(&["--segment-bytes", "1MiB", "--shards", "3"])
         .start_with_wires()
         .await;
-    cluster.must(0, "consume default --group first --exit-at-end");
+    cluster.must(0, "consume default --group first --commit-on-write --exit-at-end");
     cluster.insist(0, "rebalance --wait");
     let shards = await_leaders(&cluster);
     let (leader, keeper) = (*shards.get(&0).unwrap(), *shards.get(&1).unwrap());
@@ -204,7 +204,10 @@ async fn a_coordinator_that_hears_late_of_a_collection_keeps_members_and_commits
 
     let read = |group| {
         cluster
-            .line(leader, &format!("consume a --group g{group} --exit-at-end -f %v"))
+            .line(
+                leader,
+                &format!("consume a --group g{group} --commit-on-write --exit-at-end -f %v"),
+            )
             .spawn()
             .unwrap()
     };

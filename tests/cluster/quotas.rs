@@ -260,7 +260,7 @@ async fn bytes_are_charged_once_and_a_space_adds_up_the_shards_of_all_nodes() {
     cluster.must(0, "put other v");
     cluster.must(0, "delete -c ads.keys k0");
     cluster.must(0, "delete -c ads.keys --prefix k1 --yes");
-    cluster.must(0, "consume ads.keys --group g -n 1");
+    cluster.must(0, "consume ads.keys --group g --commit-on-write -n 1");
     assert_eq!(cluster.must(0, "scan -c ads.keys --count"), "8");
 
     cluster.must(0, "collection drop ads.keys --confirm ads.keys");

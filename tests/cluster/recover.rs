@@ -160,7 +160,7 @@ fn a_standby_takes_over_with_the_offsets_of_groups_and_grows_to_three_nodes() {
     cluster.insist(0, &format!("replication add {standby}"));
     cluster.insist(0, "collection create events --no-index --partitions 1 --if-not-exists");
     cluster.append(0, "events", "a\nb\n");
-    assert_eq!(cluster.consumed(0, "events --group g"), "a,b,");
+    assert_eq!(cluster.consumed(0, "events --group g --commit-on-write"), "a,b,");
     cluster.append(0, "events", "c\n");
     cluster.catch_up(3);
     cluster.kill(&ALL);
@@ -172,7 +172,7 @@ fn a_standby_takes_over_with_the_offsets_of_groups_and_grows_to_three_nodes() {
 
     cluster.must(3, &cluster.planned(3, "--lost 1,2,3"));
     cluster.append(3, "events", "d\n");
-    assert_eq!(cluster.consumed(3, "events --group g"), "c,d,");
+    assert_eq!(cluster.consumed(3, "events --group g --commit-on-write"), "c,d,");
     [0, 1].into_iter().for_each(|node| cluster.start_alone(node, &["--join", &standby]));
     cluster.await_healthy(3);
     cluster.kill(&[3]);
@@ -228,7 +228,7 @@ fn a_shard_without_a_replica_begins_empty_only_if_it_is_given_up_and_no_reader_s
     (0..3).for_each(|number| {
         cluster.append(left, &format!("events --partition {number}"), "old\nold\n");
     });
-    assert_eq!(cluster.consumed(left, "events --group g"), "old,".repeat(6));
+    assert_eq!(cluster.consumed(left, "events --group g --commit-on-write"), "old,".repeat(6));
     let mut reader = Follower::start(
         &mut cluster.line(left, &format!("consume events --partition {partition} --from earliest")),
     );
@@ -244,7 +244,7 @@ fn a_shard_without_a_replica_begins_empty_only_if_it_is_given_up_and_no_reader_s
         assert_eq!(said.matches(&warning).count(), 1, "{said}");
     }
     cluster.append(left, &format!("events --partition {partition}"), "new\nnew\nnew\n");
-    assert_eq!(cluster.consumed(left, "events --group g"), "new,".repeat(3));
+    assert_eq!(cluster.consumed(left, "events --group g --commit-on-write"), "new,".repeat(3));
     assert_eq!(cluster.consumed(left, "events").matches("old").count(), 4);
     let (code, error) = reader.end();
     assert!(

@@ -118,7 +118,7 @@ fn a_move_outlives_its_leaders() {
     };
     let _readers = [
         read("watch -c moving --initial -o ndjson", &watched),
-        read("consume moving --group g -o ndjson", &consumed),
+        read("consume moving --group g --commit-on-write -o ndjson", &consumed),
     ];
     let watched_bytes = || fs::metadata(&watched).unwrap().len();
     wait_until("the watch has begun", || watched_bytes() > 0);

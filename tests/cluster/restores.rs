@@ -56,7 +56,7 @@ fn a_backup_names_a_lost_shard_and_no_group_is_ahead_after_the_restore() {
     cluster.must(0, "partition split users:0 --at m --wait --yes");
     cluster.must(0, "partition move users:1 --to-shard 2 --wait");
     cluster.put_all(0, "users", "x,2\ny,3\n");
-    cluster.must(0, "consume users --group billing --exit-at-end");
+    cluster.must(0, "consume users --group billing --commit-on-write --exit-at-end");
     cluster.kill(&[1 - kept]);
     let missing = "shard 2 is missing, and with it the records of users:1";
     assert!(cluster.says(kept, 0, "backup create backup --consistency stale").contains(missing));
@@ -65,7 +65,10 @@ fn a_backup_names_a_lost_shard_and_no_group_is_ahead_after_the_restore() {
     assert!(restored.has_logged(0, "beyond the end of its partition"));
     restored.must(0, "put -c users z 4");
     assert_eq!(restored.keys(0, "users"), "a,1 z,4");
-    assert_eq!(restored.must(0, "consume users --group billing --exit-at-end -f %k"), "z");
+    assert_eq!(
+        restored.must(0, "consume users --group billing --commit-on-write --exit-at-end -f %k"),
+        "z"
+    );
 }
 
 #[test]

@@ -31,7 +31,7 @@ async fn every_command_works_through_any_node() {
         run(&["expire", "--collection", &name, "k", "--in", "1h"]);
         run(&["delete", "--collection", &name, "k"]);
         run(&["collection", "create", "events"]);
-        run(&["consume", "events", "--group", &name, "--exit-at-end"]);
+        run(&["consume", "events", "--commit-on-write", "--group", &name, "--exit-at-end"]);
         assert!(run(&["consumer", "list"]).contains(&name));
         run(&["consumer", "delete", &name, "--yes"]);
         assert!(run(&["collection", "list"]).contains(&name));

@@ -47,7 +47,7 @@ test("schemathesis finds no answer that the description does not allow", async (
 test("documents are those of the command line", async (t) => {
   const node = await start(t);
   await node.append("c/records?create=1", [...numbered(3), { key_b64: "/w==", value_b64: "/g==", headers: [["h", "1"]] }]);
-  await node.prkdb("consume c --group g --exit-at-end");
+  await node.prkdb("consume c --group g --commit-on-write --exit-at-end");
   for (const [path, line] of [
     ["collections", "collection list"],
     ["collections/c", "collection describe c"],
@@ -106,14 +106,15 @@ test("printed records are appended to a collection with another partition count"
   assert.equal((await node.append("copy/records?create=2", lines.map((line) => JSON.parse(line)))).status, 200);
   assert.equal((await node.json("collections/copy/keys")).items.length, 20);
   await node.prkdb("collection create events --partitions 7 --no-index");
-  assert.match((await (await node.append("events/records", lines.map((line) => JSON.parse(line)))).json()).warning, /another partition/);
+  assert.match((await (await node.append("events/records", lines.map((line) => JSON.parse(line)))).json()).error.message, /another partition/);
+  assert.deepEqual((await node.json("collections/events/records")).items, []);
   assert.equal((await node.api("collections/c?confirm=c", { method: "DELETE", headers: { "If-Match": "*" } })).status, 200);
 });
 
 test("a reader finds new partitions, and is told if their records were removed", async (t) => {
   const node = await start(t);
   await node.prkdb("collection create c --partitions 1 --no-index");
-  await node.prkdb("consume c --group g --exit-at-end");
+  await node.prkdb("consume c --group g --commit-on-write --exit-at-end");
   const waiting = node.json("collections/c/records?after=0:0&wait=50s");
   await node.prkdb("collection alter c --partitions 3 --yes");
   await node.append("c/records?partition=2", [{ value: "first" }]);
@@ -237,19 +238,19 @@ test("conditions, Accept and times are read by their grammar", async (t) => {
   assert.deepEqual((await node.json("collections/timed/records?from=2024-01-15T11:00:00+02:00")).items.map((item) => item.value), ["09:00"]);
 });
 
-test("a next that is passed as from causes a warning that names after", async (t) => {
+test("a next that is passed as from is refused with an error that names after", async (t) => {
   const node = await start(t);
   await node.append("default/records", Array.from({ length: 40 }, (_, n) => ({ key: `k${n}`, value: "v" })));
   await node.append("t/records?create=1", Array.from({ length: 40 }, () => ({ value: "v" })));
-  const warning = async (path) => (await node.json(`collections/${path}`)).warning;
-  assert.match(await warning("t/records?from=0:10"), /'after'/);
-  for (const time of ["00:10", "0:05", "0:59", "1:10"]) assert.equal(await warning(`t/records?from=${time}`), undefined, time);
+  const refusal = async (path) => JSON.stringify((await node.json(`collections/${path}`)).error);
+  assert.match(await refusal("t/records?from=0:10"), /'after'/);
+  for (const time of ["00:10", "0:05", "0:59", "1:10"]) assert.equal(await refusal(`t/records?from=${time}`), undefined, time);
   assert.match((await node.json("collections/t/records?from=0:120")).error.message, /'after'/);
   await node.prkdb("reset-offset g --topic t --to-earliest --allow-new");
-  assert.match((await node.json("groups/g/reset", { method: "POST", body: '{"collection": "t", "to": "0:10"}' })).warning, /time of day/);
+  assert.match((await node.json("groups/g/reset", { method: "POST", body: '{"collection": "t", "to": "0:10"}' })).error.message, /time of day/);
   const { next } = await node.json("collections/default/keys?limit=10");
-  for (const name of ["from", "to"]) assert.match(await warning(`default/keys?${name}=${next}`), /'after'/);
-  assert.equal(await warning("default/keys?from=c1.k"), undefined);
+  for (const name of ["from", "to"]) assert.match(await refusal(`default/keys?${name}=${next}`), /'after'/);
+  assert.equal(await refusal("default/keys?from=c1.k"), undefined);
 });
 
 test("a connection takes the longest position, and outlives one that never speaks", async (t) => {
@@ -372,20 +373,55 @@ test("the parallel puts and appends of a user are one writer", async (t) => {
   assert.equal(await node.prkdb("scan --count"), "0");
 });
 
-test("a parameter or a condition without an effect causes a warning", async (t) => {
+test("a parameter or a condition without an effect is refused", async (t) => {
   const node = await start(t);
-  const warns = async (path, options) => "warning" in (await node.json(path, options));
+  const isRefused = async (path, options) => "error" in (await node.json(path, options));
   await node.prkdb("produce t --create=2", "v\n");
   for (const [query, expected] of [["until=10:30", true], ["until=0:1", true], ["until=0:1,1:1", false], ["until=0:1&partition=0", false], ["", false]]) {
-    assert.equal(await warns(`collections/t/records?${query}`), expected, query);
+    assert.equal(await isRefused(`collections/t/records?${query}`), expected, query);
   }
   await node.prkdb("reset-offset g --topic t --to-earliest --allow-new --yes");
   const reset = (body) => node.json("groups/g/reset", { method: "POST", body: JSON.stringify(body) });
   for (const [more, expected] of [[{}, false], [{ to: "earliest" }, true], [{ collection: "t" }, true]]) {
     const { plan } = await reset({ collection: "t", to: "latest" });
-    assert.equal("warning" in (await reset({ plan, ...more })), expected);
+    assert.equal("error" in (await reset({ plan, ...more })), expected);
   }
-  for (const [headers, expected] of [[{ "If-None-Match": "*" }, false], [{ "If-None-Match": "*" }, true], [{ "If-Match": "*" }, true], [{}, false]]) {
-    assert.equal(await warns("collections/new", { method: "PUT", headers }), expected);
+  for (const [headers, expected] of [[{ "If-None-Match": "*" }, 201], [{ "If-None-Match": "*" }, 412], [{ "If-Match": "*" }, 400], [{}, 200]]) {
+    assert.equal((await node.api("collections/new", { method: "PUT", headers })).status, expected);
   }
+});
+
+test("a commit cannot undo a reset or a deletion of the group's offsets", async (t) => {
+  const node = await start(t);
+  await node.append("c/records?create=1", numbered(10));
+  const commit = async (body) => (await node.api("groups/g/offsets", { method: "POST", body: JSON.stringify({ collection: "c", ...body }) })).status;
+  const first = await node.json("collections/c/records?group=g&limit=5");
+  assert.equal(first.continues, "0:-");
+  assert.equal(await commit({ after: first.next, continues: first.continues }), 200);
+  const { next, continues } = await node.json("collections/c/records?group=g");
+  await node.prkdb("reset-offset g --topic c --to-earliest --force-active --confirm g");
+  assert.equal(await commit({ after: next }), 409);
+  await node.prkdb("consumer delete g --yes");
+  assert.equal(await commit({ after: next, continues }), 409);
+});
+
+test("an NDJSON list without a limit has all its pages", async (t) => {
+  const node = await start(t);
+  await node.append("default/records", numbered(2500));
+  for (const [path, count] of [["keys", 2500], ["keys?reverse", 2500], ["records", 2500], ["keys?limit=7", 7]]) {
+    const response = await node.api(`collections/default/${path}`, { headers: { Accept: "application/x-ndjson" } });
+    const keys = (await response.text()).trim().split("\n").map((line) => JSON.parse(line).key);
+    assert.deepEqual([keys.length, new Set(keys).size, response.headers.has("Prkdb-Next")], [count, count, count === 7], path);
+  }
+});
+
+test("a revert of an HTTP writer needs --between, because it has sent several loads", async (t) => {
+  const node = await start(t);
+  await node.append("default/records", [{ key: "right", value: "v" }]);
+  await new Promise((resolve) => setTimeout(resolve, 50));
+  await node.append("default/records", [{ key: "wrong", value: "v" }]);
+  const { writer, timestamp } = JSON.parse(await node.prkdb("get wrong --history -o ndjson"));
+  await assert.rejects(node.prkdb(`revert ${writer} --yes`), /--between/);
+  await node.prkdb(`revert ${writer} --between ${timestamp} -0s --yes`);
+  assert.equal(await node.prkdb("scan -f %k"), "right");
 });

@@ -15,21 +15,21 @@ def share(members, each):
 def test_offsets_are_shared_and_reset(node):
     node.create("t")
     node.produce("t", [{"value": str(number)} for number in range(10)])
-    node.prkdb("consume t --group g -n 3")
+    node.prkdb("consume t --group g --commit-on-write -n 3")
     member = node.member("t")
     assert read(member, 7)[0].offset() == 3
     member.commit(offsets=[TopicPartition("t", 0, 6, metadata="why")], asynchronous=False)
     assert member.committed([TopicPartition("t", 0)], PATIENCE)[0].metadata == "why"
     shown = run("kafka-consumer-groups", "--bootstrap-server", node.bootstrap, "--describe", "--group", "g")
     assert "g t 0 6 10 4 rdkafka-" in " ".join(shown.split())
-    assert "Kafka clients" in node.prkdb("consume t --group g -n 1", code=7)
+    assert "Kafka clients" in node.prkdb("consume t --group g --commit-on-write -n 1", code=7)
     node.prkdb("reset-offset g --topic t --to-offset 1", code=7)
     node.prkdb("reset-offset g --topic t --to-offset 1 --force-active --confirm g")
     assert read(member, 1)[0].offset() == 1
     member.close()
     node.prkdb("consumer wait g --state empty")
     run("kafka-consumer-groups", "--bootstrap-server", node.bootstrap, "--delete-offsets", "--group", "g", "--topic", "t")
-    assert len(node.rows("consume t --group g --exit-at-end")) == 10
+    assert len(node.rows("consume t --group g --commit-on-write --exit-at-end")) == 10
     node.prkdb("consumer wait g --state empty")
     result(node.admin.delete_consumer_groups(["g"]))
     assert node.rows("consumer list") == []
@@ -37,7 +37,7 @@ def test_offsets_are_shared_and_reset(node):
 
 def test_a_kafka_consumer_is_refused_beside_our_own(node):
     node.create("t", 2)
-    with subprocess.Popen([PRKDB, "consume", "t", "--group", "g"], env=node.environment) as ours:
+    with subprocess.Popen([PRKDB, "consume", "t", "--commit-on-write", "--group", "g"], env=node.environment) as ours:
         try:
             node.prkdb("consumer wait g --state stable --allow-new")
             (member,) = result(node.admin.describe_consumer_groups(["g"])).members

@@ -30,4 +30,4 @@ def test_program(node, tmp_path, program):
         shutil.copy(HERE / "clients" / name, tmp_path)
     assert "hello" in run(*command, cwd=tmp_path).splitlines()
     assert [row["value"] for row in node.rows("consume events --exit-at-end")] == ["hello"]
-    assert node.rows("consume events --group demo --exit-at-end") == [], "the commit is shared"
+    assert node.rows("consume events --group demo --commit-on-write --exit-at-end") == [], "the commit is shared"

@@ -53,7 +53,7 @@ def test_the_assignor_range_gives_a_member_the_same_partitions_of_each_topic(nod
 def test_offsets_are_shared_and_reset(node):
     node.create("t")
     node.produce("t", [{"value": str(number)} for number in range(10)])
-    node.prkdb("consume t --group g -n 3")
+    node.prkdb("consume t --group g --commit-on-write -n 3")
     member = node.member("t", NEW)
     assert read(member, 7)[0].offset() == 3
     member.commit(offsets=[TopicPartition("t", 0, 6)], asynchronous=False)
@@ -83,7 +83,7 @@ def test_a_pattern_follows_topics_that_are_created_renamed_and_dropped(node):
 
 def test_a_member_shares_a_group_with_our_own_client_but_not_with_a_classic_one(node):
     node.create("t", 2)
-    with subprocess.Popen([PRKDB, "consume", "t", "--group", "g"], env=node.environment) as ours:
+    with subprocess.Popen([PRKDB, "consume", "t", "--commit-on-write", "--group", "g"], env=node.environment) as ours:
         try:
             node.prkdb("consumer wait g --state stable --allow-new")
             share([node.member("t", NEW)], 1)

@@ -63,8 +63,8 @@ def test_removed_records_of_an_added_partition_are_reported(node, outsider):
     commit(outsider, "t", 0)
     result(node.admin.create_partitions([NewPartitions("t", 2)]))
     node.prkdb("produce t --partition 1", input="removed\nkept\n")
-    node.prkdb("collection truncate t --partition 1 --before 1 --yes")
-    assert "would begin at offset 0" in node.prkdb("consume t --group g --exit-at-end", code=1)
+    node.prkdb("collection truncate t --partition 1 --before 1 --drop-unread --yes")
+    assert "would begin at offset 0" in node.prkdb("consume t --group g --commit-on-write --exit-at-end", code=1)
     assert outsider.committed([TopicPartition("t", 1)], PATIENCE)[0].offset == 0
 
 
@@ -136,11 +136,11 @@ def skips(node):
 def test_kafkajs_continues_at_the_end_of_an_added_partition_after_its_records_were_removed(node, request):
     """KafkaJS removes its commit and fetches the offset again. It got the removed first offset, and looped for ever."""
     node.create("t")
-    node.prkdb("consume t --group g --exit-at-end")
+    node.prkdb("consume t --group g --commit-on-write --exit-at-end")
     result(node.admin.create_partitions([NewPartitions("t", 2)]))
     node.prkdb("produce t --partition 0", input="first\n")
     node.prkdb("produce t --partition 1", input="removed\nskipped\n")
-    node.prkdb("collection truncate t --partition 1 --before 1 --yes")
+    node.prkdb("collection truncate t --partition 1 --before 1 --drop-unread --yes")
     values = follow(request, ["node", CLIENTS / "reader.js", node.bootstrap, "t", "g"])
     until("it reads both", lambda: node.prkdb("produce t --partition 1", input="new\n") and {"first", "new"} <= {*values})
     assert "skipped" not in values
@@ -154,7 +154,7 @@ def test_commit_after_removed_records_is_counted_once(node, outsider):
     node.prkdb("collection truncate t --before 3 --yes")
     commit(outsider, "t", 4)
     assert skips(node) == 0
-    node.prkdb("collection truncate t --before 6 --yes")
+    node.prkdb("collection truncate t --before 6 --drop-unread --yes")
     for offset in 5, 9, 9:
         commit(outsider, "t", offset)
     assert skips(node) == 1

@@ -3,6 +3,7 @@
 import contextlib
 import socket
 import struct
+import subprocess
 import threading
 
 import pytest
@@ -44,12 +45,15 @@ def test_readers_skip_aborted_records_and_reach_the_end(node):
     everything = node.member("t", {"group.id": "all", "isolation.level": "read_uncommitted"})
     assert [message.value() for message in read(everything, 3)] == [b"kept", b"aborted", b"aborted too"]
     # The group used to stay before the aborted records, and was out of range after their removal.
-    assert len(node.rows("consume t -g native --from earliest --exit-at-end")) == 1
+    assert len(node.rows("consume t -g native --commit-on-write --from earliest --exit-at-end")) == 1
     assert node.prkdb("consumer describe native --no-headers --columns current").split() == ["3"]
     write(writer, "undecided")
     dumped = node.rows("wal dump --data-dir node1 --allow-live --shard 1")
     assert [row["detail"] for row in dumped if row["collection"] == "t"] == [None, "aborted", "aborted", "open"]
-    assert [row["value"] for row in node.rows("consume t --exit-at-end")] == ["kept"]
+    waited = subprocess.run([PRKDB, "consume", "t", "--exit-at-end", "--timeout=3s"], env=node.environment, capture_output=True, text=True)
+    assert (waited.returncode, waited.stdout) == (5, "kept\n"), waited.stderr
+    threading.Timer(2, writer.commit_transaction, [PATIENCE]).start()
+    assert [row["value"] for row in node.rows("consume t --exit-at-end")] == ["kept", "undecided"]
 
 
 def test_commands_name_the_open_transaction_and_resets_pass_it(node):
@@ -62,16 +66,16 @@ def test_commands_name_the_open_transaction_and_resets_pass_it(node):
     write(writer, "open")
     assert not node.produce("t", [{"value": "behind"}] * 2)
     warning = "t/0 stops at offset 1: later records wait for the open transaction 'billing'"
-    for line in "consume t -g g --exit-at-end", "consumer lag g", "collection truncate t --before latest --yes":
+    for line in "consume t -g g --commit-on-write --exit-at-end", "consumer lag g", "collection truncate t --before latest --yes":
         assert warning in said(line), line
     assert [(row["log_end"], row["lag"], row["transaction"]) for row in node.rows("consumer describe g")] == [(1, 3, "billing")]
-    for to, new in ("--to-datetime 2100-01-01", 1), ("--to-offset 3", 3), ("--to-current", 3), ("--to-latest", 4):
+    for to, new in ("--to-datetime=-0s", 1), ("--to-offset 3", 3), ("--to-current", 3), ("--to-latest", 4):
         [row] = node.rows(f"reset-offset g --topic t {to} --yes")
         assert (row["new"], row["note"]) == (new, "transaction 'billing' is open at 1"), to
-    assert node.rows("consume t -g g --exit-at-end") == []
+    assert node.rows("consume t -g g --commit-on-write --exit-at-end") == []
     writer.commit_transaction(PATIENCE)
     assert not node.produce("t", [{"value": "after"}])
-    assert node.rows("consume t -g g -n 1")[0]["value"] == "after"
+    assert node.rows("consume t -g g --commit-on-write -n 1")[0]["value"] == "after"
 
 
 def test_offsets_move_with_a_commit_and_stay_after_an_abort(node):

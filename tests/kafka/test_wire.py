@@ -131,7 +131,7 @@ def test_consumers_that_stop_reading_do_not_block_others(start):
 
 def test_commit_of_no_offset_is_reported_as_missing_after_new_records(node):
     node.create("t")
-    node.prkdb("consume t --group g --exit-at-end")
+    node.prkdb("consume t --group g --commit-on-write --exit-at-end")
     node.prkdb("collection alter t --partitions 2 --yes")
     body = struct.pack(">h1sihqih1siiqh", 1, b"g", -1, 0, -1, 1, 1, b"t", 1, 1, -1, 0)
     assert exchange(node, request(8, 2, 0, body))[0].endswith(bytes(2))

@@ -40,7 +40,15 @@ impl Reader {
         let home = output.parent().unwrap();
         let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home);
         command
-            .args(["consume", TOPIC, "--group", GROUP, "--session-timeout", &session])
+            .args([
+                "consume",
+                TOPIC,
+                "--commit-on-write",
+                "--group",
+                GROUP,
+                "--session-timeout",
+                &session,
+            ])
             .args(["--no-headers", "--columns", "partition,offset"])
             .env("PRKDB_SERVER", servers.join(","))
             .stdout(fs::File::create(output).unwrap())

@@ -69,6 +69,7 @@ async fn seek_to_a_removed_offset_is_not_committed() {
     assert_eq!(commit(&client, &[&next(&mut member).await]).await, Ok(()));
     member.leave().await.unwrap();
     let request = TruncateCollectionRequest {
+        drop_unread: true,
         collection_id: 0,
         name: "in".to_owned(),
         partition: None,

@@ -111,6 +111,7 @@ async fn a_truncated_partition_begins_later() {
     }
     let truncate = async |partition, before| {
         let request = TruncateCollectionRequest {
+            drop_unread: true,
             name: "c".to_owned(),
             partition,
             collection_id: 0,

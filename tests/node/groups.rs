@@ -31,7 +31,11 @@ fn committing(group: &str, offset: u64) -> CommitOffsetsRequest {
 
 /// Notes how far a group without members is.
 async fn commit(rig: &Rig, group: &str, offset: u64) -> Result<(), Status> {
-    rig.groups().commit_offsets(committing(group, offset)).await.map(drop)
+    let asked = FetchOffsetsRequest { group: group.to_owned(), collection: EVENTS.to_owned() };
+    let stored = rig.groups().fetch_offsets(asked).await.map(|reply| reply.into_inner().offsets);
+    let mut request = committing(group, offset);
+    request.offsets[0].continues = stored.unwrap_or_default().first().map(|it| it.offset);
+    rig.groups().commit_offsets(request).await.map(drop)
 }
 
 /// What a member of a group begins with.

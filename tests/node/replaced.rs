@@ -75,6 +75,7 @@ impl Change {
             }
             Self::Truncate(partition, before) => {
                 let request = TruncateCollectionRequest {
+                    drop_unread: true,
                     name: "default".into(),
                     partition,
                     collection_id,

@@ -146,6 +146,7 @@ impl Run {
     async fn truncate_before(&self, partition: Option<u32>, before: Before) {
         let name = self.expected.name.clone();
         let request = wire::TruncateCollectionRequest {
+            drop_unread: true,
             collection_id: 0,
             name,
             partition,

@@ -178,6 +178,7 @@ pub(crate) async fn check_skips(run: &Run, client: &Client) {
     member.commit(&[(0, 1)]).await.unwrap();
     for (log_start, next, skips) in [(1, 2, "0"), (5, 5, "1"), (5, 6, "1")] {
         let request = TruncateCollectionRequest {
+            drop_unread: true,
             collection_id: 0,
             name: streams::COLLECTION.to_owned(),
             partition: Some(0),

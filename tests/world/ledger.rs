@@ -119,8 +119,11 @@ impl Ledger {
         if let Place::Event { partition, offset } = place
             && chance::one_in(2)
         {
-            let offsets =
-                vec![wire::CommittedOffset { partition, offset: offset + 1, continues: None }];
+            let stored =
+                bounded("the offsets", client.fetch_offsets(GROUP, streams::COLLECTION)).await?;
+            let continues =
+                stored.offsets.iter().find(|it| it.partition == partition).map(|it| it.offset);
+            let offsets = vec![wire::CommittedOffset { partition, offset: offset + 1, continues }];
             let (group, collection) = (GROUP.to_owned(), streams::COLLECTION.to_owned());
             let request =
                 wire::CommitOffsetsRequest { group, collection, offsets, ..Default::default() };

@@ -69,8 +69,12 @@ async fn live(
     }
     for _ in 0..chance::one_of(&[0, 1, 20]) {
         let before = Some(wire::truncate_collection_request::Before::Offset(u64::MAX));
-        let request =
-            wire::TruncateCollectionRequest { name: name.clone(), before, ..Default::default() };
+        let request = wire::TruncateCollectionRequest {
+            name: name.clone(),
+            before,
+            drop_unread: true,
+            ..Default::default()
+        };
         let begun = scheduler::now();
         network::aim_at_request();
         writer.truncate_collection(request).await?;

@@ -44,7 +44,11 @@ fn draw_producer_id() -> Result<u64, ClientError> {
 /// Returns a producer id without a mark, which `prkdb revert` would take for a family or a command.
 fn producer_id_of(random: u64) -> u64 {
     let id = random & PRODUCER_MASK;
-    if [FAMILY_MARK, COMMAND_MARK, COMMAND_FAMILY_MARK].map(u64::from).contains(&(id >> 56)) { id >> 1 } else { id }
+    if [FAMILY_MARK, COMMAND_MARK, COMMAND_FAMILY_MARK].map(u64::from).contains(&(id >> 56)) {
+        id >> 1
+    } else {
+        id
+    }
 }
 
 /// The highest byte of the producer ids of a family. Its ids differ only in their lowest 16 bits, so that `prkdb revert` can
@@ -113,7 +117,8 @@ impl Lanes {
             permits: Arc::new(Semaphore::new(EXCHANGE_LANES_MAX)),
             free: Mutex::new(Vec::new()),
             pin: OnceLock::new(),
-            family: OnceLock::new(), is_command: AtomicBool::new(false),
+            family: OnceLock::new(),
+            is_command: AtomicBool::new(false),
         })
     }
 
@@ -135,7 +140,10 @@ impl Lanes {
     /// Draws the id of a new lane or batch writer.
     pub(crate) fn draw_id(&self) -> Result<u64, ClientError> {
         let (id, mark) = match self.family.get() {
-            Some(family) => (family.lock().unwrap_or_else(PoisonError::into_inner).next_id()?, COMMAND_FAMILY_MARK),
+            Some(family) => (
+                family.lock().unwrap_or_else(PoisonError::into_inner).next_id()?,
+                COMMAND_FAMILY_MARK,
+            ),
             None => (draw_producer_id()?, COMMAND_MARK),
         };
         let marked = u64::from(mark) << 56 | id & (u64::MAX >> 8);

@@ -80,7 +80,11 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     if args.dry_run || args.keep_unread {
         warn_of_keys(session, &client, &args.name).await;
     }
-    if !args.keep_unread && !args.drop_unread {
+    // The node refuses a mirror for a better reason.
+    if !args.keep_unread
+        && !args.drop_unread
+        && !client.partitions(&args.name).await?.collection().is_mirror
+    {
         let cuts = unread::cuts(&client, &args.name, args.partition, position).await?;
         unread::check(&client, &args.name, &cuts).await?;
     }

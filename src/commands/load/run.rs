@@ -114,19 +114,8 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     if let Kind::Events { prints_offsets: true, .. } = job.kind {
         pipeline.with_offsets(Offsets::begin(&mut session.output)?);
     }
-    if let (Some(path), Some(mut state)) = (&job.run.checkpoint, noted) {
-        if job.run.resume && std::mem::take(&mut state.producer.is_settled) {
-            // From here on, the run may store records beyond its checkpoint.
-            checkpoint::write(path, &state)?;
-        }
-        let input = Input::of(&job.input.file, job.parsing.has_lines())?;
-        pipeline.with_save(Box::new(move |pipeline, rejects| {
-            checkpoint::write(path, &snapshot(pipeline, rejects, &input, state.clone())?)
-        }));
-        if !job.run.resume {
-            // From here on, a later run can continue after any failure.
-            pipeline.checkpoint()?;
-        }
+    if let (Some(path), Some(state)) = (&job.run.checkpoint, noted) {
+        keep_checkpoint(job, &mut pipeline, path, state)?;
     }
     let ended = tokio::select! {
         // The last line of a pipe must not be accepted after a signal.
@@ -154,6 +143,28 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         writer.offer_undo(session, &job.collection);
     }
     concluded
+}
+
+/// Lets the pipeline save its progress in the checkpoint at `path`.
+fn keep_checkpoint<'a>(
+    job: &Job<'_>,
+    pipeline: &mut Pipeline<'a>,
+    path: &'a std::path::Path,
+    mut state: State,
+) -> Result {
+    if job.run.resume && std::mem::take(&mut state.producer.is_settled) {
+        // From here on, the run may store records beyond its checkpoint.
+        checkpoint::write(path, &state)?;
+    }
+    let input = Input::of(&job.input.file, job.parsing.has_lines())?;
+    pipeline.with_save(Box::new(move |pipeline, rejects| {
+        checkpoint::write(path, &snapshot(pipeline, rejects, &input, state.clone())?)
+    }));
+    if !job.run.resume {
+        // From here on, a later run can continue after any failure.
+        pipeline.checkpoint()?;
+    }
+    Ok(())
 }
 
 /// Returns the result of a signal while the first rows are inspected. A pipe cannot return what was read from it.

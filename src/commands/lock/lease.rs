@@ -62,7 +62,15 @@ impl Lease {
         let drawn = getrandom::fill(&mut id);
         drawn.map_err(|error| Failure::io("generate random numbers", &error.into()))?;
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let holder = Holder { host, pid: std::process::id(), id: hex::encode(id), ttl_ms: match Ttl::of(ttl) { Ttl::Ms(ms) => Some(ms), Ttl::Never => None } };
+        let holder = Holder {
+            host,
+            pid: std::process::id(),
+            id: hex::encode(id),
+            ttl_ms: match Ttl::of(ttl) {
+                Ttl::Ms(ms) => Some(ms),
+                Ttl::Never => None,
+            },
+        };
         let value = serde_json::to_vec(&holder).unwrap_or_default().into();
         let (key, renewed) = (key.into(), Instant::now());
         Ok(Self {
@@ -181,7 +189,8 @@ impl Lease {
 /// Returns whether a record with this value and this time to live was written by `lock`, and is not a copy.
 pub(crate) fn is_holder(value: &[u8], ttl_ms: u64) -> bool {
     value.starts_with(br#"{"host":"#)
-        && serde_json::from_slice::<Holder>(value).is_ok_and(|it| it.ttl_ms.is_none_or(|own| own == ttl_ms))
+        && serde_json::from_slice::<Holder>(value)
+            .is_ok_and(|it| it.ttl_ms.is_none_or(|own| own == ttl_ms))
 }
 
 /// Describes the value of somebody else. A copy of a lock's value that lasts longer than the lock is not a lock.
@@ -189,7 +198,9 @@ fn obstacle(found: &Value) -> Attempt {
     let left_ms = found.expires.as_ref().map(|it| it.remaining.as_millis());
     match (serde_json::from_slice(&found.value), left_ms) {
         // The margin is for a replica whose clock is behind that of the leader which has written the lock.
-        (Ok(Holder { host, pid, ttl_ms, .. }), Some(left_ms)) if ttl_ms.is_none_or(|own| left_ms <= 2 * u128::from(own)) => {
+        (Ok(Holder { host, pid, ttl_ms, .. }), Some(left_ms))
+            if ttl_ms.is_none_or(|own| left_ms <= 2 * u128::from(own)) =>
+        {
             Attempt::Held(format!("process {pid} on {host}"))
         }
         (holder, _) => Attempt::Foreign { may_wait: holder.is_err() && left_ms.is_some() },

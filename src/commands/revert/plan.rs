@@ -20,7 +20,8 @@ use crate::{
     lock,
     support::{
         log::{Entry, Holes, Span, State},
-        output::{Cell, TimeStyle, UnitStyle}, writer::Writer,
+        output::{Cell, TimeStyle, UnitStyle},
+        writer::Writer,
     },
 };
 
@@ -212,9 +213,14 @@ pub(super) async fn readable_state(store: &impl Store) -> Result<State> {
 
 /// Returns the error for a writer that may have written correct records too.
 fn needs_period(writer: Writer, (first_ms, last_ms): (i64, i64)) -> Failure {
-    let [first, last, end] = [first_ms, last_ms, last_ms.saturating_add(1)].map(|ms| Cell::Time(ms).text(UnitStyle::Raw, TimeStyle::Utc));
-    let message = format!("writer {writer} is not one run of a command, and has written from {first} to {last}");
-    let hint = format!("select the period of its wrong records with --between; for all of them, add: --between {first} {end}");
+    let [first, last, end] = [first_ms, last_ms, last_ms.saturating_add(1)]
+        .map(|ms| Cell::Time(ms).text(UnitStyle::Raw, TimeStyle::Utc));
+    let message = format!(
+        "writer {writer} is not one run of a command, and has written from {first} to {last}"
+    );
+    let hint = format!(
+        "select the period of its wrong records with --between; for all of them, add: --between {first} {end}"
+    );
     Failure::revert_refused(message).hint(hint)
 }
 
@@ -338,14 +344,17 @@ impl Plan {
             if !self.selection.matches(entry) {
                 return Ok(());
             }
-            if let Some(writer) = entry.writer.filter(|it| self.selection.between.is_none() && !it.is_command()) {
+            if let Some(writer) =
+                entry.writer.filter(|it| self.selection.between.is_none() && !it.is_command())
+            {
                 let (first, last) = periods.entry(writer).or_insert((i64::MAX, i64::MIN));
                 (*first, *last) = (entry.timestamp_ms.min(*first), entry.timestamp_ms.max(*last));
             }
             self.select(entry)
         };
         store.read(&spans, Some("finding keys"), visit).await?;
-        if let Some((writer, period)) = periods.into_iter().find(|(_, (first, last))| first != last) {
+        if let Some((writer, period)) = periods.into_iter().find(|(_, (first, last))| first != last)
+        {
             return Err(needs_period(writer, period).into());
         }
         let missing = match unseen.first() {
@@ -453,7 +462,10 @@ impl Plan {
         key.history.add(Version {
             offset: entry.offset,
             // A restored lock would block the next job, although its own job has ended.
-            value: entry.value.filter(|_| !is_lock).map_or(NO_VALUE, |value| self.digests.of(value)),
+            value: entry
+                .value
+                .filter(|_| !is_lock)
+                .map_or(NO_VALUE, |value| self.digests.of(value)),
             headers: if entry.headers.is_empty() { 0 } else { self.digests.of(&entry.headers)[1] },
             lifetime: entry.ttl.into(),
             operation: entry.operation,

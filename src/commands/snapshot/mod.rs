@@ -5,7 +5,8 @@ mod inspect;
 use prkdb_client::wire::Snapshot;
 use prkdb_documents::failure::Result;
 
-use crate::support::{node_arg::NodeArg, 
+use crate::support::{
+    node_arg::NodeArg,
     output::{Cell, Column, Kind, Listing},
     runtime::runtime,
     session::Session,

@@ -19,7 +19,10 @@ impl FromStr for NodeArg {
     /// A bare number is always an ID, although it is a valid host name too.
     fn from_str(text: &str) -> std::result::Result<Self, String> {
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
-            return text.parse().map(Self::Id).map_err(|_| "write the ID of a node, or HOST:PORT".to_owned());
+            return text
+                .parse()
+                .map(Self::Id)
+                .map_err(|_| "write the ID of a node, or HOST:PORT".to_owned());
         }
         Endpoint::parse(text).map(Self::Address).map_err(|error| error.to_string())
     }
@@ -58,7 +61,10 @@ impl NodeArg {
         if session.options.servers.len() == 1 && status.node.is_some_and(|it| it.id == id) {
             return Ok(session.options.clone());
         }
-        let missing = || Failure::of(ErrorCode::NodeNotFound, format!("no node {id} in the cluster")).hint("prkdb member list");
+        let missing = || {
+            Failure::of(ErrorCode::NodeNotFound, format!("no node {id} in the cluster"))
+                .hint("prkdb member list")
+        };
         let member = status.nodes.iter().find(|it| it.id == id).ok_or_else(missing)?;
         Ok(session.options.for_server(&Endpoint::parse(&member.address)?))
     }

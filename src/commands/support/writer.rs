@@ -17,7 +17,8 @@ struct Family {
 
 const REVERTS: Family = Family { mark: 0x7e_7e7e, shift: 40, lanes: 1 << 8 };
 /// Conditional loads, and deletions of many keys.
-const PARALLEL_COMMANDS: Family = Family { mark: prkdb_client::COMMAND_FAMILY_MARK as u64, ..PARALLEL_WRITES };
+const PARALLEL_COMMANDS: Family =
+    Family { mark: prkdb_client::COMMAND_FAMILY_MARK as u64, ..PARALLEL_WRITES };
 /// The HTTP requests of a user, and the parallel commands of version 0.1.9. They are frequent, so their mark is short.
 /// A random ID that happens to have it is still a writer of its own.
 const PARALLEL_WRITES: Family =
@@ -35,7 +36,8 @@ impl Family {
 
 /// Returns the number of producer IDs of the writer that has this one.
 fn lanes_of(producer_id: u64) -> u64 {
-    let family = [REVERTS, PARALLEL_COMMANDS, PARALLEL_WRITES].into_iter().find(|it| it.has(producer_id));
+    let family =
+        [REVERTS, PARALLEL_COMMANDS, PARALLEL_WRITES].into_iter().find(|it| it.has(producer_id));
     family.map_or(1, |it| it.lanes)
 }
 
@@ -88,7 +90,9 @@ impl Writer {
 
     /// Returns whether it is one run of a command. Any other writer may have written correct records at other times.
     pub(crate) fn is_command(self) -> bool {
-        self.is_revert() || PARALLEL_COMMANDS.has(self.0) || self.0 >> 56 == u64::from(prkdb_client::COMMAND_MARK)
+        self.is_revert()
+            || PARALLEL_COMMANDS.has(self.0)
+            || self.0 >> 56 == u64::from(prkdb_client::COMMAND_MARK)
     }
 
     /// Returns whether it can have several producer IDs, each with its own sequences.

@@ -101,7 +101,11 @@ fn answer_item(
         appended_ms: asked.offset.and_then(|offset| shard.appended_ms(partition, offset)),
         newest_ms: asked.with_newest.then(|| newest_ms(shard, partition)).flatten(),
         vacant: asked.count_from.map_or(0, |from| shard.vacant_from(partition, from, bytes_left)),
-        removed_tombstones_end: if asked.with_removed_tombstones { shard.removed_tombstones_end(partition) } else { 0 },
+        removed_tombstones_end: if asked.with_removed_tombstones {
+            shard.removed_tombstones_end(partition)
+        } else {
+            0
+        },
         ..own_item(handle, partition)
     }
 }

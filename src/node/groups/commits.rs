@@ -162,7 +162,13 @@ pub async fn fetch(
         })
         .collect();
     let missed_deletions = Box::pin(super::deletions::missed(&context.node, &group, &route)).await;
-    Ok(v1::FetchOffsetsReply { collection_id, offsets, partitions_at_start, starts, missed_deletions })
+    Ok(v1::FetchOffsetsReply {
+        collection_id,
+        offsets,
+        partitions_at_start,
+        starts,
+        missed_deletions,
+    })
 }
 
 /// Commits offsets of a group in a collection.
@@ -207,7 +213,12 @@ pub async fn commit(
         let continued = request.offsets.iter().try_for_each(|one| {
             let place = (&*route, one.partition);
             if by.0.is_empty() && continues::is_exact(node) {
-                continues::check_presence((&request.group, &group), place, one.continues)?;
+                continues::check_presence(
+                    (&request.group, &group),
+                    place,
+                    one.continues,
+                    ErrorCode::OffsetsMoved,
+                )?;
             }
             continues::check(
                 (&request.group, &group),

@@ -114,7 +114,7 @@ impl Consumed {
         };
         let changes = store::changes(node, &self.group, (&group, &keys), edit);
         (_, to.versions, to.rows) = changes.place(node, COLLECTION, &self.group)?;
-        Ok(self.check(&group).err())
+        Ok(self.check(node, &group).err())
     }
 
     /// Returns whether a group already has exactly these offsets from this member.
@@ -133,10 +133,18 @@ impl Consumed {
         }))
     }
 
-    fn check(&self, group: &Group) -> Result<(), Failure> {
+    fn check(&self, node: &Node, group: &Group) -> Result<(), Failure> {
         for (key, Range { route, from, continues, .. }) in &self.ranges {
             check_owner(route, (&self.group, group), &self.by.0, &[*key])?;
             let place = (&**route, key.partition);
+            if self.by.0.is_empty() && continues::is_exact(node) {
+                continues::check_presence(
+                    (&self.group, group),
+                    place,
+                    *continues,
+                    ErrorCode::NotOwner,
+                )?;
+            }
             continues::check((&self.group, group), place, *continues, ErrorCode::NotOwner)?;
             // The member may have lost the partition and got it back, after another one has processed these records.
             if let Some(commit) = group.commits.get(key).filter(|commit| commit.offset > *from) {

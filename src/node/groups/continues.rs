@@ -60,6 +60,7 @@ pub(super) fn check_presence(
     (name, group): (&str, &Group),
     (route, partition): (&Route, u32),
     continues: Option<u64>,
+    code: ErrorCode,
 ) -> Result<(), Failure> {
     let place = format!("{}/{partition}", route.collection.name);
     let (state, hint) = match (
@@ -79,5 +80,5 @@ pub(super) fn check_presence(
         _ => return Ok(()),
     };
     let message = format!("group '{name}' {state}; nothing was committed");
-    Err(Failure::new(ErrorCode::OffsetsMoved, message).with_hint(hint))
+    Err(Failure::new(code, message).with_hint(hint))
 }

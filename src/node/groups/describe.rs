@@ -118,18 +118,25 @@ pub(crate) async fn add_waits(node: &Node, groups: &mut [v1::GroupDescription]) 
     let mut reads_left = WAIT_READS_MAX;
     for group in groups {
         let behind = group.partitions.iter_mut().filter(|it| it.lag > Some(0)).take(reads_left);
-        let placed = behind.filter_map(|it| Some((node.route(&it.collection).ok()?.place(it.partition).ok()?, it)));
+        let placed = behind.filter_map(|it| {
+            Some((node.route(&it.collection).ok()?.place(it.partition).ok()?, it))
+        });
         let placed: Vec<_> = placed.collect();
         reads_left -= placed.len();
         let requests = placed.iter().map(|(place, it)| {
             let offset = Some(it.committed.unwrap_or(0).max(it.log_start));
-            (place.shard, figures_request::Item { partition: place.partition, offset, ..Default::default() })
+            (
+                place.shard,
+                figures_request::Item { partition: place.partition, offset, ..Default::default() },
+            )
         });
         let found = figures::look_up(node, requests.collect(), &mut 0).await;
         let now_ms = node.clock().wall_ms();
         for (place, described) in placed {
-            let appended_ms = found.get(&place.partition).and_then(|it| it.appended_ms.or(it.timestamp_ms));
-            described.behind_ms = appended_ms.map(|ms| now_ms.saturating_sub(ms).max(0).unsigned_abs());
+            let appended_ms =
+                found.get(&place.partition).and_then(|it| it.appended_ms.or(it.timestamp_ms));
+            described.behind_ms =
+                appended_ms.map(|ms| now_ms.saturating_sub(ms).max(0).unsigned_abs());
         }
     }
 }
@@ -256,7 +263,10 @@ async fn partitions_of(
             log_end,
             lag,
             behind_ms: None,
-            out_of_range: missed_deletions.contains(&place.number) || next.is_some_and(|next| !is_in_range(next, bounds.log_start, bounds.high_watermark)),
+            out_of_range: missed_deletions.contains(&place.number)
+                || next.is_some_and(|next| {
+                    !is_in_range(next, bounds.log_start, bounds.high_watermark)
+                }),
             committed_ms: commit.map(|commit| commit.committed_ms),
             open_transaction: (held > 0)
                 .then(|| holders.name(context, key.collection, key.partition)),

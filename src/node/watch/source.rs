@@ -8,7 +8,9 @@ use std::{
 use bytes::Bytes;
 use prkdb_storage::{
     Bounds, Fetch, Fetched, Shard, StorageError, TOMBSTONE_GRACE_MS,
-    kv::{ catalog::{Catalog, CollectionEntry}, compaction,
+    kv::{
+        catalog::{Catalog, CollectionEntry},
+        compaction,
         lineage::{annex_of, is_annex},
         state::is_indexed,
         tree::{Leaf, NEVER},
@@ -322,7 +324,10 @@ impl Source {
 /// Returns the age of a reader's position from which compaction may have removed deletions that the reader needs. The
 /// margin, an hour of a day, covers clocks of nodes that differ.
 pub(crate) fn reader_age_max_ms(catalog: &Catalog, row: &CollectionEntry) -> u64 {
-    let own = catalog.properties.get(&row.id).and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
+    let own = catalog
+        .properties
+        .get(&row.id)
+        .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
     let default = compaction::default_tombstone_retention_ms(row.name.as_str(), TOMBSTONE_GRACE_MS);
     own.unwrap_or(default) / 24 * 23
 }

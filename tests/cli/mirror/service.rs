@@ -197,7 +197,7 @@ async fn commit_replaces_only_the_mirrored_offset_that_the_caller_has_read() {
     assert_eq!(target.commit(1, None, 32_767).await, None);
     assert_eq!(target.commit(2, None, 0).await, Some(ErrorCode::OffsetsMoved));
     assert_eq!(target.commit(0, Some(1), 0).await, None);
-    target.node.done("consume m --group g -n 1");
+    target.node.done("consume m --group g --commit-on-write -n 1");
     assert_eq!(target.commit(2, Some(1), 0).await, Some(ErrorCode::OffsetsMoved));
 
     target.node.done("consumer delete g --yes");

@@ -71,7 +71,7 @@ async fn fetch_serves_the_first_collections_within_its_limit_and_reports_missing
     node.done("collection create orders --partitions 1 --no-index");
     node.write("lines", lines(9, |it| format!("order-{it}")));
     node.done("produce orders lines");
-    node.done("collection truncate orders --before 2 --yes");
+    node.done("collection truncate orders --before 2 --drop-unread --yes");
     let orders = place(&source, "orders").await;
     for from in [1, 10] {
         assert_eq!(fetch(&source, &orders, from).await.unwrap(), Fetched::OutOfRange);
@@ -157,7 +157,7 @@ async fn group_has_its_commits_and_a_deleted_one_has_none() {
     node.done("collection create orders --partitions 1 --no-index");
     node.write("lines", lines(9, |it| format!("order-{it}")));
     node.done("produce orders lines");
-    node.done("consume orders --group billing -n 3");
+    node.done("consume orders --group billing --commit-on-write -n 3");
     let groups = source.groups().await.unwrap().groups;
     assert!(groups.len() == 1 && !groups[0].has_members, "{groups:?}");
     let wanted = [(("orders".to_owned(), 0), Some((3, String::new())))];

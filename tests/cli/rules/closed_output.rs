@@ -58,10 +58,16 @@ fn every_command_has_the_same_effect_and_exit_code_with_a_closed_output() {
 #[test]
 fn streaming_commands_stop_with_0_at_a_closed_output() {
     let node = Node::with_data();
-    for line in ["consume c", "consume c --group h", "watch --initial", "scan", "status --watch"] {
+    for line in [
+        "consume c",
+        "consume c --group h --commit-on-write",
+        "watch --initial",
+        "scan",
+        "status --watch",
+    ] {
         assert_eq!(node.run_unread(line), 0, "{line}");
     }
-    assert_eq!(node.done("consume c --group h -n 1 -f %v"), "1");
+    assert_eq!(node.done("consume c --group h --commit-on-write -n 1 -f %v"), "1");
 }
 
 // All records that had been written to the pipe were committed, so those that a failed reader left there were skipped.
@@ -71,12 +77,16 @@ fn consume_commits_exactly_the_records_that_the_reader_took() {
     let node = Node::with_data();
     for (group, end) in [("ends", "--exit-at-end"), ("follows", ""), ("counts", "-n 5")] {
         let (mut reader, writer) = io::pipe().unwrap();
-        let line = format!("consume c --group {group} -f %v\\n {end}");
+        let line = format!("consume c --group {group} --commit-on-write -f %v\\n {end}");
         let mut consume = node.spawn_with_output(&line, writer);
         // Two records, and a part of the third.
         reader.read_exact(&mut [0; 5]).unwrap();
         drop(reader);
         assert_eq!(consume.wait(), Some(0), "{line}");
-        assert_eq!(node.done(&format!("consume c --group {group} -n 1 -f %v")), "3", "{line}");
+        assert_eq!(
+            node.done(&format!("consume c --group {group} --commit-on-write -n 1 -f %v")),
+            "3",
+            "{line}"
+        );
     }
 }

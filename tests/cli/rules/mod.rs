@@ -19,7 +19,7 @@ impl Node {
         for line in [
             "batch-put pairs",
             "produce c lines --create=1",
-            "consume c --group g -n 3",
+            "consume c --group g --commit-on-write -n 3",
             "collection create users --partitioner range",
             "batch-put pairs -c users",
         ] {

@@ -59,32 +59,37 @@ fn truncation_reports_an_offset_that_it_cannot_check() {
 
 #[test]
 #[ignore = "slow"]
-fn ambiguous_values_are_reported_or_refused() {
+fn ambiguous_values_are_refused() {
     let node = Node::start();
     node.write("a.toml", "[collections.d]\nttl = \"5M\"\n");
     for (line, code, message) in [
-        ("collection create a --retention 86400", 0, "read as a number of bytes"),
-        ("collection alter a --retention 500M", 0, "read as a number of months"),
-        ("collection truncate a --before 1700000000 --yes", 2, "write @1700000000"),
+        ("collection create a --retention 86400", 2, "86400B"),
+        ("collection create a --retention 86400B", 0, ""),
+        ("collection alter a --retention 500M", 2, "500MiB"),
+        ("collection truncate a --before 1700000000 --yes", 2, "--before @1700000000"),
         ("collection truncate a --before 20240601 --yes", 0, "all records are deleted"),
-        ("collection truncate a --before 1700000000 --partition 1 --yes", 2, "write @1700000000"),
+        (
+            "collection truncate a --before 1700000000 --partition 1 --yes",
+            2,
+            "--before @1700000000",
+        ),
         ("token create --user=", 2, "--user"),
-        ("put k v --ttl 0", 0, "expire immediately"),
-        ("batch-put --allow-empty --ttl 0s", 0, "expire immediately"),
-        ("put k v --ttl 5M", 0, "means months"),
-        ("expire k --in 5M", 0, "means months"),
-        ("collection alter a --ttl 1h30M", 0, "write 1h30m"),
-        ("collection alter a --retention 1h30M", 0, "write 1h30m"),
+        ("put k v --ttl 0", 2, "expire"),
+        ("batch-put --allow-empty --ttl 0s", 2, "expire"),
+        ("put k v --ttl 5M", 2, "5months"),
+        ("expire k --in 5M", 2, "5months"),
+        ("collection alter a --ttl 1h30M", 2, "1h30m"),
+        ("collection alter a --retention 1h30M", 2, "1h30m"),
         ("put k --json --value-encoding hex 22e922", 2, "not JSON"),
         ("metrics -o prometheus --match x", 0, "all metrics"),
-        ("apply a.toml --dry-run", 0, "means months"),
-        ("reset-offset h --topic a --by-duration 5M --allow-new --dry-run", 0, "means months"),
+        ("apply a.toml --dry-run", 2, "5months"),
+        ("reset-offset h --topic a --by-duration 5M --allow-new --dry-run", 2, "5months"),
         ("consume a --exec true --processing-timeout 0", 2, "greater than 0"),
         ("collection alter a --ttl never", 0, ""),
         ("collection create c --ttl never", 2, "omit the setting"),
         ("collection create c --ttl forever", 2, "such as 30s"),
-        ("scan --from z --to a --reverse", 0, "the range is empty"),
-        ("consume a --group g --format= --exit-at-end", 0, "without being printed"),
+        ("scan --from z --to a --reverse", 2, "--from"),
+        ("consume a --group g --commit-on-write --format= --exit-at-end", 2, "/dev/null"),
     ] {
         let run = node.run(line);
         assert!(run.code == code && run.stderr.contains(message), "{line}: {}", run.stderr);
@@ -121,7 +126,7 @@ fn new_group_copies_all_offsets_of_another_group() {
     let empty = node.run("reset-offset other --to-latest --all-topics --allow-new");
     assert!(empty.stderr.contains("warning: the plan has no partitions"), "{}", empty.stderr);
     node.done("reset-offset new --to-group g --all-topics --allow-new");
-    assert_eq!(node.done("consume c --group new -n 1 -f %v"), "4");
+    assert_eq!(node.done("consume c --group new --commit-on-write -n 1 -f %v"), "4");
 }
 
 #[test]

@@ -223,8 +223,8 @@ impl Scene {
                 );
             }
             ["@commit"] => {
-                let offsets =
-                    vec![v1::CommittedOffset { partition: 0, offset: 3, continues: None }];
+                let continues = self.committed().await;
+                let offsets = vec![v1::CommittedOffset { partition: 0, offset: 3, continues }];
                 let request = v1::CommitOffsetsRequest {
                     group: "g".into(),
                     collection: "t".into(),
@@ -253,7 +253,8 @@ impl Scene {
             }
             ["@reader"] => {
                 // Its member stays until the session ends.
-                let line = "consume t --group g --instance-id pod --session-timeout 5m";
+                let line =
+                    "consume t --group g --commit-on-write --instance-id pod --session-timeout 5m";
                 let _killed = Follower::start(&mut self.cluster.typed(ADMIN, line));
                 self.command("consumer wait g --state stable");
             }
@@ -275,9 +276,19 @@ impl Scene {
         None
     }
 
+    async fn committed(&self) -> Option<u64> {
+        self.root.fetch_offsets("g", "t").await.unwrap().offsets.first().map(|it| it.offset)
+    }
+
     async fn commit_in_transaction(&self) {
-        let consumed =
-            vec![Consumed { collection: "t".into(), from: 1, next: 2, ..Default::default() }];
+        let continues = self.committed().await;
+        let consumed = vec![Consumed {
+            collection: "t".into(),
+            from: 1,
+            next: 2,
+            continues,
+            ..Default::default()
+        }];
         let mut request = tonic::Request::new(v1::CommitEventsRequest {
             group: "g".into(),
             consumed,

@@ -13,10 +13,11 @@ fn running_commands_read_a_replaced_token_file() {
     let mut token = cluster.user("shop", "reader:default");
     cluster.write("token", &token);
     cluster.ok(ADMIN, "put k first");
-    let mut followers = ["watch --initial", "consume default", "consume default --group default"]
-        .map(|line| {
-            Follower::start(&mut cluster.typed(NOBODY, &format!("{line} --token-file token")))
-        });
+    let mut followers =
+        ["watch --initial", "consume default", "consume default --group default --commit-on-write"]
+            .map(|line| {
+                Follower::start(&mut cluster.typed(NOBODY, &format!("{line} --token-file token")))
+            });
     followers.iter().for_each(|follower| follower.wait_for("first"));
     for value in ["second", "third"] {
         let old = std::mem::replace(&mut token, cluster.ok(ADMIN, "token create --user shop"));

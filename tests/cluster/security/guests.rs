@@ -16,7 +16,8 @@ fn a_group_hides_and_keeps_the_offsets_of_other_collections() {
             cluster.run(ADMIN, &format!("produce {collection} --create=1"), "1\n2\n3\n").0,
             0
         );
-        cluster.ok(ADMIN, &format!("consume {collection} --group orders.app -n 2"));
+        cluster
+            .ok(ADMIN, &format!("consume {collection} --group orders.app --commit-on-write -n 2"));
     }
     cluster.ok(ADMIN, "reset-offset orders.app --all-topics --shift-by -1 --yes");
     cluster
@@ -43,7 +44,7 @@ fn a_group_hides_and_keeps_the_offsets_of_other_collections() {
     assert!(code == 6 && !stderr.contains("billing"), "{code}: {stderr}");
     lists_billing(&["consumer describe orders.app"]);
 
-    let mut reading = cluster.typed(ADMIN, "consume billing --group orders.app");
+    let mut reading = cluster.typed(ADMIN, "consume billing --group orders.app --commit-on-write");
     let mut member = Process::spawn(&mut reading);
     member.read_line();
     assert!(cluster.ok(ADMIN, "consumer members orders.app -o json").contains("billing"));

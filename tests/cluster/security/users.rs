@@ -26,7 +26,11 @@ async fn a_right_that_is_taken_away_ends_open_streams() {
             "user list",
             cluster.ok(ADMIN, "user create ann --role admin --expires 6s"),
         ),
-        ("consume default --group team", "user revoke shop reader:team", token.clone()),
+        (
+            "consume default --group team --commit-on-write",
+            "user revoke shop reader:team",
+            token.clone(),
+        ),
         ("consume default", "user revoke shop writer:default", token.clone()),
     ] {
         let mut reader =

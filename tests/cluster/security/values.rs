@@ -1,27 +1,27 @@
-//! A text has the same value and the same warning in options, variables, files, queries and bodies.
+//! A text has the same value, or the same error, in options, variables, files, queries and bodies.
 
 use super::{NOBODY, Who};
 use crate::nodes::Cluster;
 
 const MONTH_MS: u64 = 2_630_016_000;
-/// A duration, its milliseconds, and its warning.
-const TEXTS: [(&str, u64, Option<&str>); 3] = [
-    ("30m", 1_800_000, None),
-    ("30months", 30 * MONTH_MS, None),
-    ("30M", 30 * MONTH_MS, Some("the M in '30M' means months; write 30m for minutes")),
-];
+/// A duration, and its milliseconds unless it is ambiguous.
+const TEXTS: [(&str, Option<u64>); 3] =
+    [("30m", Some(1_800_000)), ("30months", Some(30 * MONTH_MS)), ("30M", None)];
 
 #[test]
-fn duration_has_the_same_value_and_warning_at_every_entry() {
-    let cluster = Cluster::configured(1, "group_expiry = '15M'").started();
-    assert!(cluster.has_logged(0, "the M in '15M' means months"));
+fn duration_has_the_same_value_or_error_at_every_entry() {
+    let cluster = Cluster::configured(1, "").started();
     cluster.ok(NOBODY, "reset-offset g --topic default --to-earliest --allow-new");
-    for (number, (text, ms, warning)) in TEXTS.into_iter().enumerate() {
+    for (number, (text, ms)) in TEXTS.into_iter().enumerate() {
         let fill = |template: &str| template.replace("DUR", text).replace('#', &number.to_string());
         let command = |variables: Who<'_>, line: &str| {
             let (code, _, stderr) = cluster.run(variables, &fill(line), "");
-            let found = stderr.lines().filter_map(|line| line.get(line.find("the M in")?..));
-            assert_eq!((code, found.collect()), (0, Vec::from_iter(warning)), "{line}: {stderr}");
+            let is_refused = ms.is_none();
+            assert_eq!(
+                [code != 0, stderr.contains("30months")],
+                [is_refused; 2],
+                "{line}: {stderr}"
+            );
         };
         cluster.write("client.toml", &fill("[defaults]\ntimeout = 'DUR'"));
         cluster.write("node.toml", &fill("scrub_every = 'DUR'"));
@@ -31,7 +31,7 @@ fn duration_has_the_same_value_and_warning_at_every_entry() {
             "apply apply.toml",
             "put option v --ttl DUR",
             "consume default --from @-DUR --exit-at-end",
-            "collection truncate option# --before @-DUR --yes",
+            "collection truncate default --before @-DUR --yes",
             "reset-offset g --topic default --to-datetime=-DUR --dry-run",
             "serve --check --data-dir new --scrub-every DUR",
             "serve --check --data-dir new --config node.toml",
@@ -49,11 +49,10 @@ fn duration_has_the_same_value_and_warning_at_every_entry() {
         ] {
             let (status, document) =
                 cluster.api(0, &fill(path), &["-X", method, "-d", &fill(body)]);
-            assert!(status < 300 && document["warning"].as_str() == warning, "{path}: {document}");
+            let is_refused = status == 400 && document.to_string().contains("30months");
+            assert!(if ms.is_some() { status < 300 } else { is_refused }, "{path}: {document}");
         }
-        let path = fill("/v1/collections/default/records?from=-DUR");
-        let lines = cluster.curl(0, "http", &path, &["-i", "-H", "Accept: application/x-ndjson"]);
-        assert_eq!(lines.lines().find_map(|line| line.strip_prefix("prkdb-warning: ")), warning);
+        let Some(ms) = ms else { continue };
 
         for name in ["option", "file", "body"] {
             assert_eq!(cluster.api(0, &format!("collections/{name}{number}"), &[]).1["ttl_ms"], ms);
@@ -66,24 +65,22 @@ fn duration_has_the_same_value_and_warning_at_every_entry() {
     }
 
     let (_, zero) = cluster.api(0, "collections/default/keys/k?ttl=0", &["-X", "PUT", "-d", "v"]);
-    cluster.refused(NOBODY, "put k v --ttl 0", 0, zero["warning"].as_str().unwrap());
+    assert_eq!(zero["error"]["code"], "invalid_argument");
+    cluster.refused(NOBODY, "put k v --ttl 0", 2, "expire");
     let (_, bare) =
         cluster.api(0, "collections/bare", &["-X", "PUT", "-d", r#"{"retention": "86400"}"#]);
-    cluster.refused(
-        NOBODY,
-        "collection alter bare --retention 86400",
-        0,
-        bare["warning"].as_str().unwrap(),
-    );
-    for line in
-        ["collection create aged --retention 500m", "collection alter default --retention 500m"]
-    {
+    assert!(bare["error"].to_string().contains("86400B"), "{bare}");
+    cluster.refused(NOBODY, "collection alter default --retention 86400", 2, "86400B");
+    for line in [
+        "collection create aged --retention 500m",
+        "collection alter default --retention 500m --yes",
+    ] {
         assert!(cluster.ok(NOBODY, line).ends_with("retention by age 8h 20m"), "{line}");
     }
 }
 
 #[test]
-fn time_that_is_also_a_position_causes_a_warning_at_every_entry_of_the_api() {
+fn time_that_is_also_a_position_is_refused_at_every_entry_of_the_api() {
     let cluster = Cluster::configured(1, "").started();
     cluster.write("records", &"k,v\n".repeat(10));
     cluster.ok(NOBODY, "produce t records --create=1");
@@ -95,8 +92,11 @@ fn time_that_is_also_a_position_causes_a_warning_at_every_entry_of_the_api() {
             cluster.api(0, &format!("collections/t/records?from={time}"), &[]),
             cluster.api(0, "groups/g/reset", &["-d", &body]),
         ] {
-            let warning = document["warning"].as_str().unwrap_or_default();
-            assert_eq!(warning.contains("'after'"), is_position, "{time}: {document}");
+            assert_eq!(
+                document["error"].to_string().contains("'after'"),
+                is_position,
+                "{time}: {document}"
+            );
         }
     }
 }

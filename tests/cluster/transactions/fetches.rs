@@ -2,10 +2,12 @@
 //!
 //! More steps: `PRKDB_RUNS=20 cargo test --workspace --test cluster -- transactions::fetches --nocapture`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use prkdb_testkit::{Rng, wait_until};
+use prkdb_client::{Client, ClientOptions, Consumer};
+use prkdb_testkit::{Rng, TIME_LIMIT, wait_until};
 use prkdb_types::DecompressLimit;
+use tokio::time::{Instant, timeout};
 
 use super::{HOUR_MS, Producer, Scene};
 use crate::readers::say;
@@ -157,7 +159,7 @@ fn epochs_never_fall_and_every_reader_reaches_the_end() {
     world.end(0, true);
     world.write(1, "key 0".to_owned(), "aborted".to_owned());
     world.end(1, false);
-    let read_by_group = "consume t --group g --exit-at-end";
+    let read_by_group = "consume t --group g --commit-on-write --exit-at-end";
     world.scene.eventually(0, read_by_group);
     world.take(Step::Move);
     let expected: BTreeMap<_, _> =
@@ -172,4 +174,34 @@ fn epochs_never_fall_and_every_reader_reaches_the_end() {
         "{} cleanings, restarts, elections and moves: no epoch fell, and no lag",
         5 * rounds
     ));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn worker_that_commits_only_in_transactions_passes_aborted_records() {
+    let scene = Scene::start(1, "--no-index --colocate");
+    let mut producer = Producer::start(&scene.kafka, "id", HOUR_MS);
+    for is_commit in [true, false] {
+        producer.begin();
+        producer.write(0, None, "value").unwrap();
+        producer.end(is_commit).unwrap();
+    }
+    let options = ClientOptions::at(&scene.cluster.addresses[0].to_string()).unwrap();
+    let client = Client::connect(options).await.unwrap();
+    let member = Consumer::builder().group("g").topics(["t"]).manual_commit();
+    let mut worker = member.commit_interval(Duration::from_millis(50)).join(&client).await.unwrap();
+    let current = || scene.cluster.must(0, "consumer describe g --columns current --no-headers");
+    for end in ["2", "3"] {
+        let batch = worker.next_batch().await.unwrap().unwrap();
+        let mut transaction = client.begin();
+        transaction.consumed(&batch).unwrap();
+        transaction.commit().await.unwrap();
+        let started = Instant::now();
+        while !current().starts_with(end) {
+            assert!(timeout(Duration::from_millis(200), worker.next_batch()).await.is_err());
+            assert!(started.elapsed() < TIME_LIMIT, "the group stays at {}", current());
+        }
+        producer.begin();
+        producer.write(0, None, "later").unwrap();
+        producer.end(true).unwrap();
+    }
 }

@@ -16,8 +16,9 @@ impl Run {
     pub(crate) async fn consume_as_group(&mut self, count: Option<usize>) {
         let limit = count.map(|count| format!("-n {count}")).unwrap_or_default();
         let name = &self.expected.name;
-        let line =
-            format!("consume {name} --group Script --exit-at-end --skip-trimmed -o ndjson {limit}");
+        let line = format!(
+            "consume {name} --group Script --commit-on-write --exit-at-end --skip-trimmed -o ndjson {limit}"
+        );
         match self.script.rng.below(4) {
             0 => drop(self.shell(&line, &[], false).await.expect(&[0])),
             1 => drop(self.shell(&format!("{line} --no-commit"), &[], true).await.expect(&[0])),

@@ -18,13 +18,15 @@ fn draw(stored: &Offsets) -> Vec<wire::CommittedOffset> {
     let first = chance::one_of(&[0, 1, 2]);
     let partitions = (first..first + chance::one_of(&[1, 2, 3, 3])).map(|it: u32| it % PARTITIONS);
     let item = |partition: u32| {
-        let current = stored.get(&partition).copied().unwrap_or_default();
+        let right = stored.get(&partition).copied();
+        let current = right.unwrap_or_default();
         let offset = match chance::below(12) {
             0 => END + 1,
             1..=4 => current,
             _ => chance::below(END + 1),
         };
-        let continues = chance::one_of(&[None, Some(current), Some(current), Some(current + 1)]);
+        let continues =
+            chance::one_of(&[None, right, right, right, Some(current), Some(current + 1)]);
         wire::CommittedOffset { partition, offset, continues }
     };
     partitions.map(item).collect()
@@ -35,10 +37,8 @@ fn expected(
     stored: &Offsets,
     offsets: &[wire::CommittedOffset],
 ) -> (Option<ErrorCode>, &'static str) {
-    let is_fenced = |item: &wire::CommittedOffset| {
-        let current = stored.get(&item.partition).copied();
-        item.continues.zip(current).is_some_and(|(continues, current)| continues != current)
-    };
+    let is_fenced =
+        |item: &wire::CommittedOffset| item.continues != stored.get(&item.partition).copied();
     let unchanged =
         offsets.iter().filter(|item| stored.get(&item.partition) == Some(&item.offset)).count();
     if offsets.iter().any(|item| item.offset > END) {

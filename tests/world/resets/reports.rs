@@ -73,6 +73,7 @@ pub(super) async fn check_out_of_range(run: &Run, client: &Client) {
         let committed = chance::one_of(&[before - 1, before, 9, 11]);
         commit(&mut kafka, committed).await;
         let request = TruncateCollectionRequest {
+            drop_unread: true,
             collection_id: 0,
             name: TRIMMED.to_owned(),
             partition: chance::one_of(&[None, Some(0), Some(1)]),
@@ -133,6 +134,7 @@ pub(super) async fn check_moving_log_start(client: &Client) {
     let starts = client.group_starts(NAME, NAME, StartAt::Earliest, false).await.unwrap();
     let before = Some(Before::Offset(5));
     let request = TruncateCollectionRequest {
+        drop_unread: true,
         collection_id: 0,
         name: NAME.to_owned(),
         partition: None,
@@ -157,6 +159,7 @@ pub(super) async fn check_expiring(client: &Client) {
     append(client, NAME, 0..1, 10).await;
     let before = Some(Before::Offset(1));
     let request = TruncateCollectionRequest {
+        drop_unread: true,
         collection_id: 0,
         name: NAME.to_owned(),
         partition: None,

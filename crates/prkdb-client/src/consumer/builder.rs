@@ -36,8 +36,8 @@ pub struct ConsumerBuilder {
     pub(super) commit_interval: Duration,
     pub(super) batch_records: Option<usize>,
     pub(super) is_manual: bool,
-    /// Offsets without records are committed without a call. If such a commit is delayed, it can undo that of a transaction.
-    pub(super) commits_vacant: bool,
+    /// The program may commit batches in transactions.
+    pub(super) may_transact: bool,
     pub(super) skips_trimmed: bool,
     pub(super) on_assigned: Option<OnPartitions>,
     pub(super) on_revoked: Option<OnPartitions>,
@@ -82,7 +82,7 @@ impl Consumer {
             commit_interval: COMMIT_INTERVAL,
             batch_records: None,
             is_manual: false,
-            commits_vacant: true,
+            may_transact: false,
             skips_trimmed: false,
             on_assigned: None,
             on_revoked: None,
@@ -127,7 +127,7 @@ impl ConsumerBuilder {
     /// Default: a record counts as processed when you ask for the next one.
     pub fn manual_commit(mut self) -> Self {
         self.is_manual = true;
-        self.commits_vacant = false;
+        self.may_transact = true;
         self
     }
 

@@ -82,7 +82,8 @@ impl GroupOffsets {
             collection_id: reply.collection_id,
             committed: by_partition(&reply.offsets),
             starts: by_partition(&reply.starts),
-            partitions_at_start: reply.partitions_at_start, missed_deletions: reply.missed_deletions,
+            partitions_at_start: reply.partitions_at_start,
+            missed_deletions: reply.missed_deletions,
         })
     }
 
@@ -102,6 +103,10 @@ impl GroupOffsets {
             && matches!(from, StartAt::Earliest | StartAt::TimestampMs(_))
             && bound.offset == bound.log_start
     }
+}
+
+fn unconditional(&(partition, offset): &(u32, u64)) -> v1::CommittedOffset {
+    v1::CommittedOffset { partition, offset, continues: None }
 }
 
 /// Returns where a member would start in each partition of a collection, before it skips removed records.
@@ -184,9 +189,9 @@ impl Asker {
         }
         let is_new =
             |(partition, offset): &&(u32, u64)| known.committed.get(partition) != Some(offset);
-        let new: Vec<(u32, u64)> = offsets.iter().filter(is_new).copied().collect();
+        let new: Vec<_> = offsets.iter().filter(is_new).map(unconditional).collect();
         if !new.is_empty() {
-            self.commit_in(&collection, known.collection_id, &new).await?;
+            self.commit_in(&collection, known.collection_id, new).await?;
         }
         let oldest = bounds.iter().filter(|bound| known.starts_at_oldest(bound, from));
         let from_oldest = oldest.map(|bound| bound.partition).collect();
@@ -256,12 +261,18 @@ impl Asker {
         known: &GroupOffsets,
     ) -> Result<u64, ClientError> {
         let partition = bound.partition;
-        if known.missed_deletions.contains(&partition) && !self.skips_trimmed && bound.offset >= bound.log_start {
+        if known.missed_deletions.contains(&partition)
+            && !self.skips_trimmed
+            && bound.offset >= bound.log_start
+        {
             let message = format!(
                 "group '{}' is at offset {} of {collection}/{partition}, and compaction has removed a deletion that it had not read",
                 self.group, bound.offset
             );
-            let arguments = prkdb_types::shell::name_with(&self.group, &format!("--topic {collection}:{partition} --to-earliest"));
+            let arguments = prkdb_types::shell::name_with(
+                &self.group,
+                &format!("--topic {collection}:{partition} --to-earliest"),
+            );
             let hint = format!(
                 "to continue without that deletion, consume with --skip-trimmed; or discard your copy of the partition's keys, and run: \
                  prkdb reset-offset {arguments}"
@@ -319,7 +330,9 @@ impl Asker {
         let mut done = Commits::new();
         for (collection, offsets) in commits {
             let id = ids.get(&collection).copied().unwrap_or_default();
-            if let Err(error) = self.commit_in(&collection, id, &offsets).await {
+            if let Err(error) =
+                self.commit_in(&collection, id, offsets.iter().map(unconditional).collect()).await
+            {
                 return (done, Err(error));
             }
             done.insert(collection, offsets);
@@ -327,23 +340,31 @@ impl Asker {
         (done, Ok(()))
     }
 
+    /// Commits the end of each range if the group is still at its start. A failure loses no progress, because the ranges have no records.
+    pub(super) async fn commit_vacant(
+        self,
+        ranges: Vec<(CollectionPartition, u32, std::ops::Range<u64>)>,
+    ) -> (Commits, Result<(), ClientError>) {
+        for (CollectionPartition { collection, partition }, id, range) in ranges {
+            let offset =
+                v1::CommittedOffset { partition, offset: range.end, continues: Some(range.start) };
+            let _refused = self.commit_in(&collection, id, vec![offset]).await;
+        }
+        (Commits::new(), Ok(()))
+    }
+
     async fn commit_in(
         &self,
         collection: &str,
         collection_id: u32,
-        offsets: &[(u32, u64)],
+        offsets: Vec<v1::CommittedOffset>,
     ) -> Result<(), ClientError> {
-        let offset = |(partition, offset): &(u32, u64)| v1::CommittedOffset {
-            partition: *partition,
-            offset: *offset,
-            continues: None,
-        };
         let request = v1::CommitOffsetsRequest {
             // The clones are of short names.
             group: self.group.clone(),
             collection: collection.to_owned(),
             collection_id,
-            offsets: offsets.iter().map(offset).collect(),
+            offsets,
             member: self.member.clone(),
             sequence: self.sequence,
         };

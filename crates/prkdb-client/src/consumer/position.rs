@@ -160,6 +160,14 @@ impl Position {
         }
     }
 
+    /// As [`Self::pass_vacant`], if the earlier records are committed too. Returns the group's offset, from which the caller commits
+    /// `cursor` conditionally.
+    pub(super) fn pass_vacant_alone(&mut self, cursor: u64) -> Option<u64> {
+        let stored = (!self.is_dirty).then_some(self.done)?;
+        self.pass_vacant(cursor);
+        std::mem::take(&mut self.is_dirty).then_some(stored)
+    }
+
     /// Records that the program has received a batch that a transaction can commit.
     pub(super) fn hold(&mut self, id: BatchId, from: u64, next: u64) {
         self.held.insert(id, Batch { from, next, pass: self.pass });

@@ -39,10 +39,12 @@ pub(super) fn escaped(cell: &[u8]) -> Cow<'_, [u8]> {
         return cell.into();
     }
     let mut text = Vec::with_capacity(cell.len() + MARKER.len());
-    for part in cell.split_inclusive(|byte| BREAKS.contains(byte)) {
+    let mut parts = cell.split_inclusive(|byte| BREAKS.contains(byte)).peekable();
+    while let Some(part) = parts.next() {
         let (indentation, mut rest) = part.split_at(indentation(part));
         text.extend_from_slice(indentation);
-        if after_sign(rest).is_some() && !is_number(rest.strip_suffix(b";").unwrap_or(rest)) {
+        // A spreadsheet that does not split the cell reads a number together with the later parts.
+        if after_sign(rest).is_some() && (parts.peek().is_some() || !is_number(rest)) {
             text.extend_from_slice(MARKER);
         }
         while let Some(at) = memchr::memmem::find(rest, MARKER) {
@@ -91,7 +93,7 @@ mod tests {
     #[test]
     fn marker_precedes_each_formula_and_no_number() {
         for expected in
-            ["#=1", " \"#@a", "a;#+b\t#-c\n#＝d", "#+49 170", "-5", "1;-2.5;+3", "-", "a=b", "'=x"]
+            ["#=1", " \"#@a", "a;#+b\t#-c\n#＝d", "#+49 170", "-5", "1;#-2.5;+3", "-", "a=b", "'=x"]
         {
             let cell = expected.replace('#', "");
             assert_eq!(

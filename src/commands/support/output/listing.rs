@@ -149,7 +149,7 @@ impl Rows {
         }
         if !matches!(output.options.format, Format::Table | Format::Json | Format::Ndjson) {
             return self.line(output, |line, column| {
-                row.get(column).into_iter().for_each(|it| line.cell(it))
+                row.get(column).into_iter().for_each(|it| line.cell(it));
             });
         }
         self.count += 1;

@@ -98,25 +98,38 @@ pub(in crate::service) async fn serve(
         *offset = given.as_ref().map_or(0, |given| given.offset(number));
     }
     let merge = Merge { route, parts, token, last_page: None };
-    Ok(Box::pin(stream::try_unfold((merge, stop, context.clone()), async |(mut merge, stop, context)| {
-        let next = async {
-            let mut page = merge.next().await?;
-            update_ttls(&context, &merge.route, &mut page.events).await.map_err(|it| to_status(&of_a_read(it)))?;
-            Ok::<_, Status>(page)
-        };
-        let page = stop.run_until_cancelled(next).await;
-        Ok(Some((page.ok_or_else(|| to_status(&of_a_read(stopping())))??, (merge, stop, context))))
-    })))
+    Ok(Box::pin(stream::try_unfold(
+        (merge, stop, context.clone()),
+        async |(mut merge, stop, context)| {
+            let next = async {
+                let mut page = merge.next().await?;
+                update_ttls(&context, &merge.route, &mut page.events)
+                    .await
+                    .map_err(|it| to_status(&of_a_read(it)))?;
+                Ok::<_, Status>(page)
+            };
+            let page = stop.run_until_cancelled(next).await;
+            Ok(Some((
+                page.ok_or_else(|| to_status(&of_a_read(stopping())))??,
+                (merge, stop, context),
+            )))
+        },
+    )))
 }
 
 /// Sets the remaining time to live of the puts whose key a split has moved to another shard. The part that has read such a
 /// put does not have its key.
-async fn update_ttls(context: &Context, route: &Route, events: &mut [v1::WatchEvent]) -> Result<(), Failure> {
+async fn update_ttls(
+    context: &Context,
+    route: &Route,
+    events: &mut [v1::WatchEvent],
+) -> Result<(), Failure> {
     let has_moved = |event: &&mut v1::WatchEvent| {
         route.collection.has_ranges()
             && event.event_type() == v1::watch_event::Type::Put
             && !event.initial
-            && route.place(event.partition).map(|it| it.shard).ok() != route.shard_of(&event.key).ok()
+            && route.place(event.partition).map(|it| it.shard).ok()
+                != route.shard_of(&event.key).ok()
     };
     let mut moved: Vec<_> = events.iter_mut().filter(has_moved).collect();
     for chunk in moved.chunks_mut(TTL_LOOKUPS_MAX) {
@@ -131,10 +144,15 @@ async fn update_ttls(context: &Context, route: &Route, events: &mut [v1::WatchEv
     Ok(())
 }
 
-async fn update_ttl(context: &Context, route: &Route, event: &mut v1::WatchEvent) -> Result<(), Failure> {
+async fn update_ttl(
+    context: &Context,
+    route: &Route,
+    event: &mut v1::WatchEvent,
+) -> Result<(), Failure> {
     let (collection, keys) = (route.collection.name.to_string(), vec![event.key.clone()]);
     let request = v1::MultiGetRequest { collection, keys, ..Default::default() };
-    let found = super::keys::get(context, route, &request).await?.replies.pop().and_then(|it| it.found);
+    let found =
+        super::keys::get(context, route, &request).await?.replies.pop().and_then(|it| it.found);
     // A value that was replaced keeps the time that its record states, and its key has a later event.
     if let Some(value) = found.filter(|it| it.version == event.version) {
         event.ttl_ms = Some(value.ttl_ms.unwrap_or(u64::MAX));

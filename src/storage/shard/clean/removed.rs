@@ -36,16 +36,26 @@ impl RemovedTombstones {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             opened => opened?,
         };
-        let mut bytes = vec![0; usize::try_from(file.len()?.min(FILE_BYTES_MAX)).unwrap_or_default()];
+        let mut bytes =
+            vec![0; usize::try_from(file.len()?.min(FILE_BYTES_MAX)).unwrap_or_default()];
         file.read_at(0, &mut bytes)?;
-        let content = bytes.split_last_chunk().filter(|(content, sum)| crc32c(content) == u32::from_be_bytes(**sum));
-        let (entries, _) = content.map_or(&[][..], |(content, _)| content).as_chunks::<ENTRY_BYTES>();
-        let entry = |[a, b, c, d, end @ ..]: &[u8; ENTRY_BYTES]| (u32::from_be_bytes([*a, *b, *c, *d]), u64::from_be_bytes(*end));
+        let content = bytes
+            .split_last_chunk()
+            .filter(|(content, sum)| crc32c(content) == u32::from_be_bytes(**sum));
+        let (entries, _) =
+            content.map_or(&[][..], |(content, _)| content).as_chunks::<ENTRY_BYTES>();
+        let entry = |[a, b, c, d, end @ ..]: &[u8; ENTRY_BYTES]| {
+            (u32::from_be_bytes([*a, *b, *c, *d]), u64::from_be_bytes(*end))
+        };
         Ok(Self(entries.iter().map(entry).collect()))
     }
 
     /// Adds the offsets to the file, and forgets the partitions that `is_hosted` refuses. Call it before the tombstones are gone.
-    pub(super) fn store(&self, home: &Home, is_hosted: impl Fn(u32) -> bool) -> Result<(), StorageError> {
+    pub(super) fn store(
+        &self,
+        home: &Home,
+        is_hosted: impl Fn(u32) -> bool,
+    ) -> Result<(), StorageError> {
         if self.0.is_empty() {
             return Ok(());
         }
@@ -54,7 +64,8 @@ impl RemovedTombstones {
             let mut all = Self::read(home)?;
             self.0.iter().for_each(|(partition, end)| all.add(*partition, end - 1));
             let mut bytes = Vec::new();
-            for (partition, end) in all.0.into_iter().filter(|(partition, _)| is_hosted(*partition)) {
+            for (partition, end) in all.0.into_iter().filter(|(partition, _)| is_hosted(*partition))
+            {
                 bytes.extend(partition.to_be_bytes());
                 bytes.extend(end.to_be_bytes());
             }
