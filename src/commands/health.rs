@@ -63,6 +63,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     if let Err(Stop::Failed(failure)) = session.read_credentials() {
         session.stderr.warning(&format!("connecting without credentials: {}", failure.message()));
     }
+    // The package replaces this command while the old node still runs.
+    session.options.accepts_old_nodes = true;
     let options = match &args.node {
         Some(node) => Box::pin(node.options(session)).await?,
         None => session.options.clone(),

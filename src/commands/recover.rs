@@ -153,7 +153,7 @@ async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, 
         .into())
 }
 
-/// Refuses the one version that recovers a shard without a gap in its offsets.
+/// Refuses the one version that recovers a shard without a gap in its offsets. The client does not check a starting node.
 async fn check_version(session: &Session, client: &Client) -> Result {
     // A node that has started without a quorum reports its version only in its diagnostics.
     let diagnosed = client.diagnose(DiagnoseRequest::default()).await.inspect_err(|error| {

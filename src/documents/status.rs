@@ -74,6 +74,7 @@ impl State {
 }
 
 /// A node and its answer.
+#[derive(Debug)]
 pub struct Asked {
     pub id: u64,
     pub address: String,
@@ -107,7 +108,7 @@ impl Asked {
         }
     }
 
-    /// Asks for the certificates, too. A node of an earlier release does not know that call.
+    /// Asks for the certificates, too.
     async fn with_certificates(mut self, client: &Client) -> Self {
         self.certificates.extend(client.who_am_i().await.unwrap_or_default().certificates);
         self
@@ -131,6 +132,35 @@ pub fn check_sender(id: u64, reply: &wire::StatusReply) -> Result<(), Failure> {
 /// A node without a data directory has no cluster yet.
 fn has_cluster(reply: &wire::StatusReply) -> bool {
     reply.cluster_id.iter().any(|byte| *byte != 0)
+}
+
+/// Asks the client's node, and then all others. A node that is starting only knows its own links, so another member replaces it as
+/// the first one.
+///
+/// # Errors
+/// That of the client's node, unless it is starting and another member responds.
+pub async fn ask_all(options: &ClientOptions, client: &Client) -> Result<Vec<Asked>, Failure> {
+    let waiting = match client.status().await {
+        Ok(first) => return Ok(ask_others(options, client, first).await),
+        Err(error) if error.code() == prkdb_client::ErrorCode::Replaying => Failure::from(error),
+        Err(error) => return Err(error.into()),
+    };
+    let request = wire::StatusRequest { probe: Vec::new(), even_if_starting: true };
+    let Ok((client, starting)) = ask_with(options, &client.server(), request).await else {
+        return Err(waiting);
+    };
+    let own = starting.node.as_ref().map(|it| it.id);
+    let asked = Box::pin(ask_others(options, &client, starting)).await;
+    if let Some(other) =
+        asked.iter().find(|it| Some(it.id) != own && it.is_working() && it.answer.is_ok())
+        && let Ok((client, first)) = ask(options, &other.address).await
+    {
+        return Ok(Box::pin(ask_others(options, &client, first)).await);
+    }
+    Err(match reasons(&asked).into_iter().find(|it| it.lacks_voters) {
+        Some(cause) => waiting.hint(cause.hint),
+        None => waiting,
+    })
 }
 
 /// Asks all nodes that the first one named, at the same time.
@@ -203,7 +233,8 @@ pub fn row(node: &Asked, reasons: &[wire::Reason]) -> Vec<Cell> {
         node.answer.as_ref().ok().map(|reply| reply.node.clone().unwrap_or_default())
     else {
         let error = node.answer.as_ref().err().map(Failure::message).unwrap_or_default();
-        cells.extend([Cell::Absent, Cell::from("down")]);
+        let health = if node.is_overloaded() { State::Degraded.name() } else { "down" };
+        cells.extend([Cell::Absent, Cell::from(health)]);
         cells.extend(std::iter::repeat_n(Cell::Absent, 7));
         cells.extend([Cell::Text(error), Cell::Absent]);
         return cells;

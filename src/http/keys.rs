@@ -15,7 +15,7 @@ use prkdb_node::HttpResponse;
 use super::{
     Call, Result,
     conditions::{Conditions, Expected, tag},
-    cursor::{self, Cursor},
+    cursor,
     events::{self, Events},
     page::Page,
     paging::{self, Pages},
@@ -123,7 +123,7 @@ pub(super) async fn list(call: Call) -> Result {
             call.client().watch(watch.initial().after(call.after()?.unwrap_or_default())).await?;
         return events::stream(&call, |events| send_changes(changes, events));
     }
-    let last = last_key(&call).await?;
+    let last = cursor::last(&call)?;
     if query.flag("count")? {
         let scan = range(&call, last)?;
         query.only(&["count", "prefix", "from", "to"], "count")?;
@@ -164,18 +164,6 @@ impl Pages for Rows {
         }
         Ok(None)
     }
-}
-
-/// Returns the last key of the previous page.
-async fn last_key(call: &Call) -> Result<Option<Vec<u8>>> {
-    let Some(Cursor { last, must_exist }) = Cursor::of(call)? else { return Ok(None) };
-    if must_exist {
-        let only = Scan::new(&call.name).from(last.clone()).to([&last[..], &[0]].concat());
-        if call.client().scan(only.count_only()).await?.finish().await? == 0 {
-            return Err(cursor::refusal());
-        }
-    }
-    Ok(Some(last))
 }
 
 fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {

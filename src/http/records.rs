@@ -16,10 +16,7 @@ use prkdb_documents::{
     values,
 };
 use prkdb_node::{
-    groups::{
-        continues,
-        start::{Start, first_offset},
-    },
+    groups::{continues, start::{Start, first_offset}},
     read::is_in_range,
 };
 use tokio::time::{Instant, timeout};
@@ -368,7 +365,7 @@ pub(super) async fn read(call: Call) -> Result {
             }
         }
     }
-    let is_fenced = call.query.bytes("group").is_some() && continues::is_supported(&call.api.node);
+    let is_fenced = call.query.bytes("group").is_some();
     let is_exact = continues::is_exact(&call.api.node);
     let stored = |(partition, offset)| {
         (partition, (known.contains_key(&partition) || !is_exact).then_some(offset))

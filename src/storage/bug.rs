@@ -9,6 +9,8 @@
 pub enum Bug {
     /// A learner is promoted to voter before it has caught up.
     LearnerPromotedEarly,
+    /// The response to a heartbeat is dropped after one heartbeat interval, as in version 0.1.9.
+    HeartbeatTimesOutEarly,
     /// A recovery continues from the survivor with the highest ID, whichever log is the newest.
     HighestIdWins,
     /// `diff` stops when the shorter collection ends.
@@ -39,8 +41,10 @@ pub enum Bug {
     VoteInOneShard,
     /// The leader of a data shard gives a vote to a standby.
     StandbyGetsVote,
-    /// The cluster does not raise its feature level above 8, as in the middle of an upgrade.
-    StaysAtLevel8,
+    /// A node supports only the feature level of the previous release, as in the middle of an upgrade.
+    StaysAtPreviousLevel,
+    /// The same with the level of the release before the previous one.
+    StaysBelowPreviousLevel,
     /// No new replica of a data shard gets a vote, so a new shard stays with the node that began it.
     LearnersGetNoVote,
     /// Nodes that are left after a recovery go on talking to the lost ones.

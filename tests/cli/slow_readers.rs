@@ -31,7 +31,6 @@ fn committed(node: &Node) -> String {
     node.done("consumer lag g --columns current").trim().to_owned()
 }
 
-
 #[test]
 fn signal_stops_a_delete_whose_output_does_not_fit_into_the_pipe() {
     let node = Node::start();
@@ -86,7 +85,8 @@ fn record_that_a_signal_cuts_is_reported() {
 #[test]
 #[ignore = "slow"]
 fn member_fails_if_each_buffer_takes_longer_than_the_processing_timeout() {
-    let (node, mut child, mut stdout) = blocked_member("--processing-timeout 1s --session-timeout 6s");
+    let (node, mut child, mut stdout) =
+        blocked_member("--processing-timeout 1s --session-timeout 6s");
     wait_until("the member gives up", || {
         if node.done("consumer list --columns state --no-headers") == "empty\n" {
             let _count = stdout.read(&mut [0; 8192]).unwrap();

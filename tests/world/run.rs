@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     archive::{self, Archived},
     bursts::Bursts,
-    chance, disaster, disks, faults, half,
+    chance, disaster, disks, distant, faults, half,
     hosts::{self, Hosts},
     keys::Keys,
     log, membership, mirrors, mistakes, network,
@@ -45,7 +45,7 @@ pub(crate) enum Story {
     /// A lost majority.
     Disaster,
     /// Member commands that are interrupted.
-    Members { is_level_8: bool },
+    Members { is_previous_level: bool },
     /// More kinds of clients, and an outage.
     Wide,
     /// Consumer groups whose offsets are reset.
@@ -60,6 +60,8 @@ pub(crate) enum Story {
     Switches,
     /// One disk, link or process that half works.
     Half,
+    /// Long round trips, and saturated links.
+    Distant,
     /// An archive, and the mistakes of an operator.
     Mistakes,
     /// Fixed steps.
@@ -137,6 +139,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Rewinds | Story::Mirrors => rewinds::sizes(seed),
             Story::Runbooks => &[3],
             Story::Half => half::sizes(seed),
+            Story::Distant => distant::sizes(seed),
             Story::Switches => roles::switches::sizes(seed),
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Mistakes | Story::Resets => &[1, 1, 3],
@@ -148,13 +151,16 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let story = match story {
             Story::Faults => live(&run, seed).boxed_local(),
             Story::Disaster => disaster::live(&run, seed).boxed_local(),
-            Story::Members { is_level_8 } => roles::live(&run, seed, is_level_8).boxed_local(),
+            Story::Members { is_previous_level } => {
+                roles::live(&run, seed, is_previous_level).boxed_local()
+            }
             Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Rewinds => rewinds::live(&run, seed).boxed_local(),
             Story::Mirrors => mirrors::live(&run, seed).boxed_local(),
             Story::Runbooks => runbooks::live(&run).boxed_local(),
             Story::Switches => roles::switches::live(&run).boxed_local(),
             Story::Half => half::live(&run, seed).boxed_local(),
+            Story::Distant => distant::live(&run, seed).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),

@@ -48,14 +48,6 @@ impl Step {
         }
     }
 
-    fn granted(&self) -> &[String] {
-        match &self.request {
-            Request::Define(_) | Request::SetQuota(_) => &[],
-            Request::CreateUser(request) => &request.roles,
-            Request::AlterUser(request) => &request.grant,
-        }
-    }
-
     pub(super) fn sets_space(&self) -> bool {
         matches!(&self.request, Request::SetQuota(request) if request.space_bytes > Some(0))
     }
@@ -234,11 +226,6 @@ async fn users(client: &Client, file: &File, wanted: &[User]) -> Result<Vec<Step
     let roles = |user: wire::User| (user.name, BTreeSet::from_iter(user.roles));
     let existing: BTreeMap<_, _> = existing.users.into_iter().map(roles).collect();
     let steps: Vec<_> = wanted.iter().filter_map(|it| user(it, existing.get(&it.name))).collect();
-    let granted: BTreeSet<_> = steps.iter().flat_map(Step::granted).collect();
-    if !granted.is_empty() {
-        let checked = client.check_roles(granted.into_iter().cloned().collect()).await;
-        checked.map_err(|error| session::failure(&error).context(file.place(first)))?;
-    }
     Ok(steps)
 }
 

@@ -4,12 +4,8 @@ use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _,
 
 use clap::ValueEnum;
 use prkdb_client::{Client, Listing, Ttl, wire};
-use prkdb_documents::{
-    collections::RetentionArg,
-    failure::{Failure, Result},
-    values,
-};
-use prkdb_types::{ErrorCode, Partitioner, Retention};
+use prkdb_documents::{collections::RetentionArg, failure::Result, values};
+use prkdb_types::{Partitioner, Retention};
 use serde_json::Value;
 
 use crate::collection::{
@@ -63,15 +59,10 @@ pub(crate) struct Settings {
 /// Returns the collections that the caller may see, sorted by name.
 ///
 /// # Errors
-/// 14 if the node is too old to report all settings.
+/// Those of the request.
 pub(crate) async fn collections(client: &Client) -> Result<Vec<wire::Collection>> {
     let states = client.list_collections(Listing::Named).await?;
     let mut all: Vec<_> = states.into_iter().filter_map(|state| state.collection).collect();
-    if all.iter().any(|collection| collection.version == 0) {
-        let message = format!("the node at {} is too old to report all settings", client.server());
-        let hint = concat!("upgrade it to version ", env!("CARGO_PKG_VERSION"));
-        return Err(Failure::of(ErrorCode::Unsupported, message).hint(hint).into());
-    }
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
 }

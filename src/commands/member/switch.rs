@@ -64,7 +64,7 @@ pub(super) async fn run(
 }
 
 fn failure(error: &ClientError) -> Failure {
-    let failure = session::failure_of_new_call(error);
+    let failure = session::failure(error);
     if error.outcome() == Some(Outcome::Unknown) {
         return failure
             .hint("the switch may be unfinished: run the command again when all nodes respond");
@@ -83,7 +83,7 @@ async fn await_demotion(client: &Client, node: u64, demoted: &[u64]) -> Result {
         let message = format!("node {node} votes, but {old} may still vote too: {reason}");
         Failure::of(error.code(), message).hint(format!(
             "run the command again when node {node} runs. If it is lost, promote each old voter, the last one with --demote {node}; \
-             without a quorum, run: prkdb recover --lost {node} --dry-run"
+             without a quorum, run: prkdb recover --dry-run"
         ))
     };
     while !client.have_no_vote(demoted).await.map_err(unfinished)? {

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, io::IsTerminal as _, rc::Rc, str::FromStr as _, time::Duration};
 
-use prkdb_client::{Client, ClientError, ClientOptions};
+use prkdb_client::{Client, ClientOptions};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
@@ -261,14 +261,6 @@ impl Session {
         self.is_writing.set(false);
         done
     }
-}
-
-/// Returns the failure of a call that older nodes do not have.
-pub(crate) fn failure_of_new_call(error: &ClientError) -> Failure {
-    if error.code() != ErrorCode::Unsupported {
-        return failure(error);
-    }
-    failure(error).hint("a node runs an older version; upgrade all nodes to use this option")
 }
 
 fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions> {

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use prkdb_client::{ClientOptions, ErrorCode, wire};
+use prkdb_client::{ClientError, ClientOptions, ErrorCode, wire};
 
-use super::{Asked, ask_with, check_sender, node_list, says_no_leader};
+use super::{Asked, ask_with, check_sender, connect, node_list, says_no_leader};
 use crate::failure::Failure;
 
+/// The first step of a recovery. It does not fill in `--lost`, because only the operator knows which nodes will never return.
+pub(super) const RECOVER: &str = "prkdb recover --dry-run";
 /// How long `recover` waits for a node that is said to be lost.
 const LOST_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -20,6 +22,11 @@ impl Asked {
         self.answer.as_ref().is_err_and(|failure| failure.code() == ErrorCode::Replaying.name())
     }
 
+    /// Returns whether the node has responded, but has no capacity for this client.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.answer.as_ref().is_err_and(|failure| failure.code() == ErrorCode::Overloaded.name())
+    }
+
     /// Returns the working nodes that this one cannot reach.
     fn unreached(&self, asked: &[Self]) -> Vec<u64> {
         let is_missed = |id| self.view().is_some_and(|view| view.unreached.contains(id));
@@ -29,26 +36,19 @@ impl Asked {
     /// Returns whether the node runs with its data, even if only other nodes reach it.
     pub(super) fn is_working(&self) -> bool {
         self.reached.is_some()
+            || self.is_overloaded()
             || self.starting.as_ref().is_some_and(|view| view.has_data)
             || self.answer.as_ref().is_ok_and(has_data)
     }
 
-    /// Returns whether the node knows that a shard has a leader with a quorum. A node before version 0.1.9 does not list its
-    /// shards, so it must lead shard 0 and miss no leader.
+    /// Returns whether the node leads a shard with a quorum.
     fn vouches_for(&self, shard: u32) -> bool {
-        let is_content_leader = |reply: &wire::StatusReply| {
-            reply.node.as_ref().is_some_and(|it| it.role() == wire::Role::Leader)
-                && !reply.reasons.iter().any(says_no_leader)
-        };
-        self.view().map_or_else(
-            || self.answer.as_ref().is_ok_and(is_content_leader),
-            |view| view.led_shards.contains(&shard),
-        )
+        self.view().is_some_and(|view| view.led_shards.contains(&shard))
     }
 }
 
 fn has_data(reply: &wire::StatusReply) -> bool {
-    reply.view.as_ref().map_or(!reply.voters.is_empty(), |view| view.has_data)
+    reply.view.as_ref().is_some_and(|view| view.has_data)
 }
 
 /// Asks the nodes that are starting for their views.
@@ -91,6 +91,7 @@ pub(super) fn of_cut_off_start(node: &Asked, asked: &[Asked]) -> Option<wire::Re
             node_list(&unreached)
         ),
         hint: format!("if this lasts, {}", check_links(id, &unreached)),
+        ..Default::default()
     })
 }
 
@@ -123,7 +124,7 @@ pub(super) fn correct(
     asked: &[Asked],
 ) -> Option<wire::Reason> {
     let Some(shard) = reason.shard.filter(|_| says_no_leader(&reason)) else {
-        return Some(reason);
+        return Some(with_recovery(reason, reporter, asked));
     };
     let id = reporter.id;
     let leader = asked.iter().find(|it| it.vouches_for(shard));
@@ -144,17 +145,28 @@ pub(super) fn correct(
                 shard: None,
                 message: format!("node {id} has no contact with {}, although the cluster has a quorum without it", node_list(&others)),
                 hint: format!("if this lasts, {}", check_links(id, &others)),
+                ..Default::default()
             })
         }
-        None if unreached.is_empty() => Some(reason),
+        None if unreached.is_empty() => Some(with_recovery(reason, reporter, asked)),
         None => {
             let hint = format!(
-                "node {id} cannot reach a node that is running; if this lasts, {}",
+                "node {id} cannot reach a node that is running; if this lasts, {}, and the load of their hosts",
                 check_links(id, &unreached)
             );
             Some(wire::Reason { hint, ..reason })
         }
     }
+}
+
+/// Suggests a recovery for a shard that lacks voters, unless it has a leader, or the reporter misses a node that is running.
+fn with_recovery(mut reason: wire::Reason, reporter: &Asked, asked: &[Asked]) -> wire::Reason {
+    let has_leader = reason.shard.is_some_and(|shard| asked.iter().any(|it| it.vouches_for(shard)));
+    if reason.lacks_voters && !has_leader && reporter.unreached(asked).is_empty() {
+        reason.hint =
+            format!("{}; if the shard cannot get a leader that way, run: {RECOVER}", reason.hint);
+    }
+    reason
 }
 
 /// Returns whether a recovery that `survivor` knows of has continued without a node.
@@ -182,21 +194,21 @@ pub(super) fn of_fenced(replies: &[&wire::StatusReply]) -> Vec<wire::Reason> {
     reasons.collect()
 }
 
-/// Refuses to declare a node lost that responds to this client as that member, with its data. The remaining nodes cannot
-/// decide this, because they may be the ones that are partitioned.
+/// Refuses to declare a node lost that responds to this client, unless its response shows that it does not have the member's
+/// data. The remaining nodes cannot decide this, because they may be the ones that are partitioned.
 ///
 /// # Errors
-/// `member_refused`.
+/// `member_refused`, or the failure of `survivor`.
 pub async fn check_lost(
     options: &ClientOptions,
     survivor: &str,
     lost: &[u64],
 ) -> Result<(), Failure> {
-    let request = wire::StatusRequest { probe: Vec::new(), even_if_starting: true };
-    // A node before version 0.1.9 refuses while it is starting.
-    let Ok((_, survivor)) = ask_with(options, survivor, request.clone()).await else {
+    if lost.is_empty() {
         return Ok(());
-    };
+    }
+    let request = wire::StatusRequest { probe: Vec::new(), even_if_starting: true };
+    let (_, survivor) = ask_with(options, survivor, request.clone()).await?;
     let members =
         survivor.nodes.iter().filter(|it| lost.contains(&it.id)).map(|it| it.address.clone());
     let addresses = members.chain(options.servers.iter().map(ToString::to_string));
@@ -206,16 +218,44 @@ pub async fn check_lost(
         ..options.clone()
     };
     let asking = addresses.map(async |address| {
-        let (_, reply) = ask_with(&impatient, &address, request.clone()).await.ok()?;
-        Some((still_running(&reply, &survivor, lost)?, address))
+        let client = connect(&impatient, &address).await.ok()?;
+        objection(&client.status_with(request.clone()).await, &address, &survivor, lost)
     });
-    let Some((id, address)) = join_all(asking).await.into_iter().flatten().next() else {
-        return Ok(());
+    join_all(asking).await.into_iter().flatten().next().map_or(Ok(()), Err)
+}
+
+/// Returns why the response at an address forbids a recovery without the lost nodes.
+fn objection(
+    response: &Result<wire::StatusReply, ClientError>,
+    address: &str,
+    survivor: &wire::StatusReply,
+    lost: &[u64],
+) -> Option<Failure> {
+    let member = survivor.nodes.iter().find(|it| it.address == address).map(|it| it.id);
+    let (message, hint) = match (response, member) {
+        (Ok(reply), _) => {
+            let id = still_running(reply, survivor, lost)?;
+            (
+                format!("node {id} ({address}) responds and has its data, so it is not lost"),
+                format!(
+                    "repair the link to node {id}; to continue without its writes, stop that node first"
+                ),
+            )
+        }
+        (Err(ClientError::Refused(refusal)), Some(id)) if lost.contains(&id) => (
+            format!("node {id} ({address}) responds, so it is not lost: {}", refusal.message),
+            format!("fix that problem; to continue without the writes of node {id}, stop it first"),
+        ),
+        (Err(ClientError::Refused(refusal)), None) => (
+            format!(
+                "the node at {address} responds, and may be one of --lost: {}",
+                refusal.message
+            ),
+            "fix that problem, or stop that node first".to_owned(),
+        ),
+        (Err(_), _) => return None,
     };
-    let message = format!("node {id} ({address}) responds and has its data, so it is not lost");
-    Err(Failure::of(ErrorCode::MemberRefused, message).hint(format!(
-        "repair the link to node {id}; to continue without its writes, stop that node first"
-    )))
+    Some(Failure::of(ErrorCode::MemberRefused, message).hint(hint))
 }
 
 /// Returns the ID of a responding node if it is one of the lost members.
@@ -239,7 +279,7 @@ mod tests {
             code: (*code).to_owned(),
             node: Some(id),
             shard: Some(0),
-            hint: "prkdb recover".to_owned(),
+            lacks_voters: true,
             ..Default::default()
         };
         wire::StatusReply {
@@ -275,9 +315,14 @@ mod tests {
         assert_eq!(found(view(&[0], &[]), view(&[], &[]), &both), only("link_down", false));
         assert_eq!(
             found(view(&[0], &[]), view(&[], &[]), &["no_quorum", "disk_stalled"]),
-            only("disk_stalled", true)
+            only("disk_stalled", false)
         );
-        assert_eq!(found(view(&[], &[]), view(&[0], &[]), &["no_quorum"]), only("no_quorum", true));
+        assert_eq!(
+            found(view(&[], &[]), view(&[0], &[]), &["no_quorum"]),
+            only("no_quorum", false)
+        );
+        assert_eq!(found(view(&[], &[]), view(&[], &[3]), &["damaged"]), only("damaged", true));
+        assert_eq!(found(view(&[], &[]), view(&[], &[1]), &["damaged"]), only("damaged", false));
         assert_eq!(
             found(view(&[1], &[]), view(&[], &[3]), &["no_quorum"]),
             only("no_quorum", true)
@@ -288,21 +333,6 @@ mod tests {
         );
         let empty = wire::NodeView::default();
         assert_eq!(found(empty, view(&[], &[1]), &["no_quorum"]), only("no_quorum", true));
-    }
-
-    #[test]
-    fn leader_of_an_older_release_shows_that_a_link_is_broken() {
-        let codes = |of_leader: &[&str]| -> Vec<String> {
-            let older =
-                |id, codes| wire::StatusReply { view: None, ..reply(id, view(&[], &[]), codes) };
-            let mut leader = older(1, of_leader);
-            leader.node.as_mut().unwrap().set_role(wire::Role::Leader);
-            let asked = [(1, leader), (2, older(2, &["no_quorum"]))];
-            let asked = asked.map(|(id, reply)| Asked::new(id, String::new(), Ok(reply)));
-            reasons(&asked).into_iter().map(|it| it.code).collect()
-        };
-        assert_eq!(codes(&[]), ["link_down"]);
-        assert_eq!(codes(&["no_quorum"]), ["no_quorum"; 2]);
     }
 
     #[test]
@@ -366,8 +396,6 @@ mod tests {
         assert_eq!(still_running(&running, &survivor, &[3]), None);
         assert_eq!(still_running(&running, &reply(1, recovered(&[1]), &[]), &[2]), None);
         assert_eq!(still_running(&reply(2, wire::NodeView::default(), &[]), &survivor, &[2]), None);
-        let older = wire::StatusReply { view: None, ..running.clone() };
-        assert_eq!(still_running(&older, &survivor, &[2]), Some(2));
         let foreign = wire::StatusReply { cluster_id: vec![1].into(), ..running };
         assert_eq!(still_running(&foreign, &survivor, &[2]), None);
     }

@@ -5,8 +5,9 @@
 //! which nodes store a shard, and `lead` which node leads it.
 //!
 //! Each node finds out who and where the others are (`introduction`, `addresses`), and what they store (`reports`). A node with
-//! a damaged or lost replica starts a new one (`repair`), which the shard's leader puts in the old one's place (`replacing`). No
-//! command takes a node that a shard needs (`spare`). After the loss of a majority, an operator lets the rest continue (`recovery`).
+//! a damaged or lost replica starts a new one (`repair`), which the shard's leader puts in the old one's place (`replacing`). One function
+//! decides the faults of a voter (`voters`), and no command takes a node that a shard needs (`spare`).
+//! After the loss of a majority, an operator lets the rest continue (`recovery`).
 //!
 //! Does not know: the requests of clients.
 
@@ -17,7 +18,7 @@ mod ends;
 mod introduction;
 mod join;
 mod lead;
-mod levels;
+pub(crate) mod levels;
 mod links;
 mod next_change;
 mod place;
@@ -31,9 +32,11 @@ pub(crate) mod shard_list;
 mod spare;
 mod survey;
 mod switch;
+mod upgrade;
 mod view;
+pub(crate) mod voters;
 
-pub(super) use addresses::probe_members;
+pub(super) use addresses::{check_advertised, probe_members};
 pub use changes::{Added, Removal, Voters};
 pub(super) use ends::check_directory;
 pub(super) use join::{
@@ -47,15 +50,19 @@ pub(super) use join::{
 };
 pub(super) use lead::aside::step_aside;
 pub(super) use lead::leaders::{hand_over, keep_leaderships, leave};
+pub use levels::unfinished_upgrade;
 pub(super) use levels::{check_stored_level, keep_level};
 pub(super) use links::probe_links;
 pub(super) use place::layout_upkeep::keep_layout;
 pub use place::placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};
 pub use recovery::recover;
-pub(super) use repair::{Repair, keep_replicas_sound, watch_replicas};
+pub(super) use repair::{NO_LEADER_FOR_REPAIR, Repair, keep_replicas_sound, watch_replicas};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};
+pub(super) use upgrade::{
+    awaited_level, check_previous_level, has_previous_level, level_obstacle, reach_previous_level,
+};
 
 use self::{
     brokers::Brokers,
@@ -72,6 +79,7 @@ pub(crate) struct ClusterState {
     brokers: Brokers,
     callers: join::callers::Callers,
     repairs: repair::Repairs,
+    upgrade: upgrade::Upgrade,
 }
 
 /// The cluster as one node sees it. Each file of this folder adds the operations of its subject.
@@ -89,7 +97,7 @@ pub struct Cluster<'a> {
 
 impl ClusterState {
     pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
-        let Self { candidates, adoption, member_changes, brokers, callers, repairs } = self;
+        let Self { candidates, adoption, member_changes, brokers, callers, repairs, .. } = self;
         Cluster { node, candidates, adoption, member_changes, brokers, callers, repairs }
     }
 }

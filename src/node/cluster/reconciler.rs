@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{
     Node,
-    raft::{Change, ChangeError, Member, Replica, SILENCE_MAX},
+    health::VOTER_SILENCE_MAX,
+    raft::{Change, ChangeError, Member, Replica},
     shards::ShardHandle,
     tasks::{Next, Step},
 };
@@ -109,7 +110,8 @@ fn observe(
         |it: Replica| (node_of(node, &it), Recorded { member: it.member, is_voter: it.is_voter });
     let seen = |replica: &Replica| {
         let id = node_of(node, replica);
-        let has_responded = replica.silence.is_some_and(|it| it <= node.timeouts().of(SILENCE_MAX));
+        let has_responded =
+            replica.silence.is_some_and(|it| it <= node.timeouts().of(VOTER_SILENCE_MAX));
         Seen {
             id: replica.id,
             node: id,
@@ -134,14 +136,7 @@ fn observe(
 fn reported_replicas(node: &Node, members: &[Replica], shard: u32) -> BTreeMap<u64, u64> {
     let reported = members.iter().filter_map(|member| {
         let report = node.peers().report(member.member.node_id)?;
-        // Before feature level 2, a node does not report its replicas, and they all have one ID.
-        let id_in = |shard| {
-            if report.replicas.is_empty() {
-                Some(report.replica)
-            } else {
-                serving(&report.replicas, shard)
-            }
-        };
+        let id_in = |shard| serving(&report.replicas, shard);
         (id_in(0)? == member.id).then_some((report.node_id, id_in(shard)?))
     });
     reported.collect()

@@ -44,7 +44,7 @@ use self::{
     steps::ask,
 };
 use super::{changes::refused, introduction::member_of};
-use crate::{Node, catalog::levels::LEVEL, outcome::Failure, raft::Member};
+use crate::{Node, catalog::levels::supported_level, outcome::Failure, raft::Member};
 
 /// Pause before the next round, if a step has to wait.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -118,7 +118,7 @@ impl Recovery<'_> {
     /// Takes the next step; returns the reply after the last one.
     async fn round(&mut self) -> Result<Option<v1::RecoverReply>, Failure> {
         let (survivors, silent) = self.survey().await?;
-        if let Some(other) = survivors.all().find(|it| it.said.level != LEVEL) {
+        if let Some(other) = survivors.all().find(|it| it.said.level != supported_level()) {
             let (id, own) = (other.member.node_id, self.node.node_id());
             return Err(refused(format!("nodes {id} and {own} run different versions")).with_hint(
                 "restart all remaining nodes with the newer version, and run the command again",
@@ -169,7 +169,7 @@ impl Recovery<'_> {
         let (node, mut answers, mut silent) = (self.node, Vec::new(), BTreeMap::new());
         if self.lost.contains(&node.node_id()) {
             let id = node.node_id();
-            return Err(answers_still(id, node.cluster().has_hanging_disk(id)));
+            return Err(answers_still(id, has_hanging_disk(node, id)));
         }
         // This node's logs may be too old to name those that call it.
         let mut next = node.cluster().reporting_nodes();
@@ -247,12 +247,16 @@ impl Recovery<'_> {
         replies
             .iter()
             .find_map(|reply| reply.nodes.first())
-            .map_or(Ok(()), |id| Err(answers_still(*id, self.node.cluster().has_hanging_disk(*id))))
+            .map_or(Ok(()), |id| Err(answers_still(*id, has_hanging_disk(self.node, *id))))
     }
 }
 
 fn to_wire(Member { address, node_id, .. }: Member) -> v1::Member {
     v1::Member { address, node_id, ..v1::Member::default() }
+}
+
+fn has_hanging_disk(node: &Node, id: u64) -> bool {
+    super::voters::faults_of(node, id, 0).has(super::voters::Fault::DiskHanging)
 }
 
 fn answers_still(id: u64, has_hanging_disk: bool) -> Failure {

@@ -2,7 +2,7 @@
 //!
 //! The command only changes the roles in shard 0. The reconciler then takes the votes, and transfers the leaderships.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
@@ -14,27 +14,17 @@ use super::{
     Cluster, Survey, Voters,
     changes::refused,
     join::former::{Former, cluster_size},
-    lead::eligibility::check_report,
+    lead::eligibility::{check_report, refusal},
 };
 use crate::{
     Config, archive,
-    catalog::levels::LEVEL_OF_FORMER_MEMBERS,
+    health::{PROBES_POLL_INTERVAL, PROBES_TIME_MAX},
     outcome::Failure,
     raft::{Change, Member, Replica},
-    timeouts::PeerTimeout,
 };
-
-/// How long a switch waits for the next probes of a node that counts as down, and the polling interval.
-const PROBES_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(3);
-const PROBES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn kafka_listeners(report: &v1::Introduction) -> usize {
     usize::from(!report.kafka_address.is_empty()) + report.further_kafka_addresses.len()
-}
-
-fn older_release(reason: &str) -> Failure {
-    let message = format!("a switch needs this version on every node: {reason}");
-    Failure::new(ErrorCode::Unsupported, message).with_hint("finish the upgrade first")
 }
 
 /// Refuses if a remaining voter does not reach another voter that is running. The leader itself may reach both.
@@ -95,7 +85,7 @@ impl Cluster<'_> {
     /// Promotes a node, and marks others as standbys. It returns before these have lost their votes.
     ///
     /// # Errors
-    /// Those of [`Cluster::promote_member`]; [`ErrorCode::Unsupported`] if a node runs an older release;
+    /// Those of [`Cluster::promote_member`];
     /// [`ErrorCode::MemberRefused`] if the remaining voters could not do the work of the demoted ones.
     pub async fn switch_roles(
         self,
@@ -123,10 +113,6 @@ impl Cluster<'_> {
             }
             let message = format!("node {new} would replace no voter: only standbys are demoted");
             return Err(refused(message).with_hint("prkdb member list"));
-        }
-        if !self.has_level(LEVEL_OF_FORMER_MEMBERS) {
-            // The standby may have joined a moment ago.
-            self.raise_if_reported().await?;
         }
         self.check_switch(new, old, &rest).await?;
         self.promote_member(new, is_dry_run).await?;
@@ -193,13 +179,6 @@ impl Cluster<'_> {
             return Err(Failure::new(ErrorCode::NodeUnreachable, message)
                 .with_hint("start the node, and run the command again"));
         };
-        // The client may be sent to any node while it waits.
-        if let Some(other) = survey.nodes().find(|it| it.archive.is_none()) {
-            return Err(older_release(&format!("node {} runs an older one", other.node_id)));
-        }
-        if !self.has_level(LEVEL_OF_FORMER_MEMBERS) {
-            return Err(older_release("the cluster still has a lower feature level"));
-        }
         self.check_successor(report, old)?;
         check_links(&survey, rest, old)?;
         self.check_remaining(&survey, new, rest)
@@ -213,7 +192,9 @@ impl Cluster<'_> {
     ) -> Result<(), Failure> {
         let new = report.node_id;
         let mut shards = self.node.shards().numbers();
-        shards.try_for_each(|shard| check_report(report, shard)).map_err(|it| it.refusal(new))?;
+        shards
+            .try_for_each(|shard| check_report(report, shard, self.node.timeouts()))
+            .map_err(|it| refusal(new, it))?;
         if report.disk_total_bytes > 0 && report.disk_free_bytes < self.node.config().segment_bytes
         {
             let message = format!("node {new} does not have the disk space for another segment");
@@ -248,6 +229,8 @@ impl Cluster<'_> {
             shard.voters.extend(rest.difference(&voting).map(|node| v1::ShardVoter {
                 node: *node,
                 fault: if *node == new { "" } else { "does not vote yet" }.to_owned(),
+                unlinked: survey.unlinked(*node),
+                ..Default::default()
             }));
             let tally = shard.tally(rest.len(), |node| rest.contains(&node));
             if let Some(shortfall) = tally.shortfall(&format!("of shard {} would be", shard.shard))

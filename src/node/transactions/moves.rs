@@ -8,8 +8,8 @@ use std::time::Duration;
 use prkdb_storage::kv::catalog::{Catalog, CollectionEntry};
 use prkdb_types::command::PartitionPlace;
 
-use super::{Partition, Row, store};
-use crate::{Node, outcome::Failure};
+use super::{Partition, Row};
+use crate::Node;
 
 /// Interval of the checks for the end of a seal.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -41,11 +41,4 @@ pub(super) async fn settled_places(node: &Node, row: &Row) -> Vec<PartitionPlace
         }
         tokio::time::sleep(INTERVAL).await;
     }
-}
-
-/// Returns whether a partition may have records of an open transaction.
-pub(crate) fn has_open(node: &Node, collection: u32, number: u32) -> Result<bool, Failure> {
-    let partition = Partition { collection, number };
-    let mut rows = store::all(node, true)?.into_iter();
-    Ok(rows.any(|(id, row)| node.transactions.shown(&id, row).partitions.contains(&partition)))
 }

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prkdb_driver::signal::lock;
+use prkdb_proto::tally::is_quorum;
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::{task::JoinSet, time::Instant};
@@ -100,7 +101,7 @@ impl Watch {
         }
         // When shared storage recovers, the nodes stop being stalled at slightly different times.
         let is_acute = ailment != Some(Ailment::Disk) || disk.is_hanging || is_leader_overtaken;
-        let election = Speed::Election { timeout: self.election_timeout.0, is_leader_overtaken };
+        let election = Speed::Election { timeout: self.election_timeout.0 };
         let facts = Facts {
             ailment,
             may_begin: is_acute && !better_majority(node, &metadata, election).is_empty(),
@@ -215,7 +216,7 @@ fn has_bad_links(node: &Node, handle: &ShardHandle) -> bool {
     };
     let is_up = |it: &&Replica| !node.peers().is_down(it.member.node_id) || has_responded(node, it);
     voters.iter().any(|it| is_bad(&it))
-        && voters.iter().filter(|it| is_up(it) && !is_bad(it)).count() <= voters.len() / 2
+        && !is_quorum(voters.iter().filter(|it| is_up(it) && !is_bad(it)).count(), voters.len())
 }
 
 /// Publishes and logs a new standing.
@@ -227,6 +228,9 @@ fn announce(node: &Node, before: Standing, standing: Standing) {
         (None, Some(reason)) => warn!(%reason, "this node steps aside"),
         (Some(_), None) => info!("this node serves clients again"),
         _ => {}
+    }
+    if standing.ailment() != before.ailment() {
+        (node.on_aside)(standing.ailment().map(|it| it.to_string()).as_deref());
     }
     node.health.standing.send_replace(standing);
     node.wake.all();

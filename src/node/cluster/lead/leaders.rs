@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
@@ -20,9 +21,10 @@ use crate::{
         Cluster,
         changes::refused,
         join::{bootstrap::ask_peers_for_time, intake::has_joining_nodes},
-        lead::eligibility::{self, Ineligible},
+        lead::eligibility::{self, refusal},
         next_change::of_node,
         spare::Absence,
+        voters::Fault,
     },
     forward,
     outcome::{Failure, from_status},
@@ -242,15 +244,17 @@ impl Returns {
 /// Transfers every shard that this node leads to its most up-to-date replica, before the node stops or while it cannot
 /// write. Clients then need not wait for an election.
 pub(crate) async fn leave(node: &Node) {
-    let leaving = async {
-        // Transfer the metadata shard first: the other shards follow its leader.
-        for handle in node.shards().local() {
-            let Some(next) = next_leader(node, &handle) else { continue };
-            while handle.leads_group() && next_leader(node, &handle).is_some() {
-                hand_over(node, &handle, next).await;
-                tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
-            }
+    let transfer = async |handle: Arc<ShardHandle>| {
+        let Some(next) = next_leader(node, &handle) else { return };
+        while handle.leads_group() && next_leader(node, &handle).is_some() {
+            hand_over(node, &handle, next).await;
+            tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
         }
+    };
+    let leaving = async {
+        // Transfer the metadata shard first: the other shards follow its leader, and would return here.
+        join_all(node.shards().get(0).map(&transfer)).await;
+        join_all(node.shards().local().map(&transfer)).await;
     };
     if timeout(node.timeouts().of(LEAVING_TIME_MAX), leaving).await.is_err() {
         info!("leaderships are left to an election");
@@ -287,7 +291,7 @@ pub(in crate::cluster) fn next_leader(node: &Node, handle: &ShardHandle) -> Opti
         let is_best = checked.is_ok() && !node.peers().is_down(id);
         let has_space = !node.cluster().has_full_disk(id);
         let rank = (has_space, is_best, node.cluster().fitness(id, handle.number), replica.matched);
-        matches!(checked, Ok(()) | Err(Ineligible::Behind)).then_some((rank, id))
+        matches!(checked, Ok(()) | Err(Fault::Behind)).then_some((rank, id))
     });
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, id)| id)
 }
@@ -297,7 +301,13 @@ pub(crate) async fn hand_over(node: &Node, handle: &ShardHandle, node_id: u64) {
     let replicas = handle.replicas();
     let Some(target) = of_node(&replicas, node_id) else { return };
     if let Err(reason) = eligibility::check(node, handle, target) {
-        return debug!(shard = handle.number, to = node_id, %reason, "cannot transfer the leadership");
+        let reason = reason.clause();
+        return debug!(
+            shard = handle.number,
+            to = node_id,
+            reason,
+            "cannot transfer the leadership"
+        );
     }
     // Callers ask again until the target leads, which ends the term.
     let handover = (handle.current_term(), node_id);
@@ -347,15 +357,7 @@ impl Cluster<'_> {
             let message = format!("node {} cannot reach node {id}: {reason}", self.node.node_id());
             Failure::new(ErrorCode::NodeUnreachable, message).with_hint("prkdb status")
         };
-        let report =
-            self.introduce_to_member(&member).await.map_err(|it| unreachable(&it.to_string()))?;
-        if report.health.is_none() {
-            let message = format!(
-                "node {id} runs an older release, which cannot be drained through another node"
-            );
-            return Err(Failure::new(ErrorCode::Unsupported, message)
-                .with_hint("run the command on a machine that reaches the node"));
-        }
+        self.introduce_to_member(&member).await.map_err(|it| unreachable(&it.to_string()))?;
         let channel = forward::connect(self.node, &self.node.leader_at(replica, member))?;
         let request = forward::in_cluster(self.node.cluster_id(), tonic::Request::new(request));
         let drained = of_peer(channel).forward_drain(request).await;
@@ -378,9 +380,15 @@ impl Cluster<'_> {
     async fn give_up_leaderships(self) -> Result<(), Failure> {
         // Of two nodes that are drained at the same time, at least one sees the other here.
         self.check_drain().await?;
-        leave(self.node).await;
-        let Some(led) = self.node.shards().local().find(|handle| handle.leads_group()) else {
-            return Ok(());
+        // An election can undo a transfer, or leave its target behind.
+        let until = Instant::now() + self.node.timeouts().of(TRANSFER_TIME_MAX);
+        let led = loop {
+            leave(self.node).await;
+            match self.node.shards().local().find(|handle| handle.leads_group()) {
+                None => return Ok(()),
+                Some(led) if Instant::now() >= until => break led,
+                Some(_) => tokio::time::sleep(PAUSE).await,
+            }
         };
         let message = format!("no other node took over the leadership of shard {}", led.number);
         Err(refused(message).with_hint("prkdb status"))
@@ -409,7 +417,7 @@ impl Cluster<'_> {
         let node_id = node_id.ok_or_else(|| refused("no other node can lead".to_owned()))?;
         let replicas = self.replicas_of(node_id)?;
         if self.is_standby(node_id) {
-            return Err(Ineligible::Standby.refusal(node_id));
+            return Err(refusal(node_id, Fault::Standby));
         }
         if let Some(replica) = replicas.last().filter(|_| node_id != self.node.node_id()) {
             self.check_accepts(&replica.member).await?;
@@ -449,10 +457,12 @@ impl Cluster<'_> {
             match self.ask_member(member).await {
                 Some(report) => {
                     let mut shards = self.node.shards().numbers_everywhere();
-                    let checked = shards.try_for_each(|it| eligibility::check_report(&report, it));
-                    return checked.map_err(|reason| reason.refusal(id));
+                    let checked = shards.try_for_each(|it| {
+                        eligibility::check_report(&report, it, self.node.timeouts())
+                    });
+                    return checked.map_err(|reason| refusal(id, reason));
                 }
-                None if Instant::now() >= until => return Err(Ineligible::Down.refusal(id)),
+                None if Instant::now() >= until => return Err(refusal(id, Fault::Silent)),
                 None => tokio::time::sleep(PAUSE).await,
             }
         }

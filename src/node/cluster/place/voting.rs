@@ -9,18 +9,21 @@ use prkdb_proto::v1;
 use prkdb_storage::bug::bug;
 
 use crate::{
-    VERSION,
-    catalog::levels::LEVEL_OF_VOTES,
     cluster::{
         Cluster, VOTERS_MAX,
         changes::refused,
         join::admission::node_of,
         next_change::{for_passed_vote, of_node},
         place::plan::{Picture, Racks},
+        voters::{faults_of, matters},
     },
     outcome::Failure,
     raft::ChangeError,
 };
+
+fn may_get_vote(cluster: Cluster<'_>, node: u64) -> bool {
+    cluster.is_up(node) && faults_of(cluster.node, node, 0).first(matters::TO_RECEIVE).is_none()
+}
 
 impl Cluster<'_> {
     /// Returns whether shard 0 records a node as a standby. The flag in a data shard is only a copy.
@@ -45,9 +48,7 @@ impl Cluster<'_> {
             .other_replicas()
             .into_iter()
             .filter(|it| !it.is_voter && !it.member.is_standby);
-        let can_vote = |id: &u64| {
-            self.is_up(*id) && !self.has_full_disk(*id) && !self.candidates.is_turned_away(*id)
-        };
+        let can_vote = |id: &u64| may_get_vote(self, *id) && !self.candidates.is_turned_away(*id);
         learners.map(|it| it.member.node_id).filter(can_vote).collect()
     }
 
@@ -144,13 +145,7 @@ impl Cluster<'_> {
         let mut voters = self.node.voters_of_shard(0);
         // With fewer voters, every other node is about to get a vote.
         let hosts = after.hosts.keys().copied().filter(|_| voters.len() >= VOTERS_MAX).collect();
-        let mut moves = self.racks().spread(&mut voters, &hosts, self.node.node_id());
-        if !moves.is_empty() && !self.has_level(LEVEL_OF_VOTES) {
-            reply.warnings.push(format!(
-                "changing the voters of shard 0 needs version {VERSION} on every node"
-            ));
-            (moves, voters) = (Vec::new(), self.node.voters_of_shard(0));
-        }
+        let moves = self.racks().spread(&mut voters, &hosts, self.node.node_id());
         for (from, to) in moves.into_iter().filter(|_| !bug!(RacksOfVotesIgnored)) {
             if !is_dry_run {
                 self.pass_vote(from, to).await?;
@@ -180,7 +175,7 @@ impl Cluster<'_> {
     ) -> Result<(), Failure> {
         let mut voters = self.node.voters_of_shard(0);
         let from = voters.intersection(dead).next().copied();
-        let may_pass = voters.len() >= VOTERS_MAX && self.has_level(LEVEL_OF_VOTES);
+        let may_pass = voters.len() >= VOTERS_MAX;
         let Some(from) = from.filter(|_| may_pass) else { return Ok(()) };
         voters.remove(&from);
         match self.racks().next_voter(&voters, &now.hosts.keys().copied().collect()) {
@@ -190,14 +185,13 @@ impl Cluster<'_> {
     }
 
     async fn pass_vote(self, from: u64, to: u64) -> Result<(), Failure> {
-        assert!(self.has_level(LEVEL_OF_VOTES), "an older leader would remove the old voter");
         let _turn = self.take_turn().await?;
         let group = &self.node.shard(0)?.group;
         let passing = async {
             let guard = group.begin_change().await?;
             let change = for_passed_vote(&guard.replicas, from, to)
                 .map_err(|node| format!("the replicas of node {node} are changing"))?;
-            if !self.is_up(to) || self.has_full_disk(to) {
+            if !may_get_vote(self, to) {
                 return Err(ChangeError::Behind(to).into());
             }
             Ok(guard.apply(change).await?)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_proto::tally::is_quorum;
 use prkdb_proto::{
     membership::{self, MembershipRecord, Voters},
     v1::{
@@ -16,7 +17,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 
 use super::{refused, waiting};
-use crate::{cluster::lead::eligibility, fence::next_number, outcome::Failure, raft::Member};
+use crate::{cluster::voters, fence::next_number, outcome::Failure, raft::Member};
 
 #[cfg(test)]
 mod tests;
@@ -85,7 +86,7 @@ impl Survivor {
     }
 
     pub(super) fn has_full_disk(&self) -> bool {
-        eligibility::is_full(&self.said)
+        voters::is_full(&self.said)
     }
 
     fn fence_number(&self) -> u64 {
@@ -120,7 +121,7 @@ impl Replica {
             })
         };
         let is_majority = |voters: &Voters| {
-            voters.replicas.iter().filter(backs).count() > voters.replicas.len() / 2
+            is_quorum(voters.replicas.iter().filter(backs).count(), voters.replicas.len())
         };
         self.votes(self.state.id)
             && !self.state.abstains
@@ -419,13 +420,14 @@ impl Plan {
         }
         let is_missing = |id: &&u64| survivors.is_missing(**id, lost);
         if let Some(id) = members.keys().find(is_missing) {
-            let all: BTreeSet<u64> =
-                members.keys().filter(is_missing).chain(lost).copied().collect();
-            let all = all.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+            let others = members.keys().filter(is_missing).skip(1);
+            let others: Vec<_> =
+                others.map(|id| format!("; node {id} does not respond either")).collect();
+            let others = others.concat();
             let why =
                 silent.get(id).map_or("an earlier recovery has declared it lost", String::as_str);
-            return Err(refused(format!("node {id} is a member, but does not respond: {why}"))
-                .with_hint(format!("start it, because it may have the newest replica; if it is permanently lost, use: --lost {all}")));
+            return Err(refused(format!("node {id} is a member, but does not respond: {why}{others}"))
+                .with_hint("start each such node, because it may have the newest replica; add it to --lost only if it is permanently lost"));
         }
         let is_known =
             |id: &&u64| members.contains_key(id) || fence.lost.iter().any(|it| it.node == **id);

@@ -23,7 +23,7 @@ pub use offsets::{Offset, commit, delete_offsets, read};
 pub(super) use state::read_by;
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};
 
-use super::{COLLECTION, check_coordinates, commits::admit, settings, topics};
+use super::{COLLECTION, check_coordinates, commits::admit, settings};
 use crate::{catalog, context::Context, outcome::Failure, security::Action};
 
 /// How a member names itself.
@@ -134,9 +134,6 @@ pub async fn ask(
     request: Request,
 ) -> Result<Answer, Refusal> {
     admit_member(context, group).await?;
-    if matches!(request, Request::Join(_)) {
-        topics::prepare_join(&context.node).await?;
-    }
     context.node.coordinator().classic.ask(&context.node, group, caller, request).await
 }
 

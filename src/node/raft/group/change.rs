@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ChangeMembers;
+use prkdb_proto::tally::quorum_of;
 use prkdb_storage::bug::bug;
 use tokio::{
     sync::MutexGuard,
@@ -180,7 +181,7 @@ impl Changing<'_> {
         let mut checks: FuturesUnordered<_> = rest
             .map(async |it| it.id == self.group.replica() || self.group.catches_up(it).await)
             .collect();
-        let mut missing = checks.len() / 2 + 1;
+        let mut missing = quorum_of(checks.len());
         while missing > 0
             && let Some(has_caught_up) = checks.next().await
         {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use openraft_rt::{Instant as _, WatchReceiver as _};
+use prkdb_proto::tally::is_quorum;
 use prkdb_storage::bug::bug;
 
 use super::Group;
@@ -154,7 +155,7 @@ impl Group {
         let is_there = |replica: &&&Replica| {
             replica.id == own || !self.links.connections.peers.is_down(replica.member.node_id)
         };
-        voters.iter().filter(is_there).count() <= voters.len() / 2
+        !is_quorum(voters.iter().filter(is_there).count(), voters.len())
     }
 
     /// Returns whether this replica is the only voter, and none is about to become one.
