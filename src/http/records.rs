@@ -16,7 +16,10 @@ use prkdb_documents::{
     values,
 };
 use prkdb_node::{
-    groups::{continues, start::{Start, first_offset}},
+    groups::{
+        continues,
+        start::{Start, first_offset},
+    },
     read::is_in_range,
 };
 use tokio::time::{Instant, timeout};

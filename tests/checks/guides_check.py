@@ -46,7 +46,6 @@ NEEDS_STOPPED_NODE = r"serve --check|^prkdb wal "
 PRELUDE = """set -eo pipefail
 curl() { command curl --fail-with-body --silent --show-error "$@"; }
 my-sensors() { echo 21.5; }
-my-alarms() { cat; }
 """
 # Every so many flights are enough for an unoptimised build.
 FLIGHTS_STEP = 50
@@ -74,6 +73,7 @@ class Reader(contextlib.ExitStack):
             (self.home / folder).mkdir(parents=True)
         (self.home / "target/debug/prkdb").symlink_to(binary)
         (self.home / "photo.jpg").write_bytes(b"\xff\xd8\xff")
+        (self.home / "target/debug/my-alarms").symlink_to("/bin/cat")
         self.addresses = free_addresses(3)
         grpc, http, _ = self.addresses
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.home), "PRKDB_YES": "true", "PRKDB_TIMEOUT": "60s"}

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Opens the data directory, the backup, the archive and a cluster of released commits, and compares them with what each release read.
+"""Compares the data directory, the backup, the archive and a cluster of released commits with what each release read.
 
 usage: releases_check.py PRKDB-BINARY
        releases_check.py RELEASED-BINARY --record COMMIT

@@ -117,15 +117,14 @@ fn removed_records_are_reported_and_are_not_part_of_the_lag() {
     let out_of_range = METRIC.replace("lag", "out_of_range");
     assert_eq!(node.done(&out_of_range), "1\n");
     // Each failure suggests a reset, after which the group can continue.
-    for group in ["g --no-commit", "new --from 99"] {
-        let read =
-            format!("consume t --exit-at-end --no-headers --group {group} --commit-on-write");
+    for group in ["g --no-commit", "new --commit-on-write --from 99"] {
+        let read = format!("consume t --exit-at-end --no-headers --group {group}");
         let said = node.run(&read);
         assert_eq!(said.code, 1, "{}", said.stderr);
         if group.starts_with("new") {
             assert_eq!(node.done("consumer list --no-headers --columns lag"), "5\n-\n");
         }
-        node.done(said.stderr.split_once("run: prkdb ").unwrap().1.trim());
+        node.done(said.stderr.rsplit_once(" prkdb ").unwrap().1.trim());
         // An offset beyond the end must not repeat all records.
         let (is_removed, read) = (group.starts_with('g'), read.replace(" --from 99", ""));
         assert_eq!(said.stderr.contains("--skip-trimmed"), is_removed, "{}", said.stderr);

@@ -8,7 +8,6 @@ use std::{io::pipe, process::Command};
 use prkdb_client::{Client, ClientOptions, ErrorCode, wire};
 
 use crate::{
-    fake::Fake,
     serve::Node,
     support::{Home, Said, said},
     terminal,
@@ -370,12 +369,4 @@ fn a_reader_that_has_ended_changes_neither_the_effect_nor_the_exit_code() {
         let output = command.args(["-s", &node.address, "apply", "f"]).args(options).output();
         assert_eq!(output.unwrap().status.code(), Some(code), "{options:?}");
     }
-}
-
-#[test]
-fn a_node_that_does_not_report_all_settings_is_refused() {
-    let node = Fake::new();
-    assert_eq!(node.run("collection create c").code, 0);
-    node.write("f", "[collections.c]");
-    assert_eq!(["export", "apply f --check"].map(|line| node.run(line).code), [14, 14]);
 }

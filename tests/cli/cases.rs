@@ -46,7 +46,7 @@ const CASES: &[Case] = &[
     case("archive verify", "nourl", "file:///nonexistent", 3),
     case("archive restore", "file:///nonexistent", "file:///nonexistent --data-dir x", 3),
     case("snapshot", "", "--help", 0),
-    case("snapshot create", "--node x", "", 4),
+    case("snapshot create", "--nope", "", 4),
     case("snapshot list", "--columns nope", "", 4),
     case("snapshot inspect", "", "nofile", 13),
     case("member", "", "--help", 0),

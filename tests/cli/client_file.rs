@@ -87,7 +87,7 @@ fn options_are_not_silently_overridden_by_the_environment() {
             "",
         ),
         ("PRKDB_CLUSTER_KEY=missing.key", "serve --check --data-dir e", 13, "", "missing.key"),
-        ("PRKDB_TIMEOUT=1M", "get --raw k", 0, "v", "means months"),
+        ("PRKDB_TIMEOUT=1M", "get --raw k", 2, "", "1months"),
         ("PRKDB_TIMEOUT=9223372036854775807s", "get --raw k --connect-timeout 0", 0, "v", ""),
         ("PRKDB_COLLECTION=other", "get", 2, "", "usage: prkdb get <KEY>"),
         ("PRKDB_COLLECTION=not valid", "health", 0, "ready\n", ""),
@@ -97,7 +97,13 @@ fn options_are_not_silently_overridden_by_the_environment() {
         ("", "put k other --tls-ca ca.pem", 2, "", "TLS requires"),
         ("PRKDB_CONFIG=/dev/zero", "get k", 2, "", "too large"),
         ("PRKDB_CONFIG=json.toml", "scan -c missing", 3, "", "prkdb.error/1"),
-        ("PRKDB_CONFIG=p.toml", "--profile p get --raw k", 0, "v", "PRKDB_SERVER overrides"),
+        (
+            "PRKDB_CONFIG=p.toml",
+            "--profile p get --raw k",
+            2,
+            "",
+            "other servers than PRKDB_SERVER",
+        ),
     ] {
         let run = said(node.prepare(line).envs(variable.split_once('=')));
         assert_eq!((run.code, run.text().as_str()), (code, printed), "{line}: {}", run.stderr);
@@ -107,7 +113,7 @@ fn options_are_not_silently_overridden_by_the_environment() {
 
 #[test]
 #[ignore = "slow"]
-fn child_command_keeps_the_profile_of_its_parent_or_warns() {
+fn child_command_keeps_the_profile_of_its_parent_or_fails() {
     let node = Node::with_data();
     let binary = env!("CARGO_BIN_EXE_prkdb");
     let run = |line: &str, script: &str| said(node.home.command(line.split(' ')).arg(script));
@@ -122,7 +128,7 @@ fn child_command_keeps_the_profile_of_its_parent_or_warns() {
         let mut exported = node.home.command(["-s", &node.address]);
         exported.env("PRKDB_SERVER", NOBODY).args(parent.split(' '));
         let warned = said(exported.arg(format!("{binary} put k v"))).stderr;
-        assert!(warned.contains(&format!("this command uses {NOBODY}")), "{warned}");
+        assert!(warned.contains(&format!("this command would use {NOBODY}")), "{warned}");
         let warned = run(&format!("--profile own {parent}"), &format!("{binary} put k v")).stderr;
         let warning = warned.lines().next().unwrap();
         assert!(warning.contains(NOBODY) && warning.contains(&node.address), "{warned}");

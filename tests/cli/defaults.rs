@@ -98,6 +98,14 @@ fn member_refuses_a_pipe_before_it_joins_and_each_option_of_the_error_works() {
 }
 
 #[test]
+fn each_batch_of_csv_begins_with_the_header() {
+    let node = Node::with_events(3);
+    let line = "prkdb consume events --exit-at-end -o csv --columns value --batch 2 --exec cat";
+    assert_eq!(node.shell(line).text(), "VALUE\n0\n1\nVALUE\n2\n");
+    assert_eq!(node.shell(&format!("{line} --no-headers")).text(), "0\n1\n2\n");
+}
+
+#[test]
 fn failed_batch_commits_none_of_its_records() {
     let node = Node::with_events(10);
     let line = "prkdb consume events -g g --exit-at-end --batch 4 --exec '! grep -q 5'";
@@ -124,9 +132,12 @@ fn group_is_out_of_range_only_if_compaction_has_removed_a_tombstone_that_it_had_
     node.exits(&read("early"), 0, &[]);
     node.done("delete -c c gone");
     node.exits(&read("late"), 0, &[]);
-    node.write("hot", lines(600, |_| format!("hot,{}", "x".repeat(5000))));
+    // Values that do not compress fill the segments.
+    let noise = |n: u32| u64::from(n).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let value = |row: u32| lines(300, |n| format!("{:x}", noise(row * 300 + n))).replace('\n', "");
+    node.write("hot", lines(600, |row| format!("hot,{}", value(row))));
     prkdb_testkit::wait_until("the tombstone is removed", || {
-        node.done("batch-put -c c hot --batch-bytes 64KiB --compression none");
+        node.done("batch-put -c c hot --batch-bytes 64KiB ");
         node.done("snapshot create");
         !node.done("consume c --exit-at-end -f %k,").contains("gone")
     });
@@ -206,6 +217,8 @@ fn load_with_two_readings_names_the_option_that_settles_it() {
     node.loads(("header.csv", prices), "", Err("--no-header-row"));
     let rows = [("name", "price"), ("tea", "2"), ("milk", "3")];
     node.loads(("rows.csv", prices), "--no-header-row", Ok(&rows));
+    node.loads(("scan.csv", "KEY,VALUE\na,x\n"), "", Err("--header-row"));
+    node.exits("echo a,1,x > three.csv; prkdb batch-put three.csv", 1, &["--value-column"]);
     let semicolons = "tea;green, loose\nmilk;whole, fresh\n";
     node.loads(("semicolons.txt", semicolons), "", Err("--separator"));
     node.loads(("json.txt", "tea {\"a\": 1, \"b\": 2}\n"), "", Err("--separator"));
@@ -238,6 +251,12 @@ fn correct_file_is_loaded_although_a_row_resembles_a_header_or_a_total() {
     node.loads(("changes.csv", "7,a\n8,b\n7,c\n"), "", Ok(&[("7", "c"), ("8", "b")]));
     let by_id = "--key-column id --value-column n";
     node.loads(("twice.csv", "id,n\n7,1\n7,1\n"), by_id, Ok(&[("7", "1")]));
+    let glossary = ("glossary.csv", "key,en,de\nkey,Key,Taste\nid,de,en\n");
+    node.loads(
+        glossary,
+        "--key-column key --value-column de",
+        Ok(&[("key", "Taste"), ("id", "en")]),
+    );
 }
 
 #[test]

@@ -224,7 +224,6 @@ fn timestamp_without_a_zone_is_local_only_with_the_option() {
         ("f.jsonl --time local", 10, false),
         ("f.jsonl --time local --timestamp-field timestamp", 10, false),
         ("f.jsonl --time local --timestamp 2024-07-01T15:00", 13, false),
-        ("f.jsonl --timestamp 2024-07-01T15:00", 15, true),
         ("f.csv --time local --timestamp-column at --timestamp-format %d.%m.%Y%n%H", 10, false),
         ("f.csv --time local --timestamp-column zoned", 12, false),
     ] {
@@ -238,6 +237,8 @@ fn timestamp_without_a_zone_is_local_only_with_the_option() {
         let stored = node.done("consume c --last 1 --exit-at-end --columns timestamp --no-headers");
         assert_eq!(stored, format!("2024-07-01T{hour}:00:00.000Z\n"), "{options}");
     }
+
+    assert_eq!(produce("f.jsonl --timestamp 2024-07-01T15:00").code, 2);
 
     node.write("gap.csv", "id,at\n1,2024-03-31T01:30\n2,2024-03-31T02:30\n");
     let options = "gap.csv --timestamp-column at --checkpoint c.json --on-error stop";

@@ -96,7 +96,7 @@ fn new_group_starts_where_a_consumer_without_a_group_does() {
         ("latest", ""),
     ];
     for (number, (from, values)) in cases.into_iter().enumerate() {
-        let joined = format!("--group g{number}");
+        let joined = format!("--group g{number} --commit-on-write");
         for group in ["", "--group other --no-commit", &joined] {
             let line = format!("consume t --exit-at-end -f %v --from {from} {group}");
             assert_eq!(node.done(&line), values, "{line}");

@@ -99,7 +99,7 @@ fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
 #[ignore = "slow"]
 fn skipped_records_are_reported_without_a_later_record() {
     let node = with_numbers();
-    let readers = [("a", ""), ("b", "--exec true")];
+    let readers = [("a", "--commit-on-write"), ("b", "--exec true")];
     for (group, _) in readers {
         node.done(&format!("reset-offset {group} --topic t --to-earliest --allow-new"));
     }
@@ -107,7 +107,7 @@ fn skipped_records_are_reported_without_a_later_record() {
     for (group, options) in readers {
         let (home, line) = (
             node.home.dir.path(),
-            format!("consume t -g {group} --commit-on-write --skip-trimmed {options}"),
+            format!("consume t -g {group} --skip-trimmed {options}"),
         );
         let log = home.join(group);
         let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home);

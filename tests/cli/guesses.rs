@@ -32,7 +32,7 @@ fn load_is_refused_only_if_it_could_store_wrong_keys_or_values() {
         ("a.csv", people, "--key-column 1,3 --header-row", "1|Rome=Ann;", ""),
         ("a.csv", "id,name,\n1,Ann,\n", "--key-column 1 --header-row", "1=Ann;", ""),
         ("a", "1|{\"a\":1,\"b\":2}\n", "", "", "inside a JSON value"),
-        ("a", "1|[1,2]\n", "--format delimited", "", "--separator"),
+        ("a", "1|[1,2]\n", "--format delimited", "", "inside a JSON value"),
         ("a", "1|[1,2]\n", "--separator ,", "1|[1=2];", ""),
         ("a", "a[1],[1,2]\n", "", "a[1]=[1,2];", ""),
         ("a.csv", "name,id\r\r\nAnn,1\r\r\n\r\r\n\"Bo\",\"2\"\r\r", columns, "1=Ann;2=Bo;", ""),
@@ -168,13 +168,13 @@ fn events_may_repeat_their_keys_and_diff_does_not_ignore_them_silently() {
     }
     node.done("collection create new");
     for (line, warning) in [
-        ("all last", "--records"),
+        ("all last", "logs have"),
         ("all last --keys", ""),
         ("all other", ""),
         ("new default", "empty"),
     ] {
         let Said { code, stderr, .. } = node.run(&format!("diff {line} -q"));
-        assert_eq!(code, if warning == "--records" { 2 } else { 0 }, "{line}: {stderr}");
+        assert_eq!(code, if warning == "logs have" { 2 } else { 0 }, "{line}: {stderr}");
         assert!(stderr.contains(warning), "{line}: {stderr}");
         assert_eq!(stderr.is_empty(), warning.is_empty(), "{line}: {stderr}");
     }

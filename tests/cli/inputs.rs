@@ -269,11 +269,10 @@ fn quotes_in_tsv_are_ordinary_characters() {
 
 #[test]
 #[ignore = "slow"]
-fn spaces_behind_separators_are_told_or_refused() {
+fn spaces_behind_separators_are_removed_or_refused() {
     let node = Node::start();
     let (said, values) = node.produced("spaces.csv", b"id, name\n1, Ada\n", &[]);
-    assert_eq!((said.code, values.as_str()), (0, "{\"id\":\"1\",\" name\":\" Ada\"}\n"));
-    assert!(said.stderr.contains("column ' name': the space is part of its name"));
+    assert_eq!((said.code, values.as_str()), (0, "{\"id\":\"1\",\"name\":\"Ada\"}\n"));
     node.refuses(
         "quote.csv",
         b"id,name\n1, \"Ada\"\n",

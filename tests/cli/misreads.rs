@@ -102,7 +102,7 @@ fn joined_files_are_judged_and_read_as_one() {
     assert!(loaded.stderr.contains("line 3 repeats the header"), "{}", loaded.stderr);
     let changed = b"id,v,x\n1,a,x\nv,id,y\nb,2,y\n";
     let (loaded, _) = node.produced("changed.csv", changed, &["--value-column", "v"]);
-    assert!(loaded.stderr.contains("line 3 looks like the header"), "{}", loaded.stderr);
+    assert!(loaded.stderr.contains("the header in line 3 has other columns"), "{}", loaded.stderr);
     node.stores("joined.txt", &utf_16("\u{feff}a\n\u{feff}b\n"), &[], "a\nb\n");
 }
 

@@ -29,7 +29,7 @@ fn refusal_precedes_the_confirmation_and_lists_only_groups_with_unread_records()
     add_events(&node);
     commit(&node, "billing", &[4, 10]);
     commit(&node, "reports", &[10, 10]);
-    let line = "collection truncate events --before latest -q";
+    let line = "collection truncate events --before latest";
     for option in ["", "--dry-run", "--yes"] {
         let words = [
             "records: 'billing' (from offset 4 of partition 0)\n",

@@ -70,7 +70,7 @@ fn status_reports_a_member_whose_address_another_member_has_taken() {
     let status = cluster.status_document(0).unwrap();
     assert_eq!(status["nodes"][2]["health"], "down", "{status}");
     let mut reasons = status["reasons"].as_array().unwrap().iter();
-    let hint = reasons.find_map(|it| it["hint"].as_str()?.split_once("run: prkdb ")).unwrap().1;
+    let hint = reasons.find_map(|it| it["hint"].as_str()?.split_once(" prkdb ")).unwrap().1;
     assert_eq!(hint, "member remove 3");
     let refusal = cluster.says(0, 4, "drain 3 --undo");
     assert!(refusal.contains("node 2 responds at the address of node 3"), "{refusal}");

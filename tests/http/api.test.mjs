@@ -119,7 +119,7 @@ test("a reader finds new partitions, and is told if their records were removed",
   await node.prkdb("collection alter c --partitions 3 --yes");
   await node.append("c/records?partition=2", [{ value: "first" }]);
   assert.equal((await waiting).next, "0:0,1:0,2:1");
-  await node.prkdb("collection truncate c --before latest --yes");
+  await node.prkdb("collection truncate c --before latest --drop-unread --yes");
   for (const query of ["after=0:0", "group=g"]) assert.equal((await node.api(`collections/c/records?${query}`)).status, 416);
   assert.equal((await node.api("collections/c/records?after=0:0&partition=0")).status, 200);
 });
@@ -369,7 +369,7 @@ test("the parallel puts and appends of a user are one writer", async (t) => {
   await Promise.all([...numbered(100).map(put), ...numbered(20, 100).map((record) => node.append("default/records", [record]))]);
   const [writer, puts] = (await node.prkdb("revert --list --no-headers --columns writer,puts")).split("\t");
   assert.equal(puts, "120");
-  await node.prkdb(`revert ${writer} --yes`);
+  await node.prkdb(`revert ${writer} --between -1h -0s --yes`);
   assert.equal(await node.prkdb("scan --count"), "0");
 });
 
@@ -411,7 +411,7 @@ test("an NDJSON list without a limit has all its pages", async (t) => {
   for (const [path, count] of [["keys", 2500], ["keys?reverse", 2500], ["records", 2500], ["keys?limit=7", 7]]) {
     const response = await node.api(`collections/default/${path}`, { headers: { Accept: "application/x-ndjson" } });
     const keys = (await response.text()).trim().split("\n").map((line) => JSON.parse(line).key);
-    assert.deepEqual([keys.length, new Set(keys).size, response.headers.has("Prkdb-Next")], [count, count, count === 7], path);
+    assert.deepEqual([keys.length, new Set(keys).size, response.headers.has("Prkdb-Next")], [count, count, count === 7 || path === "records"], path);
   }
 });
 

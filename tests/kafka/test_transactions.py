@@ -50,7 +50,9 @@ def test_readers_skip_aborted_records_and_reach_the_end(node):
     write(writer, "undecided")
     dumped = node.rows("wal dump --data-dir node1 --allow-live --shard 1")
     assert [row["detail"] for row in dumped if row["collection"] == "t"] == [None, "aborted", "aborted", "open"]
-    waited = subprocess.run([PRKDB, "consume", "t", "--exit-at-end", "--timeout=3s"], env=node.environment, capture_output=True, text=True)
+    waited = subprocess.run(
+        [PRKDB, "consume", "t", "--exit-at-end", "--timeout=3s"], env=node.environment, capture_output=True, text=True
+    )
     assert (waited.returncode, waited.stdout) == (5, "kept\n"), waited.stderr
     threading.Timer(2, writer.commit_transaction, [PATIENCE]).start()
     assert [row["value"] for row in node.rows("consume t --exit-at-end")] == ["kept", "undecided"]

@@ -99,3 +99,22 @@ async fn counters_under_if_version_lose_nothing() {
     assert_eq!(&found.value[..], b"40");
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn put_after_a_tombstone_is_refused_if_the_key_was_written_and_deleted_since() {
+    let rig = Rig::start().await;
+    let mut kv = rig.kv();
+    let mut tombstones = Vec::new();
+    for _ in 0..2 {
+        tombstones.push(kv.put(put("k", "1")).await.unwrap().into_inner().offset + 1);
+        kv.delete(delete("k")).await.unwrap();
+    }
+    let after = |offset| PutRequest {
+        deleted_at: Some(offset),
+        ..only(Condition::IfAbsent(true), "k", "2")
+    };
+    refused(&kv.put(after(tombstones[0])).await.unwrap_err(), Code::Aborted, "version_mismatch");
+    kv.put(after(tombstones[1])).await.unwrap();
+    refused(&kv.put(after(tombstones[1])).await.unwrap_err(), Code::Aborted, "version_mismatch");
+    rig.stop().await;
+}

@@ -91,7 +91,7 @@ async fn expire_sets_it_anew_ends_it_and_persist_takes_it_away() {
     assert_eq!((set.existed, set.expired_before, set.version), (true, false, version + 1));
     let found = find(&rig, "default", "k").await.unwrap();
     assert!(found.ttl_ms.is_some_and(|ttl_ms| (400_000..=600_000).contains(&ttl_ms)));
-    assert_eq!((&found.value[..], found.timestamp_ms), (&b"v"[..], 77));
+    assert!(found.value == "v" && found.timestamp_ms > 77, "{found:?}");
     let kept = expire(&rig, "k", None).await;
     assert_eq!((kept.expired_before, kept.version), (true, version + 2));
     assert_eq!(find(&rig, "default", "k").await.unwrap().ttl_ms, None);

@@ -44,6 +44,7 @@ impl Put {
             condition: None,
             want_previous: false,
             ttl_ms: None,
+            deleted_at: None,
         };
         Self { request, timestamp_ms: None }
     }
@@ -67,6 +68,14 @@ impl Put {
     #[must_use]
     pub fn if_version(self, version: u64) -> Self {
         self.only_if(Condition::Version(version))
+    }
+
+    /// Only if the key has had no value since its tombstone at this offset. It is not part of the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn if_deleted_at(mut self, offset: u64) -> Self {
+        self.request.deleted_at = Some(offset);
+        self.if_absent()
     }
 
     /// Only if this holds.

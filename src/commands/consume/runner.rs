@@ -272,7 +272,10 @@ impl Input {
         // Refuse wrong options before the first record.
         Printer::begin(&mut session.output, &args.collection, args.format.clone())?;
         let options = session.output.options.clone();
-        Ok(Self(Some(OutputOptions { has_headers: false, is_coloured: false, ..options })))
+        // A batch is a complete document, whose reader may skip the first row.
+        let has_headers =
+            options.has_headers && args.batch.is_some() && options.format == Format::Csv;
+        Ok(Self(Some(OutputOptions { has_headers, is_coloured: false, ..options })))
     }
 }
 

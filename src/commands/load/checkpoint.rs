@@ -249,8 +249,7 @@ pub(crate) fn read(path: &Path) -> Result<State> {
     if let Err(error) = fs::metadata(path)
         && error.kind() == io::ErrorKind::NotFound
     {
-        let hint =
-            "a load removes its checkpoint when it succeeds, so check whether it has finished";
+        let hint = "a load removes its checkpoint when it succeeds, so check whether it has finished; if it was refused before its first write, omit --resume";
         return Err(Failure::io(format_args!("open {}", path.display()), &error).hint(hint).into());
     }
     State::parse(path, &crate::support::input::file(path, FILE_BYTES_MAX)?)

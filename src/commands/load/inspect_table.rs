@@ -232,9 +232,14 @@ fn names(
             }
             None => (options.separator, begin),
         };
+        let hint = "pass --header-row if it is a header, or --no-header-row if it is a record";
+        if table.starts_with(b"KEY,VALUE\n") {
+            return Err(
+                refusal(name, ("the first row looks like the header of a scan", hint)).into()
+            );
+        }
         if Sample::of(table, separator, &options.comment).has_names_above_numbers() {
             let why = "the first row looks like the names of the columns, because the rows below it have numbers or times";
-            let hint = "pass --header-row if it is a header, or --no-header-row if it is a record";
             return Err(refusal(name, (why, hint)).into());
         }
         let notice = Notice::new(

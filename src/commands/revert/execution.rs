@@ -112,6 +112,8 @@ impl<S: Store> Execution<'_, S> {
                     Some((offset, _)) if write.failed_at == Some(offset) => writes.push(write),
                     Some((offset, condition)) => {
                         write.failed_at = Some(offset);
+                        write.change.deleted_at =
+                            (condition == Condition::Absent).then_some(offset);
                         ready.push((write, condition));
                     }
                     None => {}
@@ -170,8 +172,8 @@ impl<S: Store> Execution<'_, S> {
 
     /// Adds the new records of the log to the plan.
     ///
-    /// `if_absent` also holds if a client has written and deleted the key just before it. Such a put has undone the client's
-    /// deletion, so it is deleted again.
+    /// A node that has forgotten the deletion accepts a put although a client has written and deleted the key just before it. Such
+    /// a put has undone the client's deletion, so it is deleted again.
     async fn catch_up(&mut self) -> Result {
         let state = readable_state(self.store).await?;
         if !self.plan.state.has_same_definition(&state) {
@@ -216,7 +218,10 @@ impl<S: Store> Execution<'_, S> {
         let read = self.store.read(&spans, None, visit).await;
         for (index, key, version) in revived {
             self.store
-                .write(&Change { key, value: None, ttl: None }, Some(Condition::Version(version)))
+                .write(
+                    &Change { key, value: None, ttl: None, deleted_at: None },
+                    Some(Condition::Version(version)),
+                )
                 .await?;
             self.written.restored.update(|count| count.saturating_sub(1));
             self.plan.set_outcome(index, Action::Kept);
@@ -233,6 +238,7 @@ fn write_at(plan: &Plan, entry: &Entry<'_>) -> Option<Write> {
     let action = plan.action_at(index, entry).filter(|it| it.is_write())?;
     // A slice would keep its whole batch in memory.
     let value = entry.value.filter(|_| action == Action::Restore).map(Bytes::copy_from_slice);
-    let change = Change { key: Bytes::copy_from_slice(entry.key), value, ttl: entry.ttl };
+    let change =
+        Change { key: Bytes::copy_from_slice(entry.key), value, ttl: entry.ttl, deleted_at: None };
     Some(Write { index, change, failed_at: None })
 }

@@ -20,6 +20,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A put, or a deletion without a value.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
+    /// The offset of the key's tombstone, if that is its newest record.
+    pub(super) deleted_at: Option<u64>,
     pub(super) key: Bytes,
     pub(super) value: Option<Bytes>,
     pub(super) ttl: Option<Ttl>,
@@ -129,6 +131,9 @@ impl Store for Remote<'_> {
                 let mut put = Put::new(self.name, key, value.clone());
                 if let Some(condition) = condition {
                     put = put.only_if(condition);
+                }
+                if let (Some(Condition::Absent), Some(offset)) = (condition, change.deleted_at) {
+                    put = put.if_deleted_at(offset);
                 }
                 if let Some(ttl) = change.ttl {
                     put = put.ttl(ttl);

@@ -22,11 +22,18 @@ pub const REMOVAL_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Default)]
 pub struct Removals {
     // Never iterated, so its order cannot affect results.
-    last: HashMap<(u32, Bytes), u64>,
+    last: HashMap<(u32, Bytes), Removal>,
     order: VecDeque<(u64, (u32, Bytes))>,
     bytes: usize,
     /// Tombstones of this revision and earlier ones may be missing.
     forgotten: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Removal {
+    revision: u64,
+    /// The tombstone has this offset or a later one.
+    offset: u64,
 }
 
 /// The history of a key without a value.
@@ -46,21 +53,26 @@ impl Removals {
         Self { forgotten: revision, ..Self::default() }
     }
 
-    /// Remembers a tombstone.
-    pub(super) fn push(&mut self, revision: u64, collection: u32, key: &[u8]) {
+    /// Remembers a tombstone that has at least this offset.
+    pub(super) fn push(&mut self, (revision, offset): (u64, u64), collection: u32, key: &[u8]) {
         let key = (collection, Bytes::copy_from_slice(key));
         self.bytes += key.1.len();
         // The clone counts a reference.
         self.order.push_back((revision, key.clone()));
-        self.last.insert(key, revision);
+        self.last.insert(key, Removal { revision, offset });
         while self.order.len() > REMOVALS_MAX || self.bytes > REMOVAL_BYTES_MAX {
             let Some((revision, key)) = self.order.pop_front() else { return };
             self.bytes -= key.1.len();
             self.forgotten = revision;
-            if self.last.get(&key) == Some(&revision) {
+            if self.last.get(&key).is_some_and(|last| last.revision == revision) {
                 self.last.remove(&key);
             }
         }
+    }
+
+    /// Returns whether a key is known to have a tombstone after an offset.
+    pub fn is_after(&self, collection: u32, key: &Bytes, offset: u64) -> bool {
+        self.last.get(&(collection, key.clone())).is_some_and(|removed| removed.offset > offset)
     }
 
     /// Returns whether a key had a tombstone after `revision`.
@@ -72,7 +84,7 @@ impl Removals {
             return Since::Forgotten;
         }
         match self.last.get(&(collection, key.clone())) {
-            Some(removed) if *removed > revision => Since::Removed,
+            Some(removed) if removed.revision > revision => Since::Removed,
             _ => Since::Untouched,
         }
     }
@@ -89,7 +101,7 @@ mod tests {
     #[test]
     fn a_tombstone_is_known_by_collection_key_and_revision() {
         let mut removals = Removals::default();
-        removals.push(7, 1, &key(1));
+        removals.push((7, 0), 1, &key(1));
         assert_eq!(removals.since(1, &key(1), 6), Since::Removed);
         assert_eq!(removals.since(1, &key(1), 7), Since::Untouched);
         assert_eq!(removals.since(2, &key(1), 6), Since::Untouched);
@@ -102,7 +114,7 @@ mod tests {
         assert_eq!(removals.since(1, &key(1), 2), Since::Forgotten);
         assert_eq!(removals.since(1, &key(1), 3), Since::Untouched);
         for number in 0..=REMOVALS_MAX {
-            removals.push(10 + number as u64, 1, &key(number));
+            removals.push((10 + number as u64, 0), 1, &key(number));
         }
         assert_eq!(removals.since(1, &key(0), 9), Since::Forgotten);
         assert_eq!(removals.since(1, &key(1), 10), Since::Removed);
@@ -113,10 +125,10 @@ mod tests {
     #[test]
     fn a_key_removed_again_is_kept_until_its_last_tombstone_goes() {
         let mut removals = Removals::default();
-        removals.push(1, 1, &key(0));
-        removals.push(2, 1, &key(0));
+        removals.push((1, 0), 1, &key(0));
+        removals.push((2, 0), 1, &key(0));
         for number in 1..REMOVALS_MAX {
-            removals.push(3, 1, &key(number));
+            removals.push((3, 0), 1, &key(number));
         }
         assert_eq!(removals.forgotten, 1);
         assert_eq!(removals.since(1, &key(0), 1), Since::Removed);

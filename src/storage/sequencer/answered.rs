@@ -31,8 +31,12 @@ impl Sequencer {
         header: &BatchHeader,
         is_delete: bool,
     ) -> Result<(), Verdict> {
-        let answers = if is_delete { Condition::None } else { Condition::IfAbsent };
-        if !header.has_producer() || write.condition != answers {
+        let is_answered = match write.condition {
+            Condition::None => is_delete,
+            Condition::IfAbsent | Condition::IfDeletedAt(_) => !is_delete,
+            Condition::IfVersion(_) => false,
+        };
+        if !header.has_producer() || !is_answered {
             return Ok(());
         }
         let key = ProducerKey { partition: write.partition, producer: header.producer_id };
@@ -73,7 +77,7 @@ impl Sequencer {
                     value,
                     timestamp_ms,
                     producer: Some(stamp),
-                    condition: Condition::IfAbsent,
+                    condition: Condition::IfAbsent | Condition::IfDeletedAt(_),
                     ttl,
                     headers,
                     ..

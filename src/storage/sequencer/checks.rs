@@ -154,11 +154,20 @@ impl Sequencer {
         let (version, rests_on) = self.version(state, write)?;
         super::pending::check_not_pending(state, write.collection, write.key)?;
         let message = match (write.condition, version) {
-            (Condition::IfAbsent, Some(version)) => {
+            (Condition::IfAbsent | Condition::IfDeletedAt(_), Some(version)) => {
                 return Err(Verdict::Answered {
                     rests_on,
                     answer: Answer::Refused(has_value(version)),
                 });
+            }
+            (Condition::IfDeletedAt(offset), None) => {
+                if let Some(entry) = rests_on {
+                    return Err(Verdict::WaitFor(entry));
+                }
+                if !state.removals().is_after(write.collection, write.key, offset) {
+                    return Ok(());
+                }
+                format!("the key was deleted again after offset {offset}")
             }
             (Condition::IfVersion(wanted), Some(version)) if wanted != version => {
                 format!("the key has version {version}, not {wanted}")

@@ -21,6 +21,8 @@ pub enum Condition {
     None,
     /// The key has no value.
     IfAbsent,
+    /// The key has no value, and no later tombstone than the one at this offset is remembered.
+    IfDeletedAt(u64),
     /// Its latest record has this offset.
     IfVersion(u64),
 }

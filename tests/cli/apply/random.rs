@@ -143,7 +143,7 @@ fn an_export_applied_to_another_cluster_exports_the_same_text_and_leaves_no_plan
         kafka.push(format!("[collections.'{name}'.kafka]"));
         kafka.extend(KAFKA.iter().filter(|_| rng.below(5) == 0).map(|line| (*line).to_owned()));
     }
-    first.plan(&kafka.join("\n"), "");
+    first.plan(&kafka.join("\n"), "--yes");
     for user in ["ann", "ci@shop.example", "7"] {
         let roles = ROLES.iter().filter(|_| rng.below(2) == 0).map(|role| format!("--role {role}"));
         first.must(&format!("user create {user} {}", roles.collect::<Vec<_>>().join(" ")));

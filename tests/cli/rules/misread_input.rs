@@ -11,7 +11,8 @@ const ESCAPED: &str = "1\tC:\\\\tmp\n2\ta\\tb\n3\t\\N\n";
 
 const CASES: &[Case] = &[
     ("f.csv", "a,1\n# b,\"two\nb,2\nc,3\n", "--comment #", 0, "a=1 b=2 c=3", ""),
-    ("f.tsv", ESCAPED, "", 0, r"1=C:\\tmp 2=a\tb 3=\N", "have escapes"),
+    ("f.tsv", ESCAPED, "", 2, "", "--escape c"),
+    ("f.tsv", ESCAPED, "--escape none", 0, r"1=C:\\tmp 2=a\tb 3=\N", ""),
     ("f.tsv", ESCAPED, "--escape c", 0, "1=C:\\tmp 2=a\tb", ""),
     ("f.tsv", "1\tC:\\Users\n", "", 0, r"1=C:\Users", ""),
     ("f.tsv", "id\tn\n1\t\\N\n", "--escape c --key-column id", 0, r#"1={"id":"1","n":null}"#, ""),
@@ -36,15 +37,15 @@ const CASES: &[Case] = &[
     ),
     ("f.csv", "id,1,2\na,x,y\n", "--key-column id --value-column 2", 0, "a=x", "write 3 for"),
     ("f.csv", "id,2024\na,x\n", "--key-column id --value-column 2024", 2, "", "write 2 for"),
-    ("f.csv", "a,b,v\nx|y,z,1\nx,y|z,2\n", COMPOUND, 0, "x|y|z=2", "line 2 has the key separator"),
+    ("f.csv", "a,b,v\nx|y,z,1\nx,y|z,2\n", COMPOUND, 2, "", "--keep-last"),
     ("f.csv", "a,b,v\nx,y,1|2\n", COMPOUND, 0, "x|y=1|2", ""),
     (
         "f.csv",
         "a,b,v\n1,23,x\n12,3,y\n",
         "--key-column a,b --value-column v --key-separator=",
-        0,
-        "123=y",
-        "another width",
+        2,
+        "",
+        "--keep-last",
     ),
     (
         "f.jsonl",

@@ -89,7 +89,7 @@ fn names_and_notes_stay_text_in_a_shell_and_in_a_spreadsheet() {
     let cluster = Cluster::secured(1);
     assert_eq!(cluster.run(ADMIN, "produce events --create=1", "1\n").0, 0);
     for group in ["app $(exit 1) 'x'", "--yes", "=SUM(A1)"] {
-        let mut reading = cluster.typed(ADMIN, "consume events");
+        let mut reading = cluster.typed(ADMIN, "consume events --commit-on-write");
         let mut member = Process::spawn(reading.arg(format!("--group={group}")));
         member.read_line();
         let refused = cluster.typed(ADMIN, "consumer delete --yes --").arg(group).output().unwrap();
@@ -104,12 +104,12 @@ fn names_and_notes_stay_text_in_a_shell_and_in_a_spreadsheet() {
     }
     let offsets = cluster.ok(ADMIN, "consumer describe =SUM(A1) -o csv");
     assert_eq!(cluster.run(ADMIN, "reset-offset =SUM(A1) --from-file - --dry-run", &offsets).0, 0);
-    assert!(cluster.ok(ADMIN, "consumer list -o csv").contains("\n'=SUM(A1),"));
+    assert!(cluster.ok(ADMIN, "consumer list -o csv").contains("\n'\u{2060}=SUM(A1),"));
     cluster.user("ann", "monitor");
     cluster.ok(ADMIN, "token create --user ann --note =HYPERLINK(A1)");
-    assert!(cluster.ok(ADMIN, "token list -o csv").contains(",'=HYPERLINK(A1)"));
+    assert!(cluster.ok(ADMIN, "token list -o csv").contains(",'\u{2060}=HYPERLINK(A1)"));
     cluster.ok(ADMIN, "put =key =value");
-    assert!(cluster.ok(ADMIN, "scan -o csv").contains("=key,=value"));
+    assert!(cluster.ok(ADMIN, "scan -o csv --no-escape-formulas").contains("=key,=value"));
 }
 
 #[test]

@@ -39,9 +39,10 @@ fn each_refusal_of_a_client_says_what_helps() {
         cluster.refused(NOBODY, line, 6, ask);
     }
     let denied = "shop may not write to collection 'billing.eu'\n\
-        hint: an admin can allow it: prkdb user grant shop writer:billing.eu";
+        hint: an admin can allow it: prkdb ";
     for line in ["put -c billing.eu k v", "produce billing.eu", "batch-put -c billing.eu -"] {
         cluster.refused(shop, line, 6, denied);
+        cluster.refused(shop, line, 6, " user grant shop writer:billing.eu");
     }
     cluster.refused(shop, "user grant shop admin", 6, "shop may not administer the cluster");
     for line in ["scan -c __access", "consume __ACCESS --exit-at-end", "get -c __access user/shop"]

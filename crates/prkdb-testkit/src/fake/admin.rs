@@ -16,7 +16,6 @@ impl admin_server::Admin for Fake {
         plan_offset_reset(v1::PlanOffsetResetRequest) -> v1::PlanOffsetResetReply;
         reset_consumer_offset(v1::ResetConsumerOffsetRequest) -> v1::ResetConsumerOffsetReply;
         stop_replication(v1::StopReplicationRequest) -> v1::StopReplicationReply;
-        diagnose(v1::DiagnoseRequest) -> v1::DiagnoseReply;
         set_log_level(v1::SetLogLevelRequest) -> v1::SetLogLevelReply;
         create_snapshot(v1::CreateSnapshotRequest) -> v1::CreateSnapshotReply;
         list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsReply;
@@ -132,6 +131,14 @@ impl admin_server::Admin for Fake {
         _: Request<v1::HistoryRequest>,
     ) -> Result<Response<v1::HistoryReply>, Status> {
         Err(Status::unimplemented("the fake keeps no history"))
+    }
+
+    async fn diagnose(
+        &self,
+        _: Request<v1::DiagnoseRequest>,
+    ) -> Result<Response<v1::DiagnoseReply>, Status> {
+        let errors = vec!["the fake has no logs".to_owned()];
+        Ok(Response::new(v1::DiagnoseReply { errors, ..Default::default() }))
     }
 
     async fn confirm_backup(

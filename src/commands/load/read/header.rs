@@ -78,15 +78,20 @@ impl Header {
         (found == names).then_some(Order::Other)
     }
 
-    /// Returns whether a row has most of the names of the columns, as the header of a joined file with changed columns does.
+    /// Returns whether a row has most of the names of the columns, including the first, as the header of a joined file with changed
+    /// columns does.
     pub(super) fn is_resembled_by(&self, fields: &Fields) -> bool {
+        let is = |name: &String, field: &[u8]| name.as_bytes().eq_ignore_ascii_case(field);
         let is_name = |field: &[u8]| {
-            initial(field) & self.initials != 0
-                && self.names.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(field))
+            initial(field) & self.initials != 0 && self.names.iter().any(|name| is(name, field))
         };
         // Every row passes through here, so look at the others only if one of the first two fields is a name.
-        fields.iter().take(2).any(is_name)
-            && fields.iter().filter(|field| is_name(field)).count() > (self.names.len() / 2).max(1)
+        if !fields.iter().take(2).any(is_name) {
+            return false;
+        }
+        let is_found = |name: &&String| fields.iter().any(|field| is(name, field));
+        self.names.first().is_some_and(|name| is_found(&name))
+            && self.names.iter().filter(is_found).count() > (self.names.len() / 2).max(1)
     }
 
     /// Returns the name for a value in a column without a name. pandas and R write their row labels into such a first column.

@@ -367,7 +367,9 @@ impl Table {
             if order == Some(Order::Same) {
                 return Ok(None);
             }
-            if order.is_some() || header.is_resembled_by(&self.fields) {
+            if order.is_some()
+                || (!self.dialect.has_ragged_rows && header.is_resembled_by(&self.fields))
+            {
                 self.other_header_line = Some(self.row_start.line + 1);
             }
         }
@@ -382,7 +384,11 @@ impl Table {
         }
         let is_tolerated = self.dialect.has_ragged_rows && fields.count() > self.columns;
         if fields.count() != self.columns && !is_tolerated {
-            return Err(format!("{} columns, expected {}", fields.count(), self.columns));
+            let is_pair = self.header.is_none()
+                && self.scanner.place.record == 0
+                && fields.count() > self.columns;
+            let advice = if is_pair { "; select the value with --value-column" } else { "" };
+            return Err(format!("{} columns, expected {}{advice}", fields.count(), self.columns));
         }
         let key = match self.keys.as_slice() {
             [] => None,

@@ -174,7 +174,10 @@ fn rows_have_exactly_the_needed_columns() {
         &[ColumnName::Number(1)],
         Some(ColumnName::Number(2)),
     ));
-    assert_eq!(items[0].content, Err("3 columns, expected 2".into()));
+    assert_eq!(
+        items[0].content,
+        Err("3 columns, expected 2; select the value with --value-column".into())
+    );
     assert_eq!(items[1].content, Err("a quote is not closed".into()));
 }
 

@@ -148,7 +148,7 @@ impl State {
             }
         });
         for key in removed {
-            self.removals.push(revision, collection, key);
+            self.removals.push((revision, 0), collection, key);
         }
     }
 
