@@ -7,7 +7,7 @@ use crate::serve::Node;
 #[test]
 fn node_is_selected_by_its_id_or_its_address_in_every_command() {
     let node = Node::start();
-    for line in ["status", "health", "metrics", "debug log-level", "snapshot create"] {
+    for line in ["status", "health", "metrics", "debug log-level info", "snapshot create"] {
         for selected in ["1", &node.address] {
             let said = node.run(&format!("{line} --node {selected}"));
             assert_eq!(said.code, 0, "{line} --node {selected}: {}", said.stderr);
@@ -26,9 +26,10 @@ fn node_is_selected_by_its_id_or_its_address_in_every_command() {
 fn hint_for_an_administrator_has_no_credentials_and_grants_enough_for_a_lock() {
     let node = Node::secured();
     node.write("token", node.must("user create shop --role writer:shop.*"));
-    let create = format!("prkdb profile create shop --server {} --token-file token", node.address);
+    let create = format!("PRKDB_CONFIG=shop.toml prkdb profile create shop --server {} --token-file token", node.address);
+    node.write("shop.toml", "");
     node.exits(&create, 0, &[]);
-    let job = "prkdb --profile shop lock nightly --wait 0 -- true";
+    let job = "PRKDB_CONFIG=shop.toml prkdb --profile shop lock nightly --wait 0 -- true";
     let refused = node.exits(job, 6, &["user grant shop writer:default"]);
     let hint = refused.stderr.lines().find(|line| line.contains("user grant")).unwrap();
     assert!(hint.contains(&node.address) && !hint.contains("--profile"), "{hint}");
