@@ -15,7 +15,7 @@ use crate::load::{
     column,
     read::{ColumnName, ObjectFields, Shape},
 };
-use crate::support::{collection_arg::CollectionArg, session::Session, warnings::Warned};
+use crate::support::{collection_arg::CollectionArg, session::Session};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -54,13 +54,16 @@ pub struct Args {
     /// For jsonl: use this field as the key, and the whole line as the value; a.b selects a nested field
     #[arg(long, value_name = "F")]
     key_field: Option<String>,
+    /// If --key-column or --key-field gives different rows the same key, keep the last row [default: fail]
+    #[arg(long, conflicts_with = "if_absent")]
+    keep_last: bool,
     /// Time to live of the values, such as 30s or 1h, or 'never' [default: the collection's setting]
     ///
     /// A JSON line can have its own time to live in the field "ttl_ms": milliseconds, or "never". If that field is
     /// null, this option or the default of the collection applies. In a line that PrkDB has printed, null means that
     /// the value does not expire unless you pass this option.
     #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::ttl))]
+    #[arg(long, value_name = "DUR", value_parser = values::ttl)]
     ttl: Option<Ttl>,
     /// Write only keys that do not exist, and reject deletions; sends one request per record. With --atomic, write
     /// nothing if one of the keys exists
@@ -111,7 +114,7 @@ enum FormatArg {
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     let conditions = args.conditions()?;
-    let job = args.job(args.collection.name(session))?;
+    let job = args.job(args.collection.name(session)?)?;
     if args.atomic {
         load::run_atomic(session, &job, &conditions)
     } else {
@@ -158,6 +161,7 @@ impl Args {
             is_format_named: self.format != FormatArg::Auto,
             is_csv: self.format() == Format::Csv,
             picks_columns: self.value_column.is_some(),
+            keeps_last: self.keep_last,
             shape: Shape { ttl: self.ttl, ..Shape::default() },
             zone: load::InputZone::Utc,
             collection,

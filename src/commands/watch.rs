@@ -4,7 +4,7 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::FutureExt as _;
-use prkdb_client::{EventType, Watch, WatchEvent, WatchStream};
+use prkdb_client::{ErrorCode, EventType, Watch, WatchEvent, WatchStream};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
@@ -20,7 +20,6 @@ use crate::support::{
     runtime::{Signals, end_a_stuck_process, reader_gone, threaded_runtime},
     session::{self, RECONNECT_TIMEOUT, Session},
     template::{Fields, Template, TemplatePrinter},
-    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -75,13 +74,13 @@ pub struct Args {
     #[arg(short = 'n', long, value_name = "N", value_parser = values::limit)]
     count: Option<u64>,
     /// Stop after this time
-    #[arg(long = "for", value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long = "for", value_name = "DUR", value_parser = values::duration)]
     duration: Option<Duration>,
     /// Stop after the changes that were written before the command started
     #[arg(long)]
     exit_at_end: bool,
     /// How long to keep trying to reconnect. If given, it also applies to the first connection [default: 5m]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     reconnect_timeout: Option<Duration>,
 }
 
@@ -101,7 +100,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         );
         return Err(failure.hint("pass -o ndjson instead").into());
     }
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     let watch = request(session, args, &collection)?;
     session.wait_for_nodes(args.reconnect_timeout);
     let columns = if session.output.options.format.is_json() {
@@ -137,11 +136,14 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             Form::Rows(rows) => rows.end(&mut session.output, &session.stderr)?,
             Form::Template(..) => session.output.flush()?,
         }
-        if ended.is_ok() && stream.interrupted_since().is_some() {
-            session
-                .stderr
-                .warning("the watch was disconnected when it ended, so changes may be missing");
-        }
+        let ended = ended.and_then(|()| match stream.interrupted_since() {
+            None => Ok(()),
+            Some(_) => {
+                let message = "the watch was disconnected when it ended, so changes may be missing";
+                let failure = Failure::of(ErrorCode::Unreachable, message).asking_nodes(false);
+                Err(failure.hint("run it again with --from and the last token").into())
+            }
+        });
         if !matches!(&ended, Err(Stop::Failed(failure)) if !failure.is_transient()) {
             session.stderr.notice(&format!("continue with --from {}", stream.token()));
         }

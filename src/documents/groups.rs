@@ -23,6 +23,9 @@ pub const GROUPS: Listing = Listing {
     empty: "(no consumer groups)",
 };
 
+/// The time since the oldest unread batch was appended.
+pub const BEHIND: Column = Column::new("BEHIND", "behind", Kind::Duration);
+
 pub const PARTITIONS: Listing = Listing {
     schema: "prkdb.consumer-describe/1",
     columns: &[
@@ -35,6 +38,7 @@ pub const PARTITIONS: Listing = Listing {
         Column::new("LOG-START", "log_start", Kind::Number),
         Column::new("COMMITTED", "committed", Kind::Time),
         Column::new("MEMBER", "member", Kind::Text),
+        BEHIND,
         Column::new("TRANSACTION", "transaction", Kind::Text),
         Column::new("OUT-OF-RANGE", "out_of_range", Kind::Text),
         Column::new("MISSING-OFFSET", "missing_offset", Kind::Text),
@@ -76,13 +80,18 @@ pub fn row(group: wire::Group) -> Vec<Cell> {
         last_commit_ms,
         out_of_range,
         missing_offsets,
+        has_hidden_offsets,
     } = group;
     vec![
         Cell::Text(name),
         Cell::Text(state),
         Cell::Number(u64::from(members)),
         Cell::List(collections),
-        last_commit_ms.map_or(Cell::Absent, |_| Cell::Number(lag)),
+        if last_commit_ms.is_some() && !has_hidden_offsets {
+            Cell::Number(lag)
+        } else {
+            Cell::Absent
+        },
         match coordinator {
             0 => Cell::Absent,
             node => Cell::Number(node),
@@ -137,6 +146,7 @@ pub fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
             Cell::Number(partition.log_start),
             partition.committed_ms.map_or(Cell::Absent, Cell::Time),
             owner,
+            partition.behind_ms.map_or(Cell::Absent, Cell::Duration),
             partition.open_transaction.map_or(Cell::Absent, |id| {
                 Cell::Text(if id.is_empty() { "(open)".to_owned() } else { id })
             }),

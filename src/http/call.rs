@@ -19,9 +19,9 @@ use super::{
     cluster::NODE_TIME_MAX,
     cursor,
     page::Page,
+    paging::{self, Pages},
     pool::Ticket,
     reply::{self, EVENTS, JSON, invalid},
-    warnings::Warnings,
 };
 
 pub(super) struct Call {
@@ -39,14 +39,6 @@ pub(super) struct Call {
     pub(super) has_int_strings: bool,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    pub(super) warnings: Warnings,
-}
-
-#[derive(Serialize)]
-struct WithWarning<T> {
-    #[serde(flatten)]
-    document: T,
-    warning: String,
 }
 
 /// JSON lines have no registered media type, and several usual ones.
@@ -141,16 +133,7 @@ impl Call {
 
     fn encode(&self, document: &impl Serialize) -> Bytes {
         let mut text = Vec::new();
-        match self.warnings.text() {
-            Some(warning) => {
-                reply::add_line(
-                    &mut text,
-                    &WithWarning { document, warning },
-                    self.has_int_strings,
-                );
-            }
-            None => reply::add_line(&mut text, document, self.has_int_strings),
-        }
+        reply::add_line(&mut text, document, self.has_int_strings);
         text.into()
     }
 
@@ -169,27 +152,38 @@ impl Call {
     }
 
     /// Answers with a page of things that have names, in the order of these.
-    pub(super) fn list<T>(
-        &self,
+    pub(super) async fn list<T: Send + 'static>(
+        self,
         listing: Listing,
         mut all: Vec<T>,
         name: fn(&T) -> &str,
         item: fn(&T) -> Object,
     ) -> Result {
-        let after = cursor::last(self)?.unwrap_or_default();
+        let after = cursor::last(&self)?.unwrap_or_default();
         let search = self.query.get::<String>("search")?.unwrap_or_default().to_lowercase();
         all.retain(|one| {
             *name(one).as_bytes() > *after && name(one).to_lowercase().contains(&search)
         });
         all.sort_unstable_by(|a, b| name(a).cmp(name(b)));
-        let (mut page, mut last) = (self.page(listing)?, "");
-        for one in &all {
-            if page.is_full() {
-                return page.finish(Some(cursor::next(self, last.as_bytes())));
+        paging::answer(self, listing, Named { rest: all.into_iter(), name, item }).await
+    }
+}
+
+/// The things of a list that are not sent yet.
+struct Named<T> {
+    rest: std::vec::IntoIter<T>,
+    name: fn(&T) -> &str,
+    item: fn(&T) -> Object,
+}
+
+impl<T: Send + 'static> Pages for Named<T> {
+    async fn fill(&mut self, call: &Call, page: &mut Page<'_>) -> Result<Option<String>> {
+        while let Some(one) = self.rest.next() {
+            page.add(&(self.item)(&one));
+            if page.is_full() && self.rest.len() > 0 {
+                return Ok(Some(cursor::next(call, (self.name)(&one).as_bytes())));
             }
-            page.add(&item(one));
-            last = name(one);
         }
-        page.finish(None)
+        Ok(None)
     }
 }

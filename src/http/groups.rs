@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Call, Error, Result,
+    continues::Continues,
     identity::CollectionId,
     records::{Position, place},
     reply::invalid,
@@ -75,12 +76,12 @@ pub(super) async fn list(call: Call) -> Result {
     let client = call.client();
     let all = match call.query.get::<String>("collection")? {
         None => client.list_groups().await?,
-        Some(name) => client
-            .describe_groups(Vec::new())
-            .await?
-            .into_iter()
-            .filter_map(|it| in_collection(it, &name))
-            .collect(),
+        Some(name) => {
+            // A missing or forbidden collection is an error, and not a collection without groups.
+            client.metadata(&[&name]).await?;
+            let described = client.describe_groups(Vec::new()).await?;
+            described.into_iter().filter_map(|it| in_collection(it, &name)).collect()
+        }
     };
     call.list(
         GROUPS,
@@ -88,6 +89,7 @@ pub(super) async fn list(call: Call) -> Result {
         |group| &group.name,
         |group| GROUPS.item(&groups::row(group.clone()), TimeStyle::Utc),
     )
+    .await
 }
 
 /// Sums up only the partitions of one collection; `None` if the group does not read that collection.
@@ -100,6 +102,7 @@ fn in_collection(described: wire::GroupDescription, collection: &str) -> Option<
         out_of_range: own().map(|it| u32::from(it.out_of_range)).sum(),
         missing_offsets: own().map(|it| u32::from(it.missing_offset)).sum(),
         last_commit_ms: own().filter_map(|it| it.committed_ms).max(),
+        has_hidden_offsets: false,
         ..described.group?
     })
 }
@@ -121,7 +124,7 @@ pub(super) async fn commit(call: Call) -> Result {
         id.expect(CollectionId::current(call.client(), &collection).await?, &collection)?;
         collection_id = id.number;
     }
-    let continues = continues.as_deref().map(Position::parse).transpose()?.map(|(it, _)| it.0);
+    let continues = continues.as_deref().map(Continues::parse).transpose()?.map(|it| it.0);
     if let Some(continues) = &continues
         && let Some(missing) = position.0.keys().find(|it| !continues.contains_key(it))
     {
@@ -129,7 +132,7 @@ pub(super) async fn commit(call: Call) -> Result {
         return Err(failure.hint("send 'next' and 'continues' of the same page").into());
     }
     let offsets = position.0.into_iter().map(|(partition, offset)| {
-        let continues = continues.as_ref().and_then(|it| it.get(&partition).copied());
+        let continues = continues.as_ref().and_then(|it| *it.get(&partition)?);
         wire::CommittedOffset { partition, offset, continues }
     });
     let offsets = offsets.collect();
@@ -151,7 +154,12 @@ pub(super) async fn reset(call: Call) -> Result {
     match call.json_body()? {
         Reset { plan: Some(plan), collection, to } if plan.group == group => {
             if collection.is_some() || to.is_some() {
-                call.warnings.add("the plan was executed, so 'collection' and 'to' had no effect; to plan another reset, omit 'plan'".to_owned());
+                let failure = invalid(
+                    "'plan' cannot be combined with 'collection' or 'to'; nothing was changed",
+                );
+                return Err(failure
+                    .hint("send only 'plan' to execute it, or omit it to plan another reset")
+                    .into());
             }
             carry_out(&call, plan).await
         }
@@ -175,7 +183,8 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         Place::Offset(offset) => Destination::Offset(offset),
         Place::TimestampMs(ms) => Destination::TimestampMs(ms),
     });
-    super::records::warn_if_position(call, &collection, to).await?;
+    super::records::refuse_position(call, &collection, to).await?;
+    let is_ahead = matches!(destination, Some(Destination::TimestampMs(ms)) if ms > call.api.node.clock().wall_ms());
     let scopes = vec![Scope { collection, partitions: Vec::new() }];
     let request = wire::PlanOffsetResetRequest {
         group: group.clone(),
@@ -184,8 +193,8 @@ async fn plan(call: &Call, group: String, collection: String, to: &str) -> Resul
         ..Default::default()
     };
     let planned = call.client().plan_offset_reset(request).await.map_err(|error| {
-        // With these targets, both codes mean that the group has no offsets. The node's hint is for the command line.
-        let is_new = matches!(error.code(), ErrorCode::GroupNotFound | ErrorCode::ResetRefused);
+        // Unless the time is in the future, both codes mean that the group has no offsets. The node's hint is for the command line.
+        let is_new = matches!(error.code(), ErrorCode::GroupNotFound | ErrorCode::ResetRefused) && !is_ahead;
         let error = Error::from(error);
         let hint = "to start the group, commit the 'next' of records?from=latest, or run: prkdb reset-offset --allow-new";
         if is_new { error.failure.hint(hint).into() } else { error }

@@ -7,7 +7,7 @@ use hyper::{
 };
 use prkdb_client::{ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
 use prkdb_documents::{
-    cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
+    Listing, cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
     records::preview, values,
 };
 use prkdb_node::HttpResponse;
@@ -17,6 +17,8 @@ use super::{
     conditions::{Conditions, Expected, tag},
     cursor,
     events::{self, Events},
+    page::Page,
+    paging::{self, Pages},
     reply::{self, invalid},
 };
 
@@ -79,7 +81,7 @@ pub(super) async fn put(call: Call) -> Result {
     let key = key(&call)?;
     let mut put = Put::new(&call.name, key.clone(), call.body.clone());
     if let Some(ttl) = call.query.read("ttl", values::ttl)? {
-        put = put.ttl(call.warnings.accept(&ttl));
+        put = put.ttl(ttl);
     }
     let write = |expected| {
         call.client().put(match expected {
@@ -121,48 +123,68 @@ pub(super) async fn list(call: Call) -> Result {
             call.client().watch(watch.initial().after(call.after()?.unwrap_or_default())).await?;
         return events::stream(&call, |events| send_changes(changes, events));
     }
-    let scan = range(&call, cursor::last(&call)?)?;
+    let last = cursor::last(&call)?;
     if query.flag("count")? {
+        let scan = range(&call, last)?;
         query.only(&["count", "prefix", "from", "to"], "count")?;
         return call
             .found(&keys::count(call.client().scan(scan.count_only()).await?.finish().await?));
     }
-    let (keys_only, bytes_max) = (query.flag("keys_only")?, query.preview()?);
-    let (listing, scan) =
-        if keys_only { (keys::KEYS, scan.keys_only()) } else { (keys::ROWS, scan) };
-    let (mut page, mut last) = (call.page(listing)?, None);
-    page.reserve().await?;
-    // One row more shows whether the list continues.
-    let mut rows = call.client().scan(scan.limit(query.limit()? as u64 + 1)).await?;
-    while let Some(mut row) = rows.next_row().await? {
-        if page.is_full() {
-            return page.finish(last.as_deref().map(|last| cursor::next(&call, last)));
+    let keys_only = query.flag("keys_only")?;
+    let listing = if keys_only { keys::KEYS } else { keys::ROWS };
+    paging::answer(call, listing, Rows { listing, keys_only, last }).await
+}
+
+/// The keys of a list after `last`.
+struct Rows {
+    listing: Listing,
+    keys_only: bool,
+    last: Option<Vec<u8>>,
+}
+
+impl Pages for Rows {
+    async fn fill(&mut self, call: &Call, page: &mut Page<'_>) -> Result<Option<String>> {
+        let (scan, bytes_max) = (range(call, self.last.clone())?, call.query.preview()?);
+        let scan = if self.keys_only { scan.keys_only() } else { scan };
+        page.reserve().await?;
+        // One row more shows whether the list continues.
+        let mut rows = call.client().scan(scan.limit(call.query.limit()? as u64 + 1)).await?;
+        while let Some(mut row) = rows.next_row().await? {
+            if page.is_full() {
+                return Ok(self.last.as_deref().map(|last| cursor::next(call, last)));
+            }
+            let size = row.value.len();
+            row.value.truncate(preview(&row.value, bytes_max).len());
+            let mut item = self.listing.item(&keys::row(&row), TimeStyle::Utc);
+            if row.value.len() < size {
+                item.add("value_bytes", size);
+            }
+            page.add(&item);
+            self.last = Some(row.key.into());
         }
-        let size = row.value.len();
-        row.value.truncate(preview(&row.value, bytes_max).len());
-        let mut item = listing.item(&keys::row(&row), TimeStyle::Utc);
-        if row.value.len() < size {
-            item.add("value_bytes", size);
-        }
-        page.add(&item);
-        last = Some(row.key);
+        Ok(None)
     }
-    page.finish(None)
 }
 
 fn range(call: &Call, after: Option<Vec<u8>>) -> Result<Scan> {
     let bound = |name| {
         let key = call.query.bytes(name).filter(|key| !key.is_empty());
-        key.inspect(|key| cursor::warn_if_cursor(call, name, key))
+        key.map(|key| cursor::refuse_as_key(call, name, &key).map(|()| key)).transpose()
     };
-    let (mut scan, mut from, mut to) = (Scan::new(&call.name), bound("from"), bound("to"));
+    let (mut scan, mut from, mut to) = (Scan::new(&call.name), bound("from")?, bound("to")?);
+    if call.query.flag("reverse")? && to.is_some() && from > to {
+        let failure = invalid("the range is empty, because 'from' is after 'to'");
+        return Err(failure
+            .hint("swap them: 'from' is the lower bound, also with 'reverse'")
+            .into());
+    }
     if call.query.flag("reverse")? {
         scan = scan.reverse();
         to = after.into_iter().chain(to).min();
     } else {
         from = from.max(after.map(|key| [key, vec![0]].concat()));
     }
-    scan = bound("prefix").into_iter().fold(scan, Scan::prefix);
+    scan = bound("prefix")?.into_iter().fold(scan, Scan::prefix);
     scan = from.into_iter().fold(scan, Scan::from);
     Ok(to.into_iter().fold(scan, Scan::to))
 }

@@ -20,6 +20,7 @@ mod cluster;
 mod collections;
 mod conditions;
 mod connected;
+mod continues;
 mod cursor;
 mod events;
 mod files;
@@ -31,6 +32,7 @@ mod keys;
 mod limits;
 mod memory;
 mod page;
+mod paging;
 mod pool;
 mod query;
 mod rates;
@@ -38,7 +40,6 @@ mod records;
 mod reply;
 mod rotation;
 mod routes;
-mod warnings;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -70,7 +71,6 @@ use self::{
     rates::Metered,
     reply::{Error, Result},
     routes::{Found, Route},
-    warnings::Warnings,
 };
 
 /// How often idle clients are closed.
@@ -233,7 +233,6 @@ impl Api {
             query,
             headers: head.headers,
             body,
-            warnings: Warnings::default(),
         };
         if route.method != "GET" && origin.is_abandoned() {
             return Err(reply::abandoned());

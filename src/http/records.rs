@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
+use hyper::header::HeaderName;
 use memchr::memmem::Finder;
 use prkdb_client::{
     Consumer, ConsumerOptions, ErrorCode, FetchedBatch, RecordView, StartAt,
@@ -10,22 +11,27 @@ use prkdb_client::{
 };
 use prkdb_documents::{
     failure::Failure,
-    moment::{FORMS, Moment, Zone},
+    moment::{Moment, Zone, advice},
     records::{AsObject, RECORDS},
     values,
 };
 use prkdb_node::{
-    groups::start::{Start, first_offset},
+    groups::{
+        continues,
+        start::{Start, first_offset},
+    },
     read::is_in_range,
 };
 use tokio::time::{Instant, timeout};
 
 use super::{
     Call, Result,
+    continues::Continues,
     events::{self, Events},
     identity::{CollectionId, MARK},
     page::Page,
-    reply::invalid,
+    paging::{self, Pages},
+    reply::{self, invalid},
     rotation,
 };
 
@@ -35,6 +41,9 @@ const PARTITIONS_MAX: usize = 1024;
 const WAIT_MAX: Duration = Duration::from_secs(55);
 /// A read with a filter answers after this time with what it has found, so that its caller sees progress and can stop.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// Interval at which an idle event stream checks whether it has passed offsets without records.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Which records a page has, and how much of their values.
 struct Selection {
@@ -92,6 +101,13 @@ impl Position {
         self.open_with(call, ConsumerOptions { until, ..Default::default() }).await
     }
 
+    /// Moves to the offsets that a consumer has reached, after all of its batches were used.
+    fn follow_cursors(&mut self, consumer: &Consumer) {
+        for (partition, next) in &mut self.0 {
+            *next = consumer.position(*partition).unwrap_or(*next);
+        }
+    }
+
     /// Opens a consumer without an end, which also reads new partitions unless the request selects one.
     async fn follow(&self, call: &Call) -> Result<Consumer> {
         let reads_added_partitions = call.query.bytes("partition").is_none();
@@ -124,20 +140,19 @@ pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, Strin
             .or_else(|| {
                 Moment::parse(&time.rsplit_once(' ').map(|(at, zone)| format!("{at}+{zone}"))?)
             })
-            .map(|moment| call.warnings.accept(&moment))
             .and_then(|moment| moment.ms(call.api.node.clock().wall_ms(), Zone::Utc))
             .map(Place::TimestampMs)
             .ok_or_else(|| match Position::parse(time) {
                 Ok(_) => {
                     "a position is not a time: pass the 'next' of a page as 'after'".to_owned()
                 }
-                Err(_) => format!("neither earliest, latest nor a time: {FORMS}"),
+                Err(_) => format!("neither earliest, latest nor a time: {}", advice(time)),
             }),
     }
 }
 
-/// Warns if a time of day, such as `0:10`, is also a position in a collection.
-pub(super) async fn warn_if_position(call: &Call, collection: &str, time: &str) -> Result<()> {
+/// Refuses a time of day, such as `0:10`, that is also a position in a collection.
+pub(super) async fn refuse_position(call: &Call, collection: &str, time: &str) -> Result<()> {
     // The API never writes a position with a leading zero.
     let position = Position::parse(time).ok().filter(|(it, _)| it.to_string() == time);
     let position = position.filter(|_| Moment::parse(time).is_some());
@@ -146,9 +161,12 @@ pub(super) async fn warn_if_position(call: &Call, collection: &str, time: &str) 
     };
     let items = call.client().list_offsets(collection, Vec::new()).await?;
     if items.iter().any(|item| item.partition == partition && offset <= item.log_end) {
-        call.warnings.add(format!(
-            "'{time}' was read as a time of day, but it is also a position: pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}"
-        ));
+        let hint = format!(
+            "pass the 'next' of a page as 'after', or write the time as {partition:02}:{offset:02}:00"
+        );
+        return Err(invalid(format!("'{time}' can be a time of day or a position"))
+            .hint(hint)
+            .into());
     }
     Ok(())
 }
@@ -176,6 +194,16 @@ async fn known_offsets(
         }
         (None, Some(group)) => {
             let committed = client.fetch_offsets(&group, &call.name).await?;
+            let only = call.query.get::<u32>("partition")?;
+            if let Some(partition) =
+                committed.missed_deletions.iter().find(|it| only.is_none_or(|only| only == **it))
+            {
+                let message = format!(
+                    "compaction has removed a deletion from partition {partition} that group '{group}' had not read"
+                );
+                let hint = "reset the group to earliest, and discard your copy of the keys; or continue with ?after";
+                return Err(Failure::of(ErrorCode::OffsetOutOfRange, message).hint(hint).into());
+            }
             let offsets = committed.offsets.iter().map(|commit| (commit.partition, commit.offset));
             let has_begun = committed.partitions_at_start > 0 && !committed.offsets.is_empty();
             (offsets.collect(), has_begun.then_some(committed.partitions_at_start))
@@ -184,7 +212,7 @@ async fn known_offsets(
     })
 }
 
-/// Returns the offsets of `until`, and warns if it omits a partition that is read.
+/// Returns the offsets of `until`, which must have each partition that is read.
 fn requested_ends(call: &Call, items: &[Item]) -> Result<BTreeMap<u32, u64>> {
     let until =
         call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
@@ -192,15 +220,24 @@ fn requested_ends(call: &Call, items: &[Item]) -> Result<BTreeMap<u32, u64>> {
     let is_unbounded =
         |it: &&Item| until.as_ref().is_some_and(|ends| !ends.contains_key(&it.partition));
     if let Some(Item { partition, .. }) = items.iter().find(is_unbounded) {
-        call.warnings.add(format!(
-            "'until' has no offset for partition {partition}, which is read to its end; 'until' is a position such as 0:100,1:80, not a time"
-        ));
+        let hint = "'until' is a position such as 0:100,1:80, not a time; add the partition to it, or pass ?partition=N";
+        return Err(invalid(format!("'until' has no offset for partition {partition}"))
+            .hint(hint)
+            .into());
     }
     Ok(until.unwrap_or_default())
 }
 
+/// The offsets that a request reads.
+struct Bounds {
+    position: Position,
+    ends: BTreeMap<u32, u64>,
+    /// The offsets of `after` or of the group.
+    known: BTreeMap<u32, u64>,
+}
+
 /// Returns where a read begins, and where it ends.
-async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMap<u32, u64>)> {
+async fn bounds(call: &Call, after: Option<String>) -> Result<Bounds> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
     let from = call.query.read("from", |text| place(call, text))?;
     let has_position = after.is_some();
@@ -267,29 +304,34 @@ async fn bounds(call: &Call, after: Option<String>) -> Result<(Position, BTreeMa
             until.get(&partition).map_or(log_end, |end| *end.clamp(&next, &log_end)),
         );
     }
-    Ok((position, ends))
+    Ok(Bounds { position, ends, known })
 }
 
 pub(super) async fn read(call: Call) -> Result {
     let (selection, mut page) = (Selection::of(&call)?, call.page(RECORDS)?);
     let (wait, preview) = (call.query.read("wait", values::duration)?, selection.preview);
-    let wait = wait.map(|wait| call.warnings.accept(&wait));
     if wait.is_some() {
         call.query
             .only(&["from", "after", "group", "partition", "limit", "preview", "wait"], "wait")?;
     }
     if let Some(text) = call.query.get::<String>("from")? {
-        warn_if_position(&call, &call.name, &text).await?;
+        refuse_position(&call, &call.name, &text).await?;
     }
     if call.prefers_events() {
         call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;
         let id = CollectionId::current(call.client(), &call.name).await?;
-        let (position, _) = bounds(&call, call.after()?).await?;
+        let position = bounds(&call, call.after()?).await?.position;
         let consumer = position.follow(&call).await?;
         id.expect(CollectionId::current(call.client(), &call.name).await?, &call.name)?;
         return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
-    let (mut position, ends) = bounds(&call, call.after()?).await?;
+    let Bounds { mut position, ends, known } = bounds(&call, call.after()?).await?;
+    if paging::is_unlimited(&call) && wait.is_none() && call.query.bytes("group").is_none() {
+        drop(page);
+        let next = Position(ends.clone()).to_string();
+        let response = paging::answer(call, RECORDS, Rest { position, ends, selection }).await?;
+        return Ok(reply::with_header(response, HeaderName::from_static("prkdb-next"), &next));
+    }
     let mut began = position.clone();
     if call.query.bytes("until").is_none()
         && (call.after()?.is_some() || call.query.bytes("group").is_some())
@@ -310,7 +352,8 @@ pub(super) async fn read(call: Call) -> Result {
             if !position.0.contains_key(&batch.partition) {
                 // Several partitions may have been added, and the next position must have them all.
                 drop((batch, consumer));
-                let (all, ends) = bounds(&call, Some(position.to_string())).await?;
+                let Bounds { position: all, ends, .. } =
+                    bounds(&call, Some(position.to_string())).await?;
                 began.0 = all.0.clone().into_iter().chain(began.0).collect();
                 position = all;
                 fill(&call, &mut position, ends, &selection, &mut page).await?;
@@ -326,8 +369,30 @@ pub(super) async fn read(call: Call) -> Result {
         }
     }
     let is_fenced = call.query.bytes("group").is_some();
-    page.continues = is_fenced.then(|| began.to_string());
+    let is_exact = continues::is_exact(&call.api.node);
+    let stored = |(partition, offset)| {
+        (partition, (known.contains_key(&partition) || !is_exact).then_some(offset))
+    };
+    page.continues =
+        is_fenced.then(|| Continues(began.0.into_iter().map(stored).collect()).to_string());
     page.finish(Some(position.to_string()))
+}
+
+/// The records of a read that are not sent yet.
+struct Rest {
+    position: Position,
+    ends: BTreeMap<u32, u64>,
+    selection: Selection,
+}
+
+impl Pages for Rest {
+    async fn fill(&mut self, call: &Call, page: &mut Page<'_>) -> Result<Option<String>> {
+        page.lift_row_limit();
+        let before = self.position.0.clone();
+        fill(call, &mut self.position, self.ends.clone(), &self.selection, page).await?;
+        let has_more = self.position.0 != self.ends && self.position.0 != before;
+        Ok(has_more.then(|| self.position.to_string()))
+    }
 }
 
 /// Waits for the first batch after a position. Returns `None` after `wait`, if the node stops, or if the request is ended.
@@ -373,9 +438,7 @@ async fn fill(
         }
     }
     // Compaction may have removed the last records.
-    for (partition, next) in &mut position.0 {
-        *next = consumer.position(*partition).unwrap_or(*next);
-    }
+    position.follow_cursors(&consumer);
     Ok(())
 }
 
@@ -409,7 +472,18 @@ async fn follow(
     let suffix = format!("{MARK}{id}");
     events.progress(format_args!("{position}{suffix}"));
     events.flush().await;
-    while let Some(batch) = consumer.next_batch().await? {
+    loop {
+        let Ok(batch) = timeout(PROGRESS_INTERVAL, consumer.next_batch()).await else {
+            // The last ID must pass offsets without records, or it is out of range once a retention removes them.
+            let before = position.0.clone();
+            position.follow_cursors(&consumer);
+            if position.0 != before {
+                events.progress(format_args!("{position}{suffix}"));
+                events.flush().await;
+            }
+            continue;
+        };
+        let Some(batch) = batch? else { break };
         for record in batch.records() {
             let record = record?;
             position.0.insert(batch.partition, record.offset + 1);

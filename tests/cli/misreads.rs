@@ -102,7 +102,7 @@ fn joined_files_are_judged_and_read_as_one() {
     assert!(loaded.stderr.contains("line 3 repeats the header"), "{}", loaded.stderr);
     let changed = b"id,v,x\n1,a,x\nv,id,y\nb,2,y\n";
     let (loaded, _) = node.produced("changed.csv", changed, &["--value-column", "v"]);
-    assert!(loaded.stderr.contains("line 3 looks like the header"), "{}", loaded.stderr);
+    assert!(loaded.stderr.contains("the header in line 3 has other columns"), "{}", loaded.stderr);
     node.stores("joined.txt", &utf_16("\u{feff}a\n\u{feff}b\n"), &[], "a\nb\n");
 }
 
@@ -112,5 +112,5 @@ fn offsets_are_read_as_other_tables_are() {
     node.stores("three", b"a\nb\nc\n", &[], "a\nb\nc\n");
     node.write("offsets.csv", utf_16("\u{feff}topic;partition;offset\r\nin;0;2\r\n;;\r\n"));
     node.done("reset-offset g --allow-new --from-file offsets.csv --yes");
-    assert_eq!(node.done("consume in --group g --exit-at-end -f %v"), "c");
+    assert_eq!(node.done("consume in --group g --commit-on-write --exit-at-end -f %v"), "c");
 }

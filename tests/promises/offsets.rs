@@ -36,7 +36,6 @@ impl Run {
             scopes: vec![Scope { collection: self.expected.name.clone(), partitions }],
             destination: Some(to),
             allow_new: true,
-            strict: false,
         };
         let mut plan = Vec::new();
         // A plan is refused if retention has passed it meanwhile.
@@ -147,6 +146,7 @@ impl Run {
     async fn truncate_before(&self, partition: Option<u32>, before: Before) {
         let name = self.expected.name.clone();
         let request = wire::TruncateCollectionRequest {
+            drop_unread: true,
             collection_id: 0,
             name,
             partition,

@@ -10,7 +10,7 @@ use prkdb_documents::failure::{Result, Stop};
 use tokio::time::Instant;
 
 use super::{
-    args::Args, ends::ends, group, last, mistakes::warn_of_positions, reachability::Reachability,
+    args::Args, ends::ends, group, last, mistakes::check_positions, reachability::Reachability,
     stopping,
 };
 use crate::support::{
@@ -29,8 +29,8 @@ pub(super) async fn open(
     let from = args.from.at(session, "--from")?;
     let until = args.until.map(|until| until.at(session, "--until")).transpose()?;
     let client = session.client().await?;
-    Box::pin(warn_of_positions(session, &client, args, (from, until))).await;
-    let until = ends(&client, args, (from, until), session.stderr).await?;
+    Box::pin(check_positions(session, &client, args, (from, until))).await?;
+    let until = ends(session, &client, args, (from, until)).await?;
     let start = from.start();
     let mut partitions: BTreeMap<u32, StartAt> =
         args.partitions.iter().map(|partition| (*partition, start)).collect();
@@ -146,14 +146,13 @@ pub(super) struct Outages {
 
 impl Outages {
     pub(super) fn new(args: &Args, client: &Client, stderr: Stderr) -> Self {
-        let is_member = args.group.is_some() && !args.no_commit;
         let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
         Self {
             patience,
             reachability: Reachability::watch(
                 client,
                 &args.collection,
-                args.reconnect_timeout.filter(|_| is_member),
+                args.reconnect_timeout.filter(|_| args.is_member()),
             ),
             is_interrupted: false,
             skips_trimmed: args.skip_trimmed,

@@ -64,13 +64,20 @@ fn check_options(session: &Session, job: &Job<'_>) -> Result {
     {
         return Err(Failure::usage("--ragged-rows: needs --value-column").into());
     }
+    if job.input.no_header_row && matches!(&job.parsing, Parsing::Table(table) if table.has_header)
+    {
+        let failure = Failure::usage("--no-header-row: the columns then have no names");
+        return Err(failure
+            .hint("select the key and the value by number, with --key-column and --value-column")
+            .into());
+    }
     rejects::check(job)
 }
 
 async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Result {
     let started = Instant::now();
     let preparing = prepare(session, job);
-    let Prepared { mut link, mut options, state: noted } = tokio::select! {
+    let Prepared { mut link, mut options, state: noted, client } = tokio::select! {
         prepared = preparing => prepared?,
         code = signals.next() => return Err(Stop::Quiet(code)),
     };
@@ -80,7 +87,14 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         source = Source::start_beside(job, place) => source?,
         code = signals.next() => return Err(interrupted_early(job, code)),
     };
-    source.warnings.iter().for_each(|warning| warning.print(session.stderr));
+    source.notices.iter().for_each(|notice| notice.print(session.stderr));
+    if let Some((restore_point, client)) = job.restore_point.zip(client) {
+        let client = client.with_deadline(session.deadline());
+        tokio::select! {
+            () = restore_point.announce(session, &client, &job.collection) => {}
+            code = signals.next() => return Err(interrupted_early(job, code)),
+        }
+    }
     if source.is_live && job.run.checkpoint.is_none() {
         // A pipe can run for days.
         options.stamps = Stamps::Clock(Arc::clone(&session.options.clock));
@@ -100,19 +114,8 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     if let Kind::Events { prints_offsets: true, .. } = job.kind {
         pipeline.with_offsets(Offsets::begin(&mut session.output)?);
     }
-    if let (Some(path), Some(mut state)) = (&job.run.checkpoint, noted) {
-        if job.run.resume && std::mem::take(&mut state.producer.is_settled) {
-            // From here on, the run may store records beyond its checkpoint.
-            checkpoint::write(path, &state)?;
-        }
-        let input = Input::of(&job.input.file, job.parsing.has_lines())?;
-        pipeline.with_save(Box::new(move |pipeline, rejects| {
-            checkpoint::write(path, &snapshot(pipeline, rejects, &input, state.clone())?)
-        }));
-        if !job.run.resume {
-            // From here on, a later run can continue after any failure.
-            pipeline.checkpoint()?;
-        }
+    if let (Some(path), Some(state)) = (&job.run.checkpoint, noted) {
+        keep_checkpoint(job, &mut pipeline, path, state)?;
     }
     let ended = tokio::select! {
         // The last line of a pipe must not be accepted after a signal.
@@ -133,12 +136,35 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     drop(pipeline);
     source.report_doubts(session.stderr);
     let printed = offsets.map_or(Ok(()), |offsets| offsets.end(session.stderr));
-    let concluded =
-        ended.and_then(|end| conclude(session, job, &tally, started.elapsed(), end, printed));
+    let concluded = ended
+        .and_then(|end| conclude(session, job, &tally, started.elapsed(), end, printed))
+        .and_then(|()| source.check_keys(job));
     if let Some(writer) = revertible {
         writer.offer_undo(session, &job.collection);
     }
     concluded
+}
+
+/// Lets the pipeline save its progress in the checkpoint at `path`.
+fn keep_checkpoint<'a>(
+    job: &Job<'_>,
+    pipeline: &mut Pipeline<'a>,
+    path: &'a std::path::Path,
+    mut state: State,
+) -> Result {
+    if job.run.resume && std::mem::take(&mut state.producer.is_settled) {
+        // From here on, the run may store records beyond its checkpoint.
+        checkpoint::write(path, &state)?;
+    }
+    let input = Input::of(&job.input.file, job.parsing.has_lines())?;
+    pipeline.with_save(Box::new(move |pipeline, rejects| {
+        checkpoint::write(path, &snapshot(pipeline, rejects, &input, state.clone())?)
+    }));
+    if !job.run.resume {
+        // From here on, a later run can continue after any failure.
+        pipeline.checkpoint()?;
+    }
+    Ok(())
 }
 
 /// Returns the result of a signal while the first rows are inspected. A pipe cannot return what was read from it.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_client::{Client, ClientError, Delete, ErrorCode, Get, Put, Value};
+use prkdb_client::{Client, ClientError, Delete, ErrorCode, Get, Put, Ttl, Value};
 use prkdb_documents::failure::{Failure, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -18,14 +18,19 @@ struct Holder {
     pid: u32,
     /// Random, so that no two holders have the same value.
     id: String,
+    /// The time to live of each write, by which a copy of the value can be told from the lock.
+    #[serde(default)]
+    ttl_ms: Option<u64>,
 }
 
 /// The result of an attempt to take the lock.
 pub(super) enum Attempt {
     /// The lock is taken, with this fencing token.
     Taken(u64),
-    /// The lock is not free. The text says who holds it; `None` if the key has a value that is not a lock.
-    Held(Option<String>),
+    /// The lock is not free. The text describes its holder.
+    Held(String),
+    /// The key has a value that is not a lock. `may_wait` is set if it expires, as the lock of another program does.
+    Foreign { may_wait: bool },
 }
 
 pub(super) struct Lease {
@@ -57,7 +62,15 @@ impl Lease {
         let drawn = getrandom::fill(&mut id);
         drawn.map_err(|error| Failure::io("generate random numbers", &error.into()))?;
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let holder = Holder { host, pid: std::process::id(), id: hex::encode(id) };
+        let holder = Holder {
+            host,
+            pid: std::process::id(),
+            id: hex::encode(id),
+            ttl_ms: match Ttl::of(ttl) {
+                Ttl::Ms(ms) => Some(ms),
+                Ttl::Never => None,
+            },
+        };
         let value = serde_json::to_vec(&holder).unwrap_or_default().into();
         let (key, renewed) = (key.into(), Instant::now());
         Ok(Self {
@@ -109,9 +122,19 @@ impl Lease {
     /// Cancel safety: a write whose answer was lost is recognised by the next call.
     pub(super) async fn try_take(&mut self) -> std::result::Result<Attempt, Failure> {
         loop {
-            self.version = match self.read().await? {
+            let found = match self.read().await {
+                // The hint of a refused write names the role that a lock needs.
+                Err(error) if error.code() == ErrorCode::PermissionDenied => Err(self
+                    .client()
+                    .partitions_to_write(&self.collection)
+                    .await
+                    .err()
+                    .unwrap_or(error)),
+                found => found,
+            };
+            self.version = match found? {
                 Some(found) if found.value != self.value => {
-                    return Ok(Attempt::Held(holder(&found)));
+                    return Ok(obstacle(&found));
                 }
                 found => found.map(|own| own.version),
             };
@@ -163,13 +186,23 @@ impl Lease {
     }
 }
 
-/// Returns whether a value has the form of a lock's value.
-pub(crate) fn is_holder(value: &[u8]) -> bool {
-    value.starts_with(br#"{"host":"#) && serde_json::from_slice::<Holder>(value).is_ok()
+/// Returns whether a record with this value and this time to live was written by `lock`, and is not a copy.
+pub(crate) fn is_holder(value: &[u8], ttl_ms: u64) -> bool {
+    value.starts_with(br#"{"host":"#)
+        && serde_json::from_slice::<Holder>(value)
+            .is_ok_and(|it| it.ttl_ms.is_none_or(|own| own == ttl_ms))
 }
 
-/// Describes the holder of a lock. A copy of a lock's value that does not expire is not a lock.
-fn holder(found: &Value) -> Option<String> {
-    let Holder { host, pid, .. } = serde_json::from_slice(&found.value).ok()?;
-    found.expires.as_ref().map(|_| format!("process {pid} on {host}"))
+/// Describes the value of somebody else. A copy of a lock's value that lasts longer than the lock is not a lock.
+fn obstacle(found: &Value) -> Attempt {
+    let left_ms = found.expires.as_ref().map(|it| it.remaining.as_millis());
+    match (serde_json::from_slice(&found.value), left_ms) {
+        // The margin is for a replica whose clock is behind that of the leader which has written the lock.
+        (Ok(Holder { host, pid, ttl_ms, .. }), Some(left_ms))
+            if ttl_ms.is_none_or(|own| left_ms <= 2 * u128::from(own)) =>
+        {
+            Attempt::Held(format!("process {pid} on {host}"))
+        }
+        (holder, _) => Attempt::Foreign { may_wait: holder.is_err() && left_ms.is_some() },
+    }
 }

@@ -7,7 +7,7 @@ use std::{ffi::OsString, io, os::fd::AsFd as _, time::Duration};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
-    values::{self, Parsed},
+    values,
 };
 use prkdb_types::ErrorCode;
 use rustix::process::Signal;
@@ -23,7 +23,6 @@ use crate::support::{
     runtime::runtime,
     session::Session,
     stderr::{Stderr, stderr_is_terminal},
-    warnings::Warned,
 };
 
 const EXAMPLES: &str = "\
@@ -32,8 +31,8 @@ Examples:
   prkdb lock deploy --wait 5m -- printenv PRKDB_LOCK_TOKEN
   prkdb lock cleanup --wait 0 --conflict-exit-code 0 -- echo started
 
-The exit code is that of COMMAND. It is 2 if COMMAND cannot be started, 7 if the lock is still held after --wait, and 5 if the \
-lock is lost. PRKDB_LOCK_TOKEN is a number that is higher for each new holder of the lock.
+The exit code is that of COMMAND. It is 2 if COMMAND cannot be started, 7 if the lock is still held after --wait or its key has \
+another value, and 5 if the lock is lost. PRKDB_LOCK_TOKEN is a number that is higher for each new holder of the lock.
 
 The lock is a key whose value has the host and process ID of the holder. It is renewed after each fifth of --ttl. If that fails, \
 COMMAND and all its descendants get SIGTERM after 80 % of --ttl, and SIGKILL after 90 %. They are killed immediately if a \
@@ -73,10 +72,10 @@ pub struct Args {
     #[arg(short, long, alias = "topic", value_name = "NAME", default_value = "default", add = complete::collections())]
     collection: String,
     /// Time after which the lock of a failed holder expires, from 1s to 24h
-    #[arg(long, value_name = "DUR", default_value = "15s", value_parser = Warned(ttl))]
+    #[arg(long, value_name = "DUR", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
     /// Give up if the lock is not free within this time; 0 tries once [default: no limit]
-    #[arg(long, value_name = "DUR", value_parser = Warned(values::duration))]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
     wait: Option<Duration>,
     /// Exit code if the lock is not free within --wait [default: 7]
     #[arg(long, value_name = "CODE")]
@@ -86,8 +85,8 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-fn ttl(text: &str) -> std::result::Result<Parsed<Duration>, String> {
-    values::duration(text)?.try_map(|ttl| {
+fn ttl(text: &str) -> std::result::Result<Duration, String> {
+    values::duration(text).and_then(|ttl| {
         TTL_RANGE.contains(&ttl).then_some(ttl).ok_or_else(|| "must be from 1s to 24h".to_owned())
     })
 }
@@ -109,6 +108,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             client = session.streaming_client() => client?,
             signal = signals.next() => return Err(interrupted(signal)),
         };
+        let parent = session.settings.for_children(client.cluster_id());
         let mut lease = Lease::new(client, args.collection.clone(), key, args.ttl)?;
         let job = Job::start(session.stderr).await?;
         let taken = tokio::select! {
@@ -128,7 +128,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
                     must_stop: false,
                     is_terminated: false,
                 };
-                Box::pin(holder.run(command(session, args, token), &mut lease)).await
+                Box::pin(holder.run(command(args, token, parent), &mut lease)).await
             }
             // The signal may have interrupted a write.
             Err(stop) => Err(stop),
@@ -138,9 +138,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         }
         match timeout(args.ttl / 3, lease.release()).await {
             Ok(Ok(false)) if !matches!(ended, Err(Stop::Failed(_))) => {
-                session.stderr.warning(&format!(
-                    "the key of lock '{name}' was deleted or replaced while the command ran, so another holder may have run beside it"
-                ));
+                let message = format!("the key of lock '{name}' was deleted or replaced while the command ran");
+                let hint = "check the results of the command, because another holder may have run beside it";
+                return Err(Failure::of(ErrorCode::Deadline, message).hint(hint).asking_nodes(false).into());
             }
             Ok(Ok(_)) => {}
             _ => {
@@ -168,19 +168,13 @@ async fn take(
     give_up: Option<Instant>,
     lease: &mut Lease,
 ) -> Result<u64> {
-    let describe = |holder: Option<String>| holder.unwrap_or_else(|| "another value".to_owned());
     // The option of `flock` with this name limits the wait for the lock.
     let mut has_misleading_timeout =
         args.wait.is_none() && session.settings.timeout.option().flatten().is_some();
-    let (mut pause, mut reported, mut has_warned) = (PAUSES.0, String::new(), false);
+    let (mut pause, mut reported) = (PAUSES.0, String::new());
     loop {
         let attempt = lease.try_take().await;
         let is_over = give_up.is_some_and(|at| Instant::now() >= at);
-        if matches!(attempt, Ok(Attempt::Held(None))) && !std::mem::replace(&mut has_warned, true) {
-            session.stderr.warning(&format!(
-                "key '{name}' has a value that is not a lock; choose another name, or delete the key"
-            ));
-        }
         if matches!(attempt, Ok(Attempt::Held(_))) && std::mem::take(&mut has_misleading_timeout) {
             session.stderr.warning(&format!(
                 "lock '{name}' is held, and --timeout does not limit the wait for it; pass --wait for that"
@@ -192,13 +186,21 @@ async fn take(
                 return Err(match args.conflict_exit_code {
                     Some(code) => Stop::Quiet(code),
                     None => {
-                        let message = format!("lock '{name}' is held by {}", describe(holder));
+                        let message = format!("lock '{name}' is held by {holder}");
                         let hint = "pass a longer --wait, or omit it to wait without a limit";
                         Failure::of(ErrorCode::VersionMismatch, message).hint(hint).into()
                     }
                 });
             }
-            Ok(Attempt::Held(holder)) => format!("it is held by {}", describe(holder)),
+            Ok(Attempt::Held(holder)) => format!("it is held by {holder}"),
+            Ok(Attempt::Foreign { may_wait: true }) if !is_over => {
+                "its key has another value, which will expire".to_owned()
+            }
+            Ok(Attempt::Foreign { .. }) => {
+                let message = format!("key '{name}' has a value that is not a lock");
+                let failure = Failure::of(ErrorCode::VersionMismatch, message);
+                return Err(failure.hint("choose another name, or delete the key").into());
+            }
             Err(failure) if failure.is_transient() && !is_over => {
                 "the cluster is unavailable".to_owned()
             }
@@ -214,9 +216,8 @@ async fn take(
     }
 }
 
-fn command(session: &Session, args: &Args, token: u64) -> Command {
-    let variables =
-        [("PRKDB_LOCK_TOKEN", Some(token.to_string().into())), session.settings.for_children()];
+fn command(args: &Args, token: u64, parent: (&'static str, Option<OsString>)) -> Command {
+    let variables = [("PRKDB_LOCK_TOKEN", Some(token.to_string().into())), parent];
     let mut words = args.command.iter().cloned();
     Command {
         program: words.next().unwrap_or_default(),

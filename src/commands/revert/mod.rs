@@ -38,7 +38,6 @@ use crate::support::{
     output::{Cell as Field, Column, Kind, Listing, Object, Output},
     runtime::{block_on_beside, block_on_with_output},
     session::Session,
-    warnings::Warned,
     writer::Writer,
 };
 
@@ -49,7 +48,8 @@ Examples:
   prkdb revert -c prices 4f1c09aa6b2dd6f0 --yes
   prkdb revert -c prices --between -1h -0s --prefix eu/ --dry-run
 
-A WRITER is one run of batch-put, delete or revert, the HTTP requests of one user, or the producer of another client. Each key gets the value \
+A WRITER is one run of batch-put, delete or revert, the HTTP requests of one user, or the producer of another client. The last two need \
+--between if their records have several timestamps. Each key gets the value \
 that it would have if the selected records had never been written, so later writes of other clients are kept. If the log cannot \
 prove that value for every key, the command exits with code 7 before its first write.
 
@@ -86,7 +86,7 @@ pub struct Args {
     list: bool,
     /// Select the records whose timestamp is at or after the first time, and before the second
     #[arg(long, num_args = 2, value_names = ["TIME", "TIME"], allow_hyphen_values = true,
-        action = clap::ArgAction::Set, value_parser = Warned(moment::argument))]
+        action = clap::ArgAction::Set, value_parser = moment::argument)]
     between: Vec<Moment>,
     /// Time zone for times that do not specify one [default: UTC]
     #[arg(long, value_name = "local|+HH:MM", value_parser = parse_zone, requires = "between")]
@@ -151,7 +151,7 @@ impl Args {
 /// 3 if nothing is selected, 7 if the revert is refused, 8 if it is partial, 9 if it is not confirmed.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
-    let collection = args.collection.name(session);
+    let collection = args.collection.name(session)?;
     if args.list {
         return block_on_beside(session, async |session| list::run(session, &collection).await);
     }

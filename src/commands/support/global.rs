@@ -5,10 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{ArgAction, Args, ValueEnum, builder::FalseyValueParser};
 use prkdb_documents::values;
 
-use crate::support::{
-    output::{Format, TimeStyle},
-    warnings::Warned,
-};
+use crate::support::output::{Format, TimeStyle};
 
 /// When to use colours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -88,11 +85,15 @@ pub struct Global {
     /// Write integers in JSON as strings, for programs that round integers above 2^53
     #[arg(long, global = true, hide_short_help = true)]
     pub json_int_strings: bool,
-    /// In CSV, put an apostrophe before each cell that begins like a formula, with =, +, - or @
+    /// In CSV, mark text that a spreadsheet would run as a formula; this is the default
     ///
-    /// Full-width signs, and formulas after a semicolon inside a cell, are not escaped. Spreadsheets in some locales run them.
+    /// An apostrophe and the invisible U+2060 are inserted before =, +, - and @ at the start of a cell, and after a semicolon, a
+    /// tab or a line break. Numbers stay unchanged. The commands batch-put and produce remove the marker.
     #[arg(long, global = true, hide_short_help = true)]
     pub escape_formulas: bool,
+    /// In CSV, write the exact cells, for programs other than spreadsheets
+    #[arg(long, global = true, conflicts_with = "escape_formulas", hide_short_help = true)]
+    pub no_escape_formulas: bool,
     /// Do not print a header row
     #[arg(long, global = true, hide_short_help = true)]
     pub no_headers: bool,
@@ -147,12 +148,12 @@ pub struct Global {
     pub no_input: bool,
     /// Timeout of the command, or of the first response for a streaming command; 0 = none [default: 10s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_TIMEOUT",
-        value_parser = Warned(values::duration), hide_env_values = true, hide_short_help = true)]
+        value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub timeout: Option<Duration>,
     /// Timeout for connecting to one address. If given on the command line, a refused connection is also retried for
     /// this long; 0 = no limit [default: 2s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_CONNECT_TIMEOUT",
-        value_parser = Warned(values::duration), hide_env_values = true, hide_short_help = true)]
+        value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub connect_timeout: Option<Duration>,
     /// Number of retries of an operation; a retried write is applied only once. If given on the command line, refused
     /// connections are also retried [default: 3]

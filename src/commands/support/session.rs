@@ -150,7 +150,26 @@ impl Session {
         self.connect(&self.options, Purpose::Keys { written: Some(collection) }).await
     }
 
+    /// Refuses servers that may belong to another cluster than the user has meant.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) async fn check_cluster(&self) -> Result {
+        let Some(conflict) = &self.settings.cluster_conflict else { return Ok(()) };
+        if conflict.allowed_cluster.is_some()
+            && let Ok(client) =
+                self.client_until(&self.options, Purpose::Any, self.deadline()).await
+            && client.cluster_id() == conflict.allowed_cluster
+        {
+            return Ok(());
+        }
+        Err(conflict.failure.clone().into())
+    }
+
     async fn connect(&self, options: &ClientOptions, purpose: Purpose<'_>) -> Result<Client> {
+        if options.servers == self.options.servers {
+            Box::pin(self.check_cluster()).await?;
+        }
         let Patience { mut retries, time, limit } = self.patience;
         let (started, mut pause) = (Instant::now(), CONNECT_PAUSES.0);
         loop {
@@ -224,6 +243,7 @@ impl Session {
             },
         };
         let client = connected?;
+        client.write_as_command();
         token_expiry::warn(self.stderr, &client);
         Ok(client.with_deadline(deadline))
     }
@@ -265,7 +285,8 @@ fn output_options(global: &Global, settings: &Settings) -> Result<OutputOptions>
         time: settings.time.value,
         is_coloured: stderr::is_coloured(global.color, is_terminal),
         is_quiet: global.quiet,
-        escapes_formulas: global.escape_formulas,
+        escapes_formulas: (global.escape_formulas || global.no_escape_formulas)
+            .then_some(!global.no_escape_formulas),
         has_int_strings: global.json_int_strings,
         width: terminal_width(),
     })

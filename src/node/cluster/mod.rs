@@ -18,7 +18,7 @@ mod ends;
 mod introduction;
 mod join;
 mod lead;
-mod levels;
+pub(crate) mod levels;
 mod links;
 mod next_change;
 mod place;

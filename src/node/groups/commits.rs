@@ -161,7 +161,14 @@ pub async fn fetch(
             Start::Earliest => None,
         })
         .collect();
-    Ok(v1::FetchOffsetsReply { collection_id, offsets, partitions_at_start, starts })
+    let missed_deletions = Box::pin(super::deletions::missed(&context.node, &group, &route)).await;
+    Ok(v1::FetchOffsetsReply {
+        collection_id,
+        offsets,
+        partitions_at_start,
+        starts,
+        missed_deletions,
+    })
 }
 
 /// Commits offsets of a group in a collection.
@@ -202,6 +209,14 @@ pub async fn commit(
         check_owner(&route, (&request.group, &group), &by.0, &keys)?;
         let continued = request.offsets.iter().try_for_each(|one| {
             let place = (&*route, one.partition);
+            if by.0.is_empty() && continues::is_exact(node) {
+                continues::check_presence(
+                    (&request.group, &group),
+                    place,
+                    one.continues,
+                    ErrorCode::OffsetsMoved,
+                )?;
+            }
             continues::check(
                 (&request.group, &group),
                 place,

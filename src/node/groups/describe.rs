@@ -31,6 +31,9 @@ use crate::{
     transactions::Holders,
 };
 
+/// One request reads at most this many batches for their ages.
+const WAIT_READS_MAX: usize = 4096;
+
 /// Returns the state of a group.
 pub(super) fn state(node: &Node, group: &Group) -> &'static str {
     if let Some(classic) = &group.roster.classic {
@@ -59,10 +62,21 @@ pub async fn describe_all(
     for name in &names {
         context.authorise(Action::Observe, Resource::Group(name))?;
     }
-    let node = &context.node;
     if context.part.is_none() {
-        check_coordinates(node, names.first().map(String::as_str))?;
+        check_coordinates(&context.node, names.first().map(String::as_str))?;
     }
+    describe_anywhere(context, names).await
+}
+
+/// As [`describe_all`], at a node that need not coordinate any group, and for a caller that is already authorised.
+///
+/// # Errors
+/// [`ErrorCode::GroupNotFound`], and the errors of reading a group.
+pub async fn describe_anywhere(
+    context: &Context,
+    names: Vec<String>,
+) -> Result<v1::DescribeGroupsReply, Failure> {
+    let node = &context.node;
     let (is_all, mut named, mut described) = (names.is_empty(), BTreeSet::new(), Vec::new());
     let shards = store::shards(node)?.into_iter().filter(|shard| is_all && context.covers(*shard));
     let mut names = names;
@@ -97,6 +111,34 @@ pub async fn describe_all(
         described.sort_by_cached_key(|one| one.group.as_ref().map(|group| group.name.clone()));
     }
     Ok(v1::DescribeGroupsReply { groups: described })
+}
+
+/// Adds the age of the oldest unread batch to the partitions with a lag. That reads the batch, so their number is limited.
+pub(crate) async fn add_waits(node: &Node, groups: &mut [v1::GroupDescription]) {
+    let mut reads_left = WAIT_READS_MAX;
+    for group in groups {
+        let behind = group.partitions.iter_mut().filter(|it| it.lag > Some(0)).take(reads_left);
+        let placed = behind.filter_map(|it| {
+            Some((node.route(&it.collection).ok()?.place(it.partition).ok()?, it))
+        });
+        let placed: Vec<_> = placed.collect();
+        reads_left -= placed.len();
+        let requests = placed.iter().map(|(place, it)| {
+            let offset = Some(it.committed.unwrap_or(0).max(it.log_start));
+            (
+                place.shard,
+                figures_request::Item { partition: place.partition, offset, ..Default::default() },
+            )
+        });
+        let found = figures::look_up(node, requests.collect(), &mut 0).await;
+        let now_ms = node.clock().wall_ms();
+        for (place, described) in placed {
+            let appended_ms =
+                found.get(&place.partition).and_then(|it| it.appended_ms.or(it.timestamp_ms));
+            described.behind_ms =
+                appended_ms.map(|ms| now_ms.saturating_sub(ms).max(0).unsigned_abs());
+        }
+    }
 }
 
 /// Returns where a group continues that any node may coordinate; `None` is the first record of an added partition.
@@ -185,6 +227,7 @@ async fn describe(
         lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
         out_of_range: partitions.iter().map(|partition| u32::from(partition.out_of_range)).sum(),
         missing_offsets: partitions.iter().map(|it| u32::from(it.missing_offset)).sum(),
+        has_hidden_offsets,
         last_commit_ms: partitions.iter().filter_map(|partition| partition.committed_ms).max(),
     };
     Ok(v1::GroupDescription { group: Some(summary), partitions, members, has_hidden_offsets })
@@ -199,6 +242,7 @@ async fn partitions_of(
 ) -> Result<Vec<v1::GroupPartition>, Failure> {
     let (node, places) = (&context.node, &route.collection.partitions);
     catch_up(node, (0..route.table.partitions()).map(|number| (route, number))).await?;
+    let missed_deletions = Box::pin(super::deletions::missed(node, group, route)).await;
     let (mut partitions, mut behind, mut holders) = (Vec::new(), Vec::new(), Holders::default());
     for place in places {
         let key = CommitKey { collection: route.collection.id, partition: place.number };
@@ -218,8 +262,11 @@ async fn partitions_of(
             log_start: bounds.log_start,
             log_end,
             lag,
-            out_of_range: next
-                .is_some_and(|next| !is_in_range(next, bounds.log_start, bounds.high_watermark)),
+            behind_ms: None,
+            out_of_range: missed_deletions.contains(&place.number)
+                || next.is_some_and(|next| {
+                    !is_in_range(next, bounds.log_start, bounds.high_watermark)
+                }),
             committed_ms: commit.map(|commit| commit.committed_ms),
             open_transaction: (held > 0)
                 .then(|| holders.name(context, key.collection, key.partition)),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prkdb_storage::{
     Bounds, Fetch, Fetched, Shard, StorageError, TOMBSTONE_GRACE_MS,
     kv::{
+        catalog::{Catalog, CollectionEntry},
         compaction,
         lineage::{annex_of, is_annex},
         state::is_indexed,
@@ -50,6 +51,8 @@ pub(super) struct Read {
     pub(super) next_offset: u64,
     /// The offset after the last record that compaction has removed from the range.
     pub(super) gap_end: Option<u64>,
+    /// As `gap_end`, but aborted offsets count too: a run of them can include records that compaction has removed.
+    pub(super) hole_end: Option<u64>,
 }
 
 impl Source {
@@ -130,15 +133,9 @@ impl Source {
         }
     }
 
-    /// Returns the age of a token, in seconds, from which compaction may have removed deletions after it. The margin,
-    /// an hour of a day, covers clocks of nodes that differ.
+    /// Returns the age of a token, in seconds, from which compaction may have removed deletions after it.
     pub(super) fn token_age_max_s(&self) -> u64 {
-        let catalog = self.metadata.shard.catalog();
-        let properties = catalog.properties.get(&self.route.collection.id);
-        let own = properties
-            .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
-        let default = compaction::default_tombstone_retention_ms(self.name(), TOMBSTONE_GRACE_MS);
-        own.unwrap_or(default) / 24 * 23 / 1000
+        reader_age_max_ms(&self.metadata.shard.catalog(), &self.route.collection) / 1000
     }
 
     pub(super) fn name(&self) -> &str {
@@ -247,13 +244,9 @@ impl Source {
         self.decode((number, partition, from), fetched, READ_BYTES, visit)
     }
 
-    /// Returns the offset from which a search backwards from `end` continues, because no later offset has a visible record.
-    pub(super) fn start_of_hidden(&self, number: u32, end: u64) -> Result<u64, Failure> {
+    /// Returns the offset from which a search of an annex backwards from `end` continues, because no later offset has a record.
+    pub(super) fn end_of_annex_batches(&self, number: u32, end: u64) -> Result<u64, Failure> {
         let (shard, partition) = self.place_of_offset(number, end.saturating_sub(1))?;
-        if !is_annex(partition) {
-            return Ok(shard.start_of_hidden(partition, end));
-        }
-        // An annex has the offsets of its parent, but does not record which of them are a gap.
         let found = shard.end_of_batches_before(partition, end);
         found.map_err(|error| scrub::unreadable((self.name(), number), end..end, &error))
     }
@@ -284,7 +277,7 @@ impl Source {
             let place = format!("collection '{}', partition {number}, offset {from}", self.name());
             Failure::new(ErrorCode::Corrupt, format!("{place}: {error}"))
         };
-        let mut read = Read { next_offset: fetched.next_offset, gap_end: None };
+        let mut read = Read { next_offset: fetched.next_offset, gap_end: None, hole_end: None };
         let (mut expected, mut decoded) = (from + fetched.aborted, 0);
         for batch in Batches::new(fetched.parts) {
             let batch = batch.map_err(damaged)?;
@@ -314,6 +307,7 @@ impl Source {
         if read.next_offset > expected {
             read.gap_end = Some(read.next_offset);
         }
+        read.hole_end = read.gap_end.or((fetched.aborted > 0).then_some(from + fetched.aborted));
         Ok(read)
     }
 
@@ -325,6 +319,17 @@ impl Source {
         );
         Failure::new(ErrorCode::TokenTooOld, message).with_hint("start again with --initial")
     }
+}
+
+/// Returns the age of a reader's position from which compaction may have removed deletions that the reader needs. The
+/// margin, an hour of a day, covers clocks of nodes that differ.
+pub(crate) fn reader_age_max_ms(catalog: &Catalog, row: &CollectionEntry) -> u64 {
+    let own = catalog
+        .properties
+        .get(&row.id)
+        .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
+    let default = compaction::default_tombstone_retention_ms(row.name.as_str(), TOMBSTONE_GRACE_MS);
+    own.unwrap_or(default) / 24 * 23
 }
 
 /// Returns the partitions of a shard that a watch of only that shard reads from a token on. A child of a split is left out
