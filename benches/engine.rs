@@ -198,7 +198,7 @@ impl Engine {
 fn batch(number: i32, noise: &[u8]) -> Bytes {
     let stamp = ProducerStamp { id: 1, epoch: 0, base_sequence: number * RECORDS };
     let mut builder = BatchBuilder::with_capacity(stamp, Compression::None, 1_200_000);
-    for value in noise.chunks_exact(VALUE_BYTES) {
+    for value in noise.as_chunks::<VALUE_BYTES>().0 {
         builder.push(1, None, Some(value), &[]).unwrap();
     }
     builder.finish().unwrap().to_bytes()

@@ -163,17 +163,14 @@ pub(super) fn who_am_i(context: &Context) -> Result<v1::WhoAmIReply, Failure> {
         None if *principal == Principal::Anonymous => "none".to_owned(),
         _ => "certificate".to_owned(),
     };
-    let expiries = security.keys().map(|keys| keys.expiries.clone()).unwrap_or_default();
+    let expiries = security.keys().map_or_default(|keys| keys.expiries.clone());
     Ok(v1::WhoAmIReply {
         certificates: expiries.into_iter().map(|(name, at)| (name.to_owned(), at)).collect(),
         name: principal.name().to_owned(),
         roles,
         credential,
         expires_ms: principal.login().and_then(|login| login.expires_ms),
-        authority_pem: security
-            .keys()
-            .map(|keys| keys.cluster_key().certificates_pem())
-            .unwrap_or_default(),
+        authority_pem: security.keys().map_or_default(|keys| keys.cluster_key().certificates_pem()),
     })
 }
 

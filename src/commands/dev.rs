@@ -158,7 +158,7 @@ impl Node {
         let log_file = File::create(&log).map_err(failed)?;
         let peers = addresses.iter().enumerate().filter(|(other, _)| *other != number);
         let peers: Vec<String> = peers.map(|(id, at)| format!("{}={at}", id + 1)).collect();
-        let own = addresses.get(number).map(ToString::to_string).unwrap_or_default();
+        let own = addresses.get(number).map_or_default(ToString::to_string);
         let id = number + 1;
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command

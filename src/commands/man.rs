@@ -83,7 +83,7 @@ fn add_pages(
     pages: &mut Vec<Page>,
 ) -> std::io::Result<()> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name()).to_owned();
-    let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let examples = command.get_after_help().map_or_default(ToString::to_string);
     let hide =
         |arg: clap::Arg| if global.is_some() && arg.is_global_set() { arg.hide(true) } else { arg };
     let man = Man::new(command.clone().mut_args(hide))

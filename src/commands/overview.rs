@@ -59,7 +59,7 @@ fn shorten(command: clap::Command, paragraph: &str) -> clap::Command {
 }
 
 fn summary(command: &clap::Command) -> String {
-    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    let about = command.get_about().map_or_default(ToString::to_string);
     match command.get_visible_aliases().collect::<Vec<_>>().as_slice() {
         [] => about,
         [alias] => format!("{about} [alias: {alias}]"),

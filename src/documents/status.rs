@@ -241,7 +241,7 @@ pub fn row(node: &Asked, reasons: &[wire::Reason]) -> Vec<Cell> {
     let Some(status) =
         node.answer.as_ref().ok().map(|reply| reply.node.clone().unwrap_or_default())
     else {
-        let error = node.answer.as_ref().err().map(Failure::message).unwrap_or_default();
+        let error = node.answer.as_ref().err().map_or_default(Failure::message);
         let health = if node.is_overloaded() { State::Degraded.name() } else { "down" };
         cells.extend([Cell::Absent, Cell::from(health)]);
         cells.extend(std::iter::repeat_n(Cell::Absent, 7));

@@ -287,7 +287,7 @@ async fn send(
         }
         let unread = unread.get_or_init(|| {
             let client = session.place.clients().first();
-            let unread = client.map(|client| client.open_stream()).unwrap_or_default();
+            let unread = client.map_or_default(|client| client.open_stream());
             unread.begin();
             unread
         });

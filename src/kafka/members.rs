@@ -37,7 +37,7 @@ const CLIENT_ID_MAX: usize = 100;
 pub(super) fn caller(member: &str, instance: Option<&StrBytes>, generation: i32) -> Caller {
     Caller {
         member: member.to_owned(),
-        instance: instance.map(ToString::to_string).unwrap_or_default(),
+        instance: instance.map_or_default(ToString::to_string),
         generation,
     }
 }

@@ -98,7 +98,7 @@ pub(super) async fn describe(
         response.topics.push(answer.with_topic_name(topic.topic_name));
     }
     if call.version >= 2 {
-        response.nodes = quorum.map(|quorum| voters(call, &quorum)).unwrap_or_default();
+        response.nodes = quorum.map_or_default(|quorum| voters(call, &quorum));
     }
     response.with_error_message(None)
 }

@@ -73,7 +73,7 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
             );
             result = result
                 .with_topic_id(
-                    node.route(&topic.name).map(|route| call.topic_id(&route)).unwrap_or_default(),
+                    node.route(&topic.name).map_or_default(|route| call.topic_id(&route)),
                 )
                 .with_num_partitions(int32(definition.settings.partitions))
                 .with_replication_factor(node.replication_factor().try_into().unwrap_or(i16::MAX))

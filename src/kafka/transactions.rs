@@ -198,8 +198,11 @@ pub(super) async fn commit_offsets(
         let answer = TxnOffsetCommitResponseTopic::default().with_partitions(partitions.collect());
         response.topics.push(answer.with_name(topic.name));
     }
-    let member =
-        caller(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
+    let member = caller(
+        &request.member_id,
+        request.group_instance_id.as_ref(),
+        request.generation_id_or_member_epoch,
+    );
     let producer =
         producer(call, &request.transactional_id, request.producer_id, request.producer_epoch);
     let written = transactions::commit_offsets(

@@ -111,7 +111,7 @@ impl Node {
 
     /// Returns one replica of the metadata shard for each member; none while the logs are opened.
     pub(crate) fn member_replicas(&self) -> Vec<Replica> {
-        self.shards().get(0).map(|metadata| metadata.replicas()).unwrap_or_default()
+        self.shards().get(0).map_or_default(|metadata| metadata.replicas())
     }
 
     /// As [`Node::member_replicas`], without this node's.
@@ -152,7 +152,7 @@ impl Node {
 
     /// Returns the running nodes that vote in a shard only until its current change ends. That change needs a quorum of the others.
     pub fn leaving_voters(&self, shard: u32) -> BTreeSet<u64> {
-        let replicas = self.shards().get(shard).map(|handle| handle.replicas()).unwrap_or_default();
+        let replicas = self.shards().get(shard).map_or_default(|handle| handle.replicas());
         let leaving = replicas.iter().filter(|it| it.is_leaving).map(|it| it.member.node_id);
         leaving.filter(|id| !self.peers().is_down(*id)).collect()
     }

@@ -244,7 +244,7 @@ pub fn of_lost_logs(node: &Node) -> Vec<v1::Reason> {
 
 /// Returns what is wrong with the log of a replica, and what is done about it.
 fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::Reason> {
-    let damage = handle.map(ShardHandle::damage).unwrap_or_default();
+    let damage = handle.map_or_default(ShardHandle::damage);
     let places =
         || format!("shard {number} is damaged at {} places: {}", damage.places, damage.first);
     let (severity, code, message, hint) = match node.cluster().repairs.of(number) {
@@ -375,7 +375,7 @@ fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>
 /// Reports the background tasks that keep failing.
 fn report_tasks(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>) {
     for (task, shard, failure) in node.failing_tasks.lasting() {
-        let place = shard.map(|shard| format!(" of shard {shard}")).unwrap_or_default();
+        let place = shard.map_or_default(|shard| format!(" of shard {shard}"));
         // The failure may name any collection.
         let cause = if may_see("*") { &failure } else { "see the log of the node for the cause" };
         let message = format!("node {} cannot {task}{place}: {cause}", node.node_id());

@@ -124,7 +124,7 @@ impl HttpService for Http {
         Self: 'b,
     {
         // The rest of the URL may have a token.
-        let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let host = request.uri().authority().map_or_default(ToString::to_string);
         Box::pin(async move {
             self.exchange(request).await.map_err(|problem| {
                 let error = NetworkError(format!("{host}: {problem}"));

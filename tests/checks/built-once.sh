@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 config=(${PRKDB_CARGO_CONFIG:+--config "$PRKDB_CARGO_CONFIG"})
 # The name of a library has a hash of its features, its profile and its dependencies.
-libraries() { cargo "${config[@]}" "$@" --locked --quiet --message-format json | grep -oE 'deps/lib[^"]+\.(rlib|so)' | sort -u; }
+libraries() { cargo "${config[@]}" "$@" --locked --quiet --message-format json | grep -oE '[^"]+/lib[^"/]+-[0-9a-f]{16}\.(rlib|so)' | sort -u; }
 of_tests=$(libraries test --workspace --no-run)
 of_binary=$(libraries build --bin prkdb)
 twice=$(comm -13 <(echo "$of_tests") <(echo "$of_binary"))

@@ -172,7 +172,9 @@ fn run_model(seeds: u64, bug: &str) -> Result<(), String> {
         let (of_keys, of_default) = match (source.is_indexed, has_headers) {
             (false, _) => (2, of_records),
             (true, true) => (code(has_same_keys), 2),
-            (true, false) if has_same_keys && source.records.len() != target.records.len() => (0, 2),
+            (true, false) if has_same_keys && source.records.len() != target.records.len() => {
+                (0, 2)
+            }
             (true, false) => (code(has_same_keys), code(has_same_keys)),
         };
         for (mode, expected) in [("--records", of_records), ("--keys", of_keys), ("", of_default)] {

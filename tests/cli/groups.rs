@@ -105,10 +105,8 @@ fn skipped_records_are_reported_without_a_later_record() {
     }
     node.done("collection truncate t --before latest --drop-unread --yes");
     for (group, options) in readers {
-        let (home, line) = (
-            node.home.dir.path(),
-            format!("consume t -g {group} --skip-trimmed {options}"),
-        );
+        let (home, line) =
+            (node.home.dir.path(), format!("consume t -g {group} --skip-trimmed {options}"));
         let log = home.join(group);
         let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home);
         command.env("PRKDB_SERVER", &node.address).args(line.split_whitespace());

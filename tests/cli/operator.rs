@@ -26,7 +26,10 @@ fn node_is_selected_by_its_id_or_its_address_in_every_command() {
 fn hint_for_an_administrator_has_no_credentials_and_grants_enough_for_a_lock() {
     let node = Node::secured();
     node.write("token", node.must("user create shop --role writer:shop.*"));
-    let create = format!("PRKDB_CONFIG=shop.toml prkdb profile create shop --server {} --token-file token", node.address);
+    let create = format!(
+        "PRKDB_CONFIG=shop.toml prkdb profile create shop --server {} --token-file token",
+        node.address
+    );
     node.write("shop.toml", "");
     node.exits(&create, 0, &[]);
     let job = "PRKDB_CONFIG=shop.toml prkdb --profile shop lock nightly --wait 0 -- true";

@@ -25,7 +25,7 @@ pub(crate) fn cli_page() -> String {
     text.push_str("\n| command | purpose |\n|---|---|\n");
     for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = command.get_name();
-        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let about = command.get_about().map_or_default(ToString::to_string);
         let _ = writeln!(text, "| [`{name}`](#prkdb-{name}) | {about} |");
     }
     add_command(&mut root, true, &mut text);
@@ -115,7 +115,7 @@ pub(crate) fn server_file_page() -> String {
         let Some(name) = flag.get_long().filter(|name| !matches!(*name, "help" | "check")) else {
             continue;
         };
-        let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+        let help = flag.get_help().map_or_default(ToString::to_string);
         let _ = writeln!(text, "| `{}` | {} | {help} |", name.replace('-', "_"), value_of(flag));
     }
     text

@@ -458,7 +458,7 @@ fn revert_finds_earlier_values_in_the_parent_of_a_split() {
     node.done("partition split c:0 --at k2000 --wait --yes");
     let second = writer_of(&node, "delete -c c --prefix k --yes");
     node.done(&format!("revert -c c {first} {second} --yes"));
-    assert!(keys(&node) == before);
+    assert_eq!(keys(&node), before);
     assert_eq!(node.done("get -c c k4000 --history --columns value"), "4000\nwrong\n-\n4000\n");
 }
 

@@ -32,7 +32,7 @@ impl Cluster {
 
     /// Returns the warnings of `status`.
     fn warnings(&self, node: usize) -> String {
-        self.status_document(node).map(|it| it["warnings"].to_string()).unwrap_or_default()
+        self.status_document(node).map_or_default(|it| it["warnings"].to_string())
     }
 }
 

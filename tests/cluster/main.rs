@@ -3,9 +3,7 @@
 //! With a majority there, nothing that was acknowledged may be lost, nothing that was sent again may be there twice, and
 //! no read may go back in time. Figures: `cargo test --workspace --test cluster -- --nocapture`.
 
-#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the clock of the machine")]
-#![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 #![expect(clippy::print_stderr, reason = "a failed test shows its output")]
 
 mod balance;

@@ -36,7 +36,7 @@ fn writes_until_it_is_killed() {
                     db.kv().get(vec![writer, b'n']).wait().unwrap().map_or(0, |found| {
                         u32::from_be_bytes(found.value[..].try_into().unwrap()) + 1
                     });
-                for number in begin.. {
+                for number in begin..=u32::MAX {
                     let mut tx = db.begin();
                     let value = number.to_be_bytes().to_vec();
                     tx.put(vec![writer, b'n'], value.clone()).unwrap();

@@ -4,8 +4,6 @@
 //! tests know the binary and the client crate. Figures: `cargo test --test kill -- --nocapture`; more
 //! kills: `PRKDB_KILLS=100` before it; other moments: `PRKDB_SEED=N`.
 
-#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
-
 mod away;
 mod clients;
 mod direct;

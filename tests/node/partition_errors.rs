@@ -21,7 +21,7 @@ async fn a_partition_that_cannot_be_read_ends_alone_or_ends_the_stream() {
     let mut replies = rig.streams().fetch(by_partition).await.unwrap().into_inner();
     let mut said = Vec::new();
     while let Some(reply) = replies.message().await.unwrap() {
-        let error = reply.error.map(|error| error.code).unwrap_or_default();
+        let error = reply.error.map_or_default(|error| error.code);
         said.push((reply.partition, error, reply.next_offset));
     }
     said.sort_unstable();

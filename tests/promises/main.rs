@@ -4,13 +4,6 @@
 //! `PRKDB_JOBS` sets how many run at once, and `PRKDB_BIN` names another binary for the node. `PRKDB_PATIENCE` sets the
 //! seconds after which a reader that gets nothing fails. In half of the seeds, most steps go through the command line or HTTP.
 
-#![expect(clippy::explicit_write, reason = "the test harness would capture println")]
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a failed set-up should stop the test"
-)]
-
 mod bounds;
 mod checks;
 mod coverage;

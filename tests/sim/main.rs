@@ -3,9 +3,6 @@
 //!
 //! `PRKDB_SIM_SEED=17 cargo test --workspace --test sim seeds` runs one seed again.
 
-#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
-#![expect(clippy::indexing_slicing, reason = "a replica that is not there is a defect of the test")]
-
 #[path = "../cluster/history.rs"]
 mod history;
 mod planted;

@@ -1,6 +1,4 @@
 //! Reads the repository and holds it to its own rules: layers, file sizes, `unsafe`, licences, links.
-#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
-#![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 
 mod imports;
 mod layers;

@@ -1,8 +1,5 @@
 //! Typed collections.
 
-#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
-#![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
-
 mod access;
 mod crashes;
 mod derive_messages;

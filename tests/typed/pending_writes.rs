@@ -78,8 +78,7 @@ impl StorageAdapter for Gated {
     fn apply(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Applied, AdapterError>> {
         Box::pin(async {
             self.is_open.subscribe().wait_for(|is_open| *is_open).await.map(drop).unwrap();
-            if self.commits_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
-            {
+            if self.commits_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
                 return Err(AdapterError::Refused {
                     code: prkdb_types::ErrorCode::Io,
                     message: "an injected failure".into(),

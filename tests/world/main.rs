@@ -6,8 +6,6 @@
 //! `PRKDB_SIM_SEED=17 cargo test --workspace --test world -- --ignored one_seed`
 
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
-#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
-#![expect(clippy::indexing_slicing, reason = "a host that is not there is a defect of the test")]
 
 mod archive;
 mod backups;

@@ -81,7 +81,8 @@ pub(crate) async fn live(run: &Run, seed: u64) {
             saved.push(save(run).await);
             clients.reshape().await;
             // One node misses the last writes.
-            let behind = Some(hosts.any()).filter(|_| hosts.all().len() > 1 && chance::one_in(2));
+            let host = hosts.any();
+            let behind = (hosts.all().len() > 1 && chance::one_in(2)).then_some(host);
             network::cut(
                 behind.into_iter().flat_map(|it| (0..=3).flat_map(move |to| [(it, to), (to, it)])),
             );

@@ -87,7 +87,7 @@ pub(crate) fn is_simulated() -> bool {
 }
 
 pub(crate) fn process() -> Process {
-    OWN.get().map(|own| own.process).unwrap_or_default()
+    OWN.get().map_or_default(|own| own.process)
 }
 
 pub(crate) fn now() -> Duration {

@@ -156,7 +156,7 @@ impl Service<Request<Body>> for Channel {
 pub(crate) struct NotOpened {
     pub(crate) attempt: Attempt,
     /// Set if the server and the credentials do not fit together: a retry cannot help.
-    pub(crate) mismatch: Option<ClientError>,
+    pub(crate) mismatch: Option<Box<ClientError>>,
     /// The refusal of a server that is too old. Only another server can help.
     pub(crate) too_old: Option<Box<Refusal>>,
     /// The server belongs to another cluster than the client.
@@ -204,7 +204,7 @@ impl NotOpened {
         while let Some(source) = cause.source() {
             cause = source;
         }
-        let mismatch = cause.downcast_ref().and_then(|error| mismatch(target, error));
+        let mismatch = cause.downcast_ref().and_then(|error| mismatch(target, error)).map(Box::new);
         let is_early = cause.is::<ConnectError>();
         Self { mismatch, is_early, ..Self::new(&target.endpoint, cause.to_string()) }
     }
@@ -219,7 +219,8 @@ impl NotOpened {
         let Some(why) = connector.refusal(&endpoint.to_string()).await else { return self };
         let reason = format!("refuses the client's certificate: {why}");
         let message = format!("{endpoint} {reason}");
-        let mismatch = Some(ClientError::Request { code: ErrorCode::Unauthenticated, message });
+        let mismatch =
+            Some(Box::new(ClientError::Request { code: ErrorCode::Unauthenticated, message }));
         Self { mismatch, ..Self::new(endpoint, reason) }
     }
 }

@@ -49,7 +49,7 @@ pub(super) async fn all(
     let is_unsure = request.is_stale || node.shards().local().any(|handle| handle.is_damaged());
     let survey = if is_unsure { Some(node.cluster().survey().await) } else { None };
     let count = survey.as_ref().map_or(node.shards().numbers().end, Survey::shards);
-    let of_groups = node.route(groups::COLLECTION).map(|route| route.shards()).unwrap_or_default();
+    let of_groups = node.route(groups::COLLECTION).map_or_default(|route| route.shards());
     let (first, others) = (1..count).partition(|shard| of_groups.contains(shard));
     let (mut captured, before) = (Vec::new(), node.catalog());
     for shards in [first, others, vec![0]] {

@@ -201,7 +201,7 @@ fn print(session: &mut Session, rows: Vec<Vec<Cell>>) -> Result {
 fn report_overrides(session: &Session, environment: &Environment) {
     for variable in session.settings.overriding_variables() {
         let value = environment.get(variable).filter(|_| variable != Variable::Token);
-        let value = value.map(|value| format!("={}", value.display())).unwrap_or_default();
+        let value = value.map_or_default(|value| format!("={}", value.display()));
         let message = format!("{}{value} overrides the profile", variable.name());
         session.stderr.warning(&prkdb_tls::hide_tokens(&message));
     }

@@ -194,7 +194,7 @@ impl Settings {
         }
         let partitioner = match self.partitioner {
             _ if self.has_client_partitioner => "client".to_owned(),
-            partitioner => partitioner.as_ref().map(name_of).unwrap_or_default(),
+            partitioner => partitioner.as_ref().map_or_default(name_of),
         };
         let is_default = self
             .partitions
@@ -241,7 +241,7 @@ impl Settings {
 }
 
 fn name_of(choice: &impl ValueEnum) -> String {
-    choice.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    choice.to_possible_value().map_or_default(|value| value.get_name().to_owned())
 }
 
 /// Returns a duration without rounding it, such as `1d12h`.

@@ -109,8 +109,8 @@ pub(super) async fn copy(from: Place<'_>, to: Place<'_>, clock: &dyn Clock) -> R
             headers: &headers,
             timestamp_ms: Some(record.timestamp_ms),
             // The copy's ranges are numbered in the order of their keys, and a parent has old records of its children.
-            partition: Some(record.partition)
-                .filter(|_| !partitions.has_ranges() || record.key.is_none()),
+            partition: (!partitions.has_ranges() || record.key.is_none())
+                .then_some(record.partition),
         };
         producer.send(copied).await?;
     }

@@ -64,7 +64,7 @@ impl TemporaryCollection {
             Err(_) => "no answer".to_owned(),
         };
         let made = self.0.borrow().clone();
-        let name = made.map(|(_, name)| name).unwrap_or_default();
+        let name = made.map_or_default(|(_, name)| name);
         Failure::interrupted(code, format!("interrupted; collection '{name}' is left: {message}"))
             .hint(drop_command(&name))
             .into()

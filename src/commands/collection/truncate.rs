@@ -91,7 +91,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     if args.dry_run {
         return dry_run(session, &client, args, position, plan).await;
     }
-    let of = args.partition.map(|number| format!("partition {number} of ")).unwrap_or_default();
+    let of = args.partition.map_or_default(|number| format!("partition {number} of "));
     let what = format!("delete the oldest records of {of}collection '{}'", args.name);
     session.confirmation.destructive(&what)?;
     let (client, point) = point_before(session, &client, &args.name).await;

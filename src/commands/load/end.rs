@@ -121,7 +121,7 @@ pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> 
         Some(_) => {
             // Unless the error is temporary, resuming fails again until its cause is removed.
             let cause = failure.hint_text().filter(|_| !failure.is_transient());
-            let first = cause.map(|hint| format!("{hint}; then ")).unwrap_or_default();
+            let first = cause.map_or_default(|hint| format!("{hint}; then "));
             failure.hint(format!("{first}resume with: {}", resume_command(job))).into()
         }
         None => failure.into(),

@@ -173,7 +173,7 @@ impl InputArgs {
 
     /// Returns the prefix of lines to skip; empty for none.
     pub(crate) fn comment(&self) -> Vec<u8> {
-        self.comment.as_ref().map(|prefix| prefix.as_bytes().to_vec()).unwrap_or_default()
+        self.comment.as_ref().map_or_default(|prefix| prefix.as_bytes().to_vec())
     }
 
     fn separator(&self, default: u8) -> Result<Vec<u8>> {

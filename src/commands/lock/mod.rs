@@ -354,7 +354,7 @@ impl Holder<'_> {
 }
 
 fn not_started(args: &Args, why: &str) -> Failure {
-    let program = args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
+    let program = args.command.first().map_or_default(|it| it.to_string_lossy());
     let hint = "COMMAND is run without a shell; for a pipeline, write: -- sh -c '...'";
     Failure::usage(format!("cannot run {program}: {why}")).hint(hint)
 }

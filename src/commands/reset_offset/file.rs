@@ -161,9 +161,7 @@ impl Columns {
 fn table(text: &str) -> io::Result<Table> {
     let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     // A row has at least three fields, and only the name of a group may contain a separator.
-    let separator = [b'\t', b',', b';', b'|']
-        .into_iter()
-        .find(|it| first.matches(char::from(*it)).count() >= 2);
+    let separator = b"\t,;|".iter().copied().find(|it| first.matches(char::from(*it)).count() >= 2);
     // Kafka's tools align their columns with spaces.
     let text = match Columns::named(&first.split_whitespace().collect::<Vec<_>>()) {
         Some(_) if separator.is_none() => {

@@ -302,7 +302,7 @@ impl Run<'_> {
         let cause = failure
             .hint_text()
             .filter(|_| !failure.is_transient() && failure.exit() != exit::NOT_FOUND);
-        let first = cause.map(|hint| format!("{hint}; ")).unwrap_or_default();
+        let first = cause.map_or_default(|hint| format!("{hint}; "));
         let hint = format!("{first}complete the revert with: {}", self.command);
         let failure = failure.context(format_args!("revert of collection '{}'", self.collection));
         let done = format!("at least {restored} restored and {deleted} deleted before it");

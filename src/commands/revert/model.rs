@@ -543,8 +543,7 @@ fn draw_selection(log: &Log, rng: &mut Rng) -> Selection {
             log.records.iter().filter(|it| it.is_wrong).filter_map(|it| it.writer).collect();
         Selection {
             writers,
-            between: Some(WRONG_MS..WRONG_MS + 1)
-                .filter(|_| !log.records.iter().any(|it| it.is_wrong)),
+            between: (!log.records.iter().any(|it| it.is_wrong)).then_some(WRONG_MS..WRONG_MS + 1),
             ..Selection::default()
         }
     }

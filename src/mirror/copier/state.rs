@@ -236,8 +236,8 @@ impl Copy {
             collection_id: id,
             lag: self.synced.is_some().then(|| self.lag()),
             synced_age_ms: self.synced.as_ref().map(|synced| now_ms.abs_diff(synced.at_ms)),
-            synced_ends: self.synced.as_ref().map(|synced| synced.ends.clone()).unwrap_or_default(),
-            error: failure.map(Failure::message).unwrap_or_default(),
+            synced_ends: self.synced.as_ref().map_or_default(|synced| synced.ends.clone()),
+            error: failure.map_or_default(Failure::message),
             is_broken: failure.is_some_and(|failure| severity(failure) == Severity::Permanent),
         })
     }

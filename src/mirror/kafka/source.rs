@@ -127,7 +127,7 @@ fn described(place: &Place) -> String {
 }
 
 fn topic(mut found: MetadataResponseTopic) -> Result<Topic> {
-    let name = found.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
+    let name = found.name.as_ref().map_or_default(|name| name.to_string());
     if found.topic_id.is_nil() && found.error_code == 0 {
         return Err(Failure::of(ErrorCode::Unsupported, format!("topic '{name}' has no ID"))
             .hint("raise inter.broker.protocol.version of the source to 3.1 or later"));
@@ -295,7 +295,7 @@ fn fetch_request(cursors: &[(Place, u64)], limits: FetchLimits) -> FetchRequest 
                     .with_fetch_offset(from.cast_signed())
                     .with_partition_max_bytes(partition_bytes)
             };
-            let id = run.first().map(|(place, _)| parse_id(&place.topic.id)).unwrap_or_default();
+            let id = run.first().map_or_default(|(place, _)| parse_id(&place.topic.id));
             FetchTopic::default()
                 .with_topic_id(id)
                 .with_partitions(run.iter().map(partition).collect())
@@ -509,8 +509,7 @@ impl Source for KafkaSource {
                         continue;
                     }
                     check(partition.error_code, &what)?;
-                    let metadata =
-                        partition.metadata.map(|text| text.to_string()).unwrap_or_default();
+                    let metadata = partition.metadata.map_or_default(|text| text.to_string());
                     offsets.extend(
                         u64::try_from(partition.committed_offset)
                             .ok()

@@ -107,7 +107,7 @@ impl std::fmt::Display for Settings {
 pub(crate) fn options(node: &Node) -> v1::ArchiveOptions {
     let config = &node.config().archive;
     v1::ArchiveOptions {
-        url: config.archive().map(|it| it.url().to_owned()).unwrap_or_default(),
+        url: config.archive().map_or_default(|it| it.url().to_owned()),
         window_ms: config.window.map(milliseconds),
     }
 }

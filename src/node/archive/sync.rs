@@ -71,7 +71,7 @@ impl Requests {
     /// Returns the first page of wanted bases. A number beyond the next page is of another journal.
     pub(super) fn bases_from(&self, next_page: u64) -> u64 {
         let forget = |page| (page > next_page).then_some(0);
-        let known = self.bases_from_page.fetch_update(Ordering::SeqCst, Ordering::SeqCst, forget);
+        let known = self.bases_from_page.try_update(Ordering::SeqCst, Ordering::SeqCst, forget);
         known.err().unwrap_or(0)
     }
 }

@@ -92,7 +92,7 @@ impl Cluster<'_> {
     pub(super) fn acknowledged(self, asks: &v1::AdmitRequest) -> Vec<v1::ReplicaEnd> {
         let known = asks.logs.iter().copied().filter_map(|log| {
             let own = self.node.shards().get(log.shard);
-            let replicas = own.map(|handle| handle.group.replicas()).unwrap_or_default();
+            let replicas = own.map_or_default(|handle| handle.group.replicas());
             let matched = replicas.iter().find(|it| it.id == log.replica).and_then(|it| it.matched);
             Some(v1::ReplicaEnd {
                 entry: matched.max(self.known_end(log.shard, log.replica))?,

@@ -57,8 +57,7 @@ impl Cluster<'_> {
             node_id: self.node.node_id(),
             address: self.node.advertised().to_owned(),
             cluster_id: identity
-                .map(|identity| Bytes::copy_from_slice(&identity.cluster_id.0))
-                .unwrap_or_default(),
+                .map_or_default(|identity| Bytes::copy_from_slice(&identity.cluster_id.0)),
             incarnation: identity.map_or(0, |identity| identity.incarnation),
             peers,
             replica: if is_member { replica } else { 0 },

@@ -51,7 +51,7 @@ impl Cluster<'_> {
         let is_own = |it: &Replica| node_of(self.node, it) == from.node_id && it.id != asks.replica;
         let has_old = handle.group.replicas().iter().any(is_own);
         if self.node.shards().has_row(asks.shard) && (asks.asks_if_removed || !has_old) {
-            let new = Some((asks.replica, member_of(&from))).filter(|_| !asks.asks_if_removed);
+            let new = (!asks.asks_if_removed).then(|| (asks.replica, member_of(&from)));
             let step = timeout(
                 self.node.timeouts().of(STEP_TIME_MAX),
                 self.take_in(&handle, from.node_id, new),

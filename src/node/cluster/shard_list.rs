@@ -194,7 +194,7 @@ impl Cluster<'_> {
                 Some(format!("{}:{}", it.node, fault.name()))
             });
             view.faults = faults.collect();
-            for node in row.map(|row| self.holders(row)).unwrap_or_default() {
+            for node in row.map_or_default(|row| self.holders(row)) {
                 if view.replicas.iter().all(|replica| replica.node != node) {
                     view.replicas.push(v1::ShardReplica { node, ..Default::default() });
                 }

@@ -272,7 +272,7 @@ async fn partitions_of(
                 .then(|| holders.name(context, key.collection, key.partition)),
             missing_offset: false,
             is_empty: false,
-            metadata: commit.map(|commit| commit.note.metadata.clone()).unwrap_or_default(),
+            metadata: commit.map_or_default(|commit| commit.note.metadata.clone()),
         });
     }
     let vacant = vacant(node, behind, bytes_left).await;

@@ -515,7 +515,7 @@ pub async fn list_resets(context: &Context, name: &str) -> Result<v1::ListResets
     let offset = |of: ResetOffset| {
         let row = catalog.collections.get(&of.collection);
         v1::offset_reset::Offset {
-            collection: row.map(|row| row.name.as_str().to_owned()).unwrap_or_default(),
+            collection: row.map_or_default(|row| row.name.as_str().to_owned()),
             partition: of.partition,
             before: of.before,
             after: of.after,

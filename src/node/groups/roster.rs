@@ -107,7 +107,7 @@ impl Roster {
                 id.clone_into(owner);
             }
         }
-        member.released = self.members.remove(id).map(|same| same.released).unwrap_or_default();
+        member.released = self.members.remove(id).map_or_default(|same| same.released);
         self.members.insert(id.to_owned(), member);
     }
 

@@ -38,7 +38,7 @@ impl History {
             let rate = |now: u64, before| {
                 float(now.saturating_sub(before)) / (ended - began).as_secs_f64()
             };
-            let latency = |now, before| quantiles(now, before).map(Vec::from).unwrap_or_default();
+            let latency = |now, before| quantiles(now, before).map_or_default(Vec::from);
             let point = HistoryPoint {
                 age_ms: 0,
                 records_in: rate(now.records_in, before.records_in),

@@ -114,11 +114,7 @@ fn describe(node: &Node, snapshot: &ShardSnapshot) -> Vec<v1::Mirror> {
             partitions: collection.settings.partitions,
             error: row.error,
             is_broken: row.is_broken,
-            final_ends: mirror
-                .promotion
-                .as_ref()
-                .map(|it| it.final_ends.clone())
-                .unwrap_or_default(),
+            final_ends: mirror.promotion.as_ref().map_or_default(|it| it.final_ends.clone()),
         })
     };
     let mut mirrors: Vec<_> = catalog.live().filter_map(describe).collect();

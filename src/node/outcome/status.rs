@@ -25,8 +25,8 @@ pub fn to_detail(failure: &Failure) -> v1::ErrorDetail {
         leader_address: failure.leader_address.clone(),
         outcome: outcome.into(),
         current_version: failure.current_version,
-        conflict_collection: conflict.map(|key| key.collection.clone()).unwrap_or_default(),
-        conflict_key: conflict.map(|key| key.key.clone()).unwrap_or_default(),
+        conflict_collection: conflict.map_or_default(|key| key.collection.clone()),
+        conflict_key: conflict.map_or_default(|key| key.key.clone()),
     }
 }
 

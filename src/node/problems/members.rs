@@ -12,7 +12,7 @@ use crate::{
 
 /// Reports the members whose address another member has, if this node leads the metadata shard.
 pub(super) fn duplicate_addresses(node: &Node) -> Vec<v1::Reason> {
-    let displaced = node.check_leads(0).map(|_| node.cluster().displaced()).unwrap_or_default();
+    let displaced = node.check_leads(0).map_or_default(|_| node.cluster().displaced());
     let reasons = displaced.into_iter().map(|(member, other)| {
         let (id, address) = (member.node_id, &member.address);
         let message = format!(

@@ -275,7 +275,7 @@ impl Client {
             id: self.id,
             node,
             user: self.user.clone(),
-            address: self.address.map(|address| address.to_string()).unwrap_or_default(),
+            address: self.address.map_or_default(|address| address.to_string()),
             protocol: protocol.to_owned(),
             name: self.name.get().cloned().unwrap_or_default(),
             age_ms: millis(now.saturating_duration_since(self.since)),

@@ -224,7 +224,7 @@ async fn set_rates(
             changes.expected.push(users.condition_on(user)?);
         }
         let stored = users.quotas.rates.get(user);
-        let before = stored.map(|it| it.row).unwrap_or_default();
+        let before = stored.map_or_default(|it| it.row);
         let new = |it| asked.of(it).or(before.of(it)).filter(|rate| *rate > 0);
         let row = RateRow { write: new(Direction::Write), read: new(Direction::Read) };
         let reply = v1::SetQuotaReply {

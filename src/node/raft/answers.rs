@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use openraft::{errors::RPCError, raft::StreamAppendResult};
+use openraft::{errors::RPCError, raft::AppendResult};
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use tokio::{sync::oneshot, time::Instant};
@@ -81,7 +81,7 @@ pub(super) struct Answers {
 impl Answers {
     pub(super) async fn next(
         &mut self,
-    ) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+    ) -> Option<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
         let reply = loop {
             let silent_at = self.connections.silent_at(&self.address);
             match tokio::time::timeout(APPEND_LOOKS, self.replies.message()).await {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+        VoteResponse,
     },
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
@@ -57,16 +57,13 @@ pub(super) fn from_vote_request(
         ballot: Some(from_ballot(&request.vote)),
         last: request.last_log_id.as_ref().map(from_id),
         is_pre_vote,
-        is_transfer: request.leadership_transfer,
+        is_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// Reads a request as that of an ordinary election. The message does not name the leader of a transfer.
 pub(super) fn to_vote_request(request: &v1::VoteRequest) -> io::Result<VoteRequest<TypeConfig>> {
-    Ok(VoteRequest {
-        vote: to_ballot(request.ballot)?,
-        last_log_id: request.last.map(to_id),
-        leadership_transfer: request.is_transfer,
-    })
+    Ok(VoteRequest::new(to_ballot(request.ballot)?, request.last.map(to_id)))
 }
 
 pub(super) fn from_vote_response(response: &VoteResponse<TypeConfig>) -> v1::VoteReply {
@@ -130,22 +127,22 @@ pub(super) fn to_append(
     })
 }
 
-pub(super) fn from_appended(result: &StreamAppendResult<TypeConfig>) -> v1::AppendReply {
+pub(super) fn from_appended(result: &AppendResult<TypeConfig>) -> v1::AppendReply {
     use append_reply::{Matching, Result as Reply};
     let result = match result {
         Ok(last) => Reply::Matching(Matching { last: last.as_ref().map(from_id) }),
-        Err(StreamAppendError::Conflict(id)) => Reply::Conflict(from_id(id)),
-        Err(StreamAppendError::HigherVote(vote)) => Reply::Later(from_ballot(vote)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => Reply::Conflict(from_id(log_id)),
+        Err(AppendError::HigherVote(vote)) => Reply::Later(from_ballot(vote)),
     };
     v1::AppendReply { result: Some(result), ..Default::default() }
 }
 
-pub(super) fn to_appended(reply: v1::AppendReply) -> io::Result<StreamAppendResult<TypeConfig>> {
+pub(super) fn to_appended(reply: v1::AppendReply) -> io::Result<AppendResult<TypeConfig>> {
     use append_reply::Result as Reply;
     Ok(match reply.result.ok_or_else(|| missing("result"))? {
         Reply::Matching(matching) => Ok(matching.last.map(to_id)),
-        Reply::Conflict(id) => Err(StreamAppendError::Conflict(to_id(id))),
-        Reply::Later(ballot) => Err(StreamAppendError::HigherVote(to_ballot(Some(ballot))?)),
+        Reply::Conflict(id) => Err(AppendError::Conflict { log_id: to_id(id), hint: None }),
+        Reply::Later(ballot) => Err(AppendError::HigherVote(to_ballot(Some(ballot))?)),
     })
 }
 

@@ -1,12 +1,10 @@
-//! The runtime openraft runs on: tokio, but for three things.
+//! The runtime openraft runs on: tokio, but for two things.
 //!
 //! A task that is started by a task of an [`Executor`] belongs to that executor.
 //!
 //! openraft limits how often it forwards flush completions by sleeping for a microsecond. A timer of
 //! tokio takes a millisecond at least, and every commit of the shard would wait for it. A deadline
 //! that near is answered at once instead.
-//!
-//! A heartbeat has [its own timeout](super::heartbeat_timeout).
 
 use std::{
     cell::Cell,
@@ -19,7 +17,7 @@ use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use rand::{SeedableRng as _, rngs::SmallRng};
 
-use super::{executor::Executor, heartbeat_timeout::Timeout};
+use super::executor::Executor;
 
 /// Deadlines nearer than this are past.
 const NEAR: Duration = Duration::from_micros(2);
@@ -47,7 +45,7 @@ impl AsyncRuntime for Runtime {
     type Sleep = Either<Ready<()>, <Inner as AsyncRuntime>::Sleep>;
     type Instant = <Inner as AsyncRuntime>::Instant;
     type TimeoutError = <Inner as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = <Inner as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = <Inner as AsyncRuntime>::Mpsc;
     type Watch = <Inner as AsyncRuntime>::Watch;
@@ -85,14 +83,14 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout::new(Inner::timeout(duration, future))
+        Inner::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout::new(Inner::timeout_at(deadline, future))
+        Inner::timeout_at(deadline, future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

@@ -29,7 +29,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Proposal, u64, Member>;
+    type Membership = openraft::impls::Membership<u64, Member>;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, Member>;
+    type Payload = EntryPayload<Proposal, Self::Membership>;
     type Entry =
         openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = Runtime;

@@ -59,7 +59,7 @@ impl Users {
             Err(failure) if failure.code == ErrorCode::Unauthenticated => {
                 // Any other name may be a password that was typed into the wrong field.
                 let user = claimed.filter(|name| security.users().by_name.get(name).is_some());
-                let user = user.map(|name| format!("user '{name}', ")).unwrap_or_default();
+                let user = user.map_or_default(|name| format!("user '{name}', "));
                 let object = user + &failure.message;
                 security.audit(&here(Principal::Anonymous), call, &object, Some(failure));
             }

@@ -129,7 +129,7 @@ impl Keys {
     ) -> Result<Self, Invalid> {
         let Files { key, certificate, client_authorities } = &files;
         let own = Identity::parse(&key.issue(&Holder::Node, hosts, now_ms, NODE_LIFETIME)?)?;
-        let of_file = certificate.as_ref().map(Identity::chain).unwrap_or_default();
+        let of_file = certificate.as_ref().map_or_default(Identity::chain);
         let (validity, flaws) = (validity(of_file), prkdb_tls::flaws(of_file, public_hosts));
         let expiries = [("authority", key.chain()), ("node", own.chain())]
             .into_iter()

@@ -64,7 +64,7 @@ impl Security {
                 _ => ("the cluster key", "prkdb auth init --renew, then copy the key to each node"),
             };
             let subject = keys.validity.as_ref().filter(|_| *name == "file");
-            let subject = subject.map(|it| format!(" '{}'", it.ends.1)).unwrap_or_default();
+            let subject = subject.map_or_default(|it| format!(" '{}'", it.ends.1));
             let message = format!("the certificate{subject} of {what} {verb} on {}", date(*at));
             warnings.push(Warning { code: "certificate_expiring", message, hint });
         }

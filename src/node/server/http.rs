@@ -170,7 +170,7 @@ fn older_text(metrics: &str) -> String {
     let older = |line: &str| {
         let Some((what, rest)) = line.strip_prefix("# ").and_then(|line| line.split_once(' '))
         else {
-            return Some(format!("{line}\n")).filter(|_| line != "# EOF");
+            return (line != "# EOF").then(|| format!("{line}\n"));
         };
         let (name, rest) = rest.split_once(' ')?;
         let total = if counters.contains(&name) { "_total" } else { "" };

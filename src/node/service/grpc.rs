@@ -67,7 +67,7 @@ impl Context {
     ) -> Replies<T> {
         let context = self.clone();
         let mut open = Some((replies, Box::pin(async move { context.revoked(check).await })));
-        let unread = self.client().map(|client| client.open_stream()).unwrap_or_default();
+        let unread = self.client().map_or_default(|client| client.open_stream());
         Box::pin(stream::poll_fn(move |cx| {
             let Some((replies, revoked)) = &mut open else { return Poll::Ready(None) };
             let Poll::Ready(failure) = revoked.as_mut().poll(cx) else {

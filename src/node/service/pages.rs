@@ -143,7 +143,7 @@ pub(super) async fn respond<T: Message + Default + 'static, R: Into<Reply<T>> + 
     let encoder: Box<Encoder<T>> = Box::new(Encoder {
         replies: replies.map(|reply| reply.map(R::into)).boxed(),
         end: None,
-        unread: context.client().map(|client| client.open_stream()).unwrap_or_default(),
+        unread: context.client().map_or_default(|client| client.open_stream()),
         context: context.clone(),
         client,
         transfer: Transfer::new(call, wakes, connection),

@@ -36,7 +36,7 @@ pub(super) struct CatalogOf(pub(super) Weak<Node>);
 
 impl Metadata for CatalogOf {
     fn catalog(&self) -> Arc<Catalog> {
-        self.0.upgrade().map(|node| node.catalog()).unwrap_or_default()
+        self.0.upgrade().map_or_default(|node| node.catalog())
     }
 }
 

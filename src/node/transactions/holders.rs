@@ -16,9 +16,6 @@ impl Holders {
         let partition = Partition { collection, number };
         let here = rows.iter().filter(|(_, row)| row.partitions.binary_search(&partition).is_ok());
         let oldest = here.min_by_key(|(_, row)| row.began_ms);
-        oldest
-            .filter(|(id, row)| may_see(context, id, row))
-            .map(|(id, _)| id.clone())
-            .unwrap_or_default()
+        oldest.filter(|(id, row)| may_see(context, id, row)).map_or_default(|(id, _)| id.clone())
     }
 }

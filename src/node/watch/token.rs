@@ -89,7 +89,7 @@ impl Token {
 /// Appends a separator and a number. Every event has a token, and `write!` is slow for so many short numbers.
 fn push_hex(text: &mut String, separator: char, number: u64, digits_min: u32) {
     text.push(separator);
-    let digits = (u64::BITS - number.leading_zeros()).div_ceil(4).max(digits_min);
+    let digits = number.bit_width().div_ceil(4).max(digits_min);
     for digit in (0..digits).rev() {
         text.extend(char::from_digit(((number >> (4 * digit)) & 0xf) as u32, 16));
     }

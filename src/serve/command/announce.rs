@@ -23,7 +23,7 @@ impl Facts {
     /// The line on stdout.
     fn line(&self) -> String {
         let http = self.http.map_or("none".to_owned(), |address| address.to_string());
-        let kafka = self.kafka.map(|address| format!(" kafka={address}")).unwrap_or_default();
+        let kafka = self.kafka.map_or_default(|address| format!(" kafka={address}"));
         format!("prkdb ready node={} grpc={} http={http}{kafka}\n", self.node_id, self.grpc)
     }
 

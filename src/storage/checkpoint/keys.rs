@@ -128,7 +128,7 @@ mod tests {
             let all = |tree: &Tree| {
                 tree.root().range(Bound::Unbounded, Bound::Unbounded).collect::<Vec<_>>()
             };
-            let loaded = trees.get(&7).map(|(tree, _)| all(tree)).unwrap_or_default();
+            let loaded = trees.get(&7).map_or_default(|(tree, _)| all(tree));
             prop_assert_eq!(loaded, all(&tree));
             let expiring = keys.values().filter(|leaf| leaf.5 != NEVER).count();
             prop_assert_eq!(trees.get(&7).map_or(0, |(_, due)| due.len()), expiring);

@@ -54,7 +54,7 @@ impl Holder {
     }
 
     pub(crate) fn to_text(&self) -> String {
-        let pid = self.pid.map(|pid| pid.to_string()).unwrap_or_default();
+        let pid = self.pid.map_or_default(|pid| pid.to_string());
         let host = self.host.as_deref().unwrap_or_default();
         let boot_id = self.boot_id.as_deref().unwrap_or_default();
         format!("pid {pid}\nhost {host}\nboot {boot_id}\n")
@@ -93,7 +93,7 @@ const KILLED: u64 = 1 << 8;
 /// Reads `stat` and `status` of a process.
 fn is_ending(stat: &str, status: &str) -> bool {
     // The program's name may contain brackets, so search for the last one.
-    let fields = stat.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
+    let fields = stat.rsplit_once(')').map_or_default(|(_, rest)| rest);
     let mut fields = fields.split_whitespace();
     if matches!(fields.next(), Some("Z" | "X")) {
         return true;

@@ -70,7 +70,7 @@ impl ReplicaDir {
     }
 
     pub(super) fn named(data_dir: &Path, shard: u32, id: Option<u64>) -> Self {
-        let suffix = id.map(|id| format!("-{id:016x}")).unwrap_or_default();
+        let suffix = id.map_or_default(|id| format!("-{id:016x}"));
         Self { shard, id, path: data_dir.join(format!("{PREFIX}{shard:010}{suffix}")) }
     }
 

@@ -225,7 +225,8 @@ fn frame_heads(
 ) -> Result<Vec<FrameHead>, BodyFault> {
     let mut start = heads_len;
     let mut frames = Vec::with_capacity(heads_len / FRAME_HEADER_BYTES);
-    for head in heads.get(WRITE_PREFIX_BYTES..).unwrap_or_default().chunks_exact(FRAME_HEADER_BYTES)
+    for head in
+        heads.get(WRITE_PREFIX_BYTES..).unwrap_or_default().as_chunks::<FRAME_HEADER_BYTES>().0
     {
         let len = usize::try_from(u32::from_le_bytes(array_at(head, 16)))
             .map_err(|_| BodyFault::Shape)?;

@@ -163,7 +163,7 @@ impl SegmentHeader {
             purged.term,
             purged.index,
         ];
-        for (place, word) in out[32..136].chunks_exact_mut(8).zip(words) {
+        for (place, word) in out[32..136].as_chunks_mut::<8>().0.iter_mut().zip(words) {
             place.copy_from_slice(&word.to_le_bytes());
         }
         out[136..144].copy_from_slice(&self.created_ms.to_le_bytes());

@@ -209,8 +209,7 @@ fn two_small_segments_are_ready_and_one_large() {
         let options =
             LogOptions { segment_bytes_first: bytes, segment_bytes_max: bytes, ..options() };
         let rng = &mut SeededRng::new(1);
-        let (mut log, _) =
-            Log::open(Arc::new(disk.clone()), Path::new(DIR), options, rng, 1000).unwrap();
+        let (mut log, _) = Log::open(Arc::new(disk), Path::new(DIR), options, rng, 1000).unwrap();
         // One that takes most of a segment, so that the next one rolls.
         for n in 0..mib.div_ceil(8) {
             log.append(vec![entry(n, n + 1, n, &vec![1; 8 << 20])]).unwrap();
@@ -273,7 +272,7 @@ fn zeros_beside_a_writer_are_synced_in_steps_and_can_end_early() {
     drive(&mut log);
     drop(log);
     let (log, _) = open(&disk).unwrap();
-    assert!(log.plan_read(0..2, u64::MAX).run().unwrap() == entries);
+    assert_eq!(log.plan_read(0..2, u64::MAX).run().unwrap(), entries);
 }
 
 #[test]

@@ -229,7 +229,7 @@ impl StreamIndex {
 
     /// As [`StreamIndex::bounds`], with the records of open transactions.
     pub(crate) fn all_bounds(&self, partition: u32) -> Bounds {
-        self.partitions.get(&partition).map(|partition| partition.bounds).unwrap_or_default()
+        self.partitions.get(&partition).map_or_default(|partition| partition.bounds)
     }
 
     /// Returns the frames from the one with `offset` on, as many as have about `bytes_max` bytes, but at

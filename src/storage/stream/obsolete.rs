@@ -163,7 +163,7 @@ impl StreamIndex {
     /// Returns the obsolete records of a partition.
     pub(crate) fn obsolete(&self, partition: u32) -> BySegment {
         let marking = self.partitions.get(&partition).and_then(|known| known.marking.as_ref());
-        marking.map(|marking| marking.obsolete.clone()).unwrap_or_default()
+        marking.map_or_default(|marking| marking.obsolete.clone())
     }
 
     fn set_obsolete(&mut self, partition: u32, now: BySegment) {

@@ -99,6 +99,6 @@ impl<T: Collection> HasEntry for Schema<T> {
     }
 
     fn fields_of(&self, index: &str) -> String {
-        T::DESCRIPTOR.index(index).map(limits::fields).unwrap_or_default()
+        T::DESCRIPTOR.index(index).map_or_default(limits::fields)
     }
 }

@@ -147,7 +147,7 @@ fn a_log_whose_first_entry_is_damaged_is_set_aside_whole() {
     let said = wal(&home, "repair --in-place --yes");
     assert_eq!(said.code, 0, "{}", said.stderr);
     assert_eq!(wal(&home, "verify").code, 0);
-    assert!(wal(&home, "dump --shard 1").text().lines().count() == 1);
+    assert_eq!(wal(&home, "dump --shard 1").text().lines().count(), 1);
     let node = Node::start_in(home);
     assert_eq!(node.run("get a").code, 3);
     assert_eq!(node.run("put a 11").code, 0);

@@ -14,7 +14,7 @@ const ATTEMPTS: usize = 10;
 impl Run {
     /// Reads up to `count` records, or to the end. A command without a reader must not move the group.
     pub(crate) async fn consume_as_group(&mut self, count: Option<usize>) {
-        let limit = count.map(|count| format!("-n {count}")).unwrap_or_default();
+        let limit = count.map_or_default(|count| format!("-n {count}"));
         let name = &self.expected.name;
         let line = format!(
             "consume {name} --group Script --commit-on-write --exit-at-end --skip-trimmed -o ndjson {limit}"

@@ -124,7 +124,7 @@ impl Run {
         let line = format!(
             "batch-put -c {} {} {} {}",
             self.expected.name,
-            option.map(|ttl| format!("--ttl {}", ttl_text(ttl))).unwrap_or_default(),
+            option.map_or_default(|ttl| format!("--ttl {}", ttl_text(ttl))),
             if is_conditional { "--if-absent" } else { "" },
             self.script.some_of(&["--concurrency 1"]),
         );

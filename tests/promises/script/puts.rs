@@ -95,7 +95,7 @@ impl Run {
         value: &[u8],
         condition: Condition,
     ) -> Outcome {
-        let ttl = record.ttl.map(|ttl| format!("--ttl {}", ttl_text(ttl))).unwrap_or_default();
+        let ttl = record.ttl.map_or_default(|ttl| format!("--ttl {}", ttl_text(ttl)));
         let is_encoded = self.script.one_in(2);
         let input = if is_encoded { base64(value).into_bytes() } else { value.to_vec() };
         let source = match self.script.rng.pick(&["-", "--value-file input", ""]) {

@@ -73,7 +73,7 @@ impl Shared {
             lane,
             counts: BTreeMap::new(),
             routes: Vec::new(),
-            address: kept.map(|kept| kept.address.clone()).unwrap_or_default(),
+            address: kept.map_or_default(|kept| kept.address.clone()),
             mended: false,
         };
         loop {

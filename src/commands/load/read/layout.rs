@@ -5,7 +5,7 @@ use super::names::{FirstRow, first_row, has_numbers_below, is_label};
 /// How many rows are compared.
 pub(crate) const SAMPLE_ROWS: usize = 24;
 /// The separators that are tried if the comma does not fit.
-const OTHER_SEPARATORS: [u8; 3] = [b';', b'\t', b'|'];
+const OTHER_SEPARATORS: [u8; 3] = *b";\t|";
 
 struct Row {
     /// The number of its first line, from 1.
@@ -126,8 +126,8 @@ impl Sample {
 pub(crate) fn separator_line(begin: &[u8]) -> Option<(u8, &[u8])> {
     let (separator, rest) = begin.strip_prefix(b"sep=")?.split_first()?;
     let returns = rest.iter().take_while(|byte| **byte == b'\r').count();
-    Some((*separator, rest.get(returns..)?.strip_prefix(b"\n")?))
-        .filter(|_| !b"\r\n".contains(separator))
+    let rest = rest.get(returns..)?.strip_prefix(b"\n")?;
+    (!b"\r\n".contains(separator)).then_some((*separator, rest))
 }
 
 /// Returns the one separator that fits the first rows, if the comma does not.
@@ -178,7 +178,7 @@ fn has_only_quoted_commas(begin: &[u8]) -> bool {
 /// Returns a separator that fits all rows, and comes before the first comma of each. `|` is none: it joins
 /// the parts of keys.
 pub(crate) fn rival_separator(begin: &[u8], comment: &[u8]) -> Option<u8> {
-    [b';', b'\t'].into_iter().find(|separator| {
+    b";\t".iter().copied().find(|separator| {
         let sample = Sample::of(begin, *separator, comment);
         let comes_first =
             |row: &Row| row.text.iter().find(|byte| b",\t".contains(byte)) == Some(&b'\t');

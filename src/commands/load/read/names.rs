@@ -199,7 +199,7 @@ pub(super) fn check_once(name: &str, names: &[String]) -> Result<(), String> {
 /// Refuses a table with one column that would have several with another separator.
 pub(super) fn check_single(row: &[u8]) -> Result<(), String> {
     let is_quoted = row.starts_with(b"\"");
-    for separator in [b';', b'\t', b'|', b','] {
+    for separator in *b";\t|," {
         let columns = memchr::memchr_iter(separator, row).count() + 1;
         if columns > 1 && !is_quoted {
             let shown =

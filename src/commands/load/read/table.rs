@@ -261,7 +261,7 @@ impl Table {
         let needed = used.max().map_or(0, |last| last + 1);
         self.columns = names.map_or(needed, <[String]>::len);
         if needed > self.columns {
-            let advice = self.ambiguous_number().map(|it| format!("; {it}")).unwrap_or_default();
+            let advice = self.ambiguous_number().map_or_default(|it| format!("; {it}"));
             return Err(format!(
                 "column {needed} is selected, but the first row has {}{advice}",
                 self.columns

@@ -24,7 +24,7 @@ fn resolved(words: &[String], variables: &Variables, current: Option<&str>) -> S
     let environment = Environment(variables.clone());
     let path = config_file(&options, &environment).unwrap_or_else(|| "user".into());
     let name = path.display();
-    let current = current.map(|name| format!("current = '{name}'")).unwrap_or_default();
+    let current = current.map_or_default(|name| format!("current = '{name}'"));
     let text = format!(
         "{current}
         defaults = {{ servers = ['{name}-default'], retries = 4 }}

@@ -191,7 +191,7 @@ impl Cluster<'_> {
             Ok((node_id, obstacle)) => {
                 (reply.node_id, reply.damage) = (node_id, self.unreadable());
                 reply.obstacle =
-                    obstacle.map(|it| format!("{}; {}", it.message, it.hint)).unwrap_or_default();
+                    obstacle.map_or_default(|it| format!("{}; {}", it.message, it.hint));
             }
             Err(failure) if failure.code == ErrorCode::IdentityMismatch => {
                 (reply.refused, reply.hint) = (failure.message.into(), failure.hint.into());

@@ -116,7 +116,7 @@ impl Picture {
     pub(in crate::cluster) fn moves_to(&self, after: &Self) -> Vec<ReplicaMove> {
         let mut moves = Vec::new();
         for (shard, placed) in &after.shards {
-            let mut nodes = self.shards.get(shard).map(|it| it.nodes.clone()).unwrap_or_default();
+            let mut nodes = self.shards.get(shard).map_or_default(|it| it.nodes.clone());
             let is_new_rack = |nodes: &BTreeSet<u64>, node: u64| {
                 nodes.iter().all(|other| *other == node || !self.is_same_rack(node, *other))
             };

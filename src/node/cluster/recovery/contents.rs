@@ -81,7 +81,7 @@ fn report(handle: &ShardHandle, projection: Projection) -> Reply {
         (projection, handle.shard.snapshot());
     let partitions = catalog.partitions.values().map(|put| Partition {
         put: put.encode_to_vec().into(),
-        role: catalog.role(put.partition).map(Message::encode_to_vec).unwrap_or_default().into(),
+        role: catalog.role(put.partition).map_or_default(Message::encode_to_vec).into(),
         version: catalog.partition_version(put.partition),
         log_end: log_ends.get(&put.partition).copied().unwrap_or(0),
         has_offsets: put.compact && groups::has_commits(&keys, put.collection),

@@ -195,10 +195,7 @@ impl Survivors {
     /// Returns the newest membership of a shard; an empty one if no replica of it is left.
     fn membership(&self, shard: u32) -> MembershipRecord {
         let has_copy = self.replicas(shard).iter().any(|(_, it)| it.counts());
-        self.best(shard)
-            .filter(|_| has_copy)
-            .map(|(_, best)| best.members.clone())
-            .unwrap_or_default()
+        self.best(shard).filter(|_| has_copy).map_or_default(|(_, best)| best.members.clone())
     }
 
     /// Returns the nodes that are members of some shard, by id.

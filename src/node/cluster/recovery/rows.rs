@@ -108,7 +108,7 @@ pub(super) fn agree(
     }
     for (id, copies) in &by_collection {
         let known = catalog.collections.get(id);
-        let shards = known.map(CollectionEntry::all_shards).unwrap_or_default();
+        let shards = known.map_or_default(CollectionEntry::all_shards);
         let mut involved =
             shards.iter().copied().chain(copies.iter().map(|it| it.shard)).chain([0]);
         // The partitions of shard 0 are in one log with their rows.

@@ -92,7 +92,7 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
     skip_offsets(node, offsets::at_risk(&catalog, &forced).chain(new).collect()).await?;
     // After a restore, the node's start lowers the offsets, and only warns of a damaged group.
     let groups = node.route(groups::COLLECTION).ok().filter(|_| !node.fencing().is_initial());
-    for shard in groups.map(|route| route.shards()).unwrap_or_default() {
+    for shard in groups.map_or_default(|route| route.shards()) {
         changes.extend(at_leader(node, shard, Step::LowerOffsets(Plain {})).await?.changes);
     }
     turn.write(vec![cluster_record(&node.catalog(), fence::SETTLED, number.to_string())]).await?;

@@ -164,8 +164,7 @@ fn look(node: &Node) -> State {
         last_write_ms: handle.shard.log_time_ms(),
         replaces_damaged: (handle.begun_for.iter())
             .find(|finding| finding.cause == Cause::DamagedLog)
-            .map(|finding| finding.detail.clone())
-            .unwrap_or_default(),
+            .map_or_default(|finding| finding.detail.clone()),
     });
     let layout = node.shards().layout().unwrap_or_default();
     State {
@@ -287,7 +286,7 @@ async fn disown(
     };
     let mut key = Vec::new();
     let below = keys.range(Bound::Unbounded, Bound::Excluded(&from)).next_back_into(&mut key);
-    let mut after = below.map(|_| Bytes::from(key)).unwrap_or_default();
+    let mut after = below.map_or_default(|_| Bytes::from(key));
     let to = if to.is_empty() { Bound::Unbounded } else { Bound::Excluded(&*to) };
     while let Some((last, _)) = keys.range(Bound::Excluded(&after), to).take(KEYS_AT_ONCE).last() {
         let last = Bytes::from(last);

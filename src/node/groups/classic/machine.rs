@@ -165,7 +165,7 @@ impl<Ticket> Machine<Ticket> {
                 (Phase::Syncing, None) => is_same,
                 _ => false,
             };
-        member.assignment = before.map(|before| before.assignment).unwrap_or_default();
+        member.assignment = before.map_or_default(|before| before.assignment);
         self.group.members.insert(id.clone(), member);
         self.group.protocol_type = protocol_type;
         self.is_changed = true;
@@ -306,7 +306,7 @@ impl<Ticket> Machine<Ticket> {
             }
         }
         let winner = votes.into_iter().max_by_key(|(_, count)| *count);
-        winner.map(|(name, _)| name.clone()).unwrap_or_default()
+        winner.map_or_default(|(name, _)| name.clone())
     }
 
     fn answer(&self, id: &str) -> Answer {
@@ -323,7 +323,7 @@ impl<Ticket> Machine<Ticket> {
             member: id.to_owned(),
             members: shown.collect(),
             skips_assignment: false,
-            assignment: group.members.get(id).map(|own| own.assignment.clone()).unwrap_or_default(),
+            assignment: group.members.get(id).map_or_default(|own| own.assignment.clone()),
         }
     }
 }

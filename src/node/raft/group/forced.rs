@@ -75,7 +75,7 @@ impl Group {
     ) -> Result<(), String> {
         let mut asked = messages::to_vote_request(request).map_err(failed)?;
         // A leader that was heard a moment ago is lost, or has no majority.
-        asked.leadership_transfer = true;
+        asked.leadership_transfer_from = Some(self.own_vote().await?);
         let (term, earlier) = (asked.vote.leader_id.term, *self.recovery_term.borrow());
         self.set_recovery_term(term.max(earlier));
         if !self.raft.vote(asked).await.map_err(failed)?.vote_granted {
@@ -106,7 +106,7 @@ impl Group {
         request: v1::AppendRequest,
     ) -> Result<(), String> {
         let request = messages::to_append(request).map_err(failed)?;
-        if !self.raft.append_entries(request).await.map_err(failed)?.is_success() {
+        if self.raft.append_entries(request).await.map_err(failed)?.is_err() {
             return Err("another recovery has begun".to_owned());
         }
         info!(shard = self.options.shard, "recovery: the shard goes on from this replica");

@@ -4,12 +4,13 @@ use futures_util::{
     Stream, StreamExt as _,
     stream::{self, BoxStream},
 };
+use openraft::type_config::alias::VoteOf;
 use prkdb_proto::v1;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Group, backlog};
-use crate::raft::messages;
+use crate::raft::{messages, types::TypeConfig};
 
 pub(super) fn failed(error: impl std::fmt::Display) -> String {
     error.to_string()
@@ -55,9 +56,19 @@ impl Group {
     /// # Errors
     /// For a message that cannot be read; that consensus has stopped.
     pub(crate) async fn vote(&self, request: &v1::VoteRequest) -> Result<v1::VoteReply, String> {
-        let asked = messages::to_vote_request(request).map_err(failed)?;
+        let mut asked = messages::to_vote_request(request).map_err(failed)?;
+        if request.is_transfer {
+            // A term has one leader, and its successor campaigns in the next term.
+            let (own, term) = (self.own_vote().await?, asked.vote.leader_id.term);
+            asked.leadership_transfer_from = (own.leader_id.term + 1 == term).then_some(own);
+        }
         let answered = self.answer_candidate(asked, request.is_pre_vote).await;
         answered.map(|response| messages::from_vote_response(&response))
+    }
+
+    /// Returns this replica's vote. A request that names it overrides the lease of that leader.
+    pub(super) async fn own_vote(&self) -> Result<VoteOf<TypeConfig>, String> {
+        self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(failed)
     }
 
     /// Takes over from the leader, if it can. Returns why not.

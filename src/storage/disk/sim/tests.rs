@@ -262,7 +262,7 @@ fn beyond_the_capacity_only_allocated_blocks_take_writes() {
     assert_eq!(disk.space(path("/")).unwrap().free, 4096);
     file.truncate(100).unwrap();
     assert_eq!(disk.space(path("/")).unwrap().free, 2 * 4096);
-    assert!(disk.crash_image(Loss::None).space(path("/")).unwrap().free == 2 * 4096);
+    assert_eq!(disk.crash_image(Loss::None).space(path("/")).unwrap().free, 2 * 4096);
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Pending {
     ) -> Vec<Record> {
         let Some(records) = self.by_key.get_mut(key) else { return Vec::new() };
         let taken: Vec<Record> =
-            range(records).map(|range| records.drain(range).collect()).unwrap_or_default();
+            range(records).map_or_default(|range| records.drain(range).collect());
         if records.is_empty() {
             self.by_key.remove(key);
         }

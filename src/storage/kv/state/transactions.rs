@@ -41,10 +41,7 @@ impl State {
 
     /// Returns the keys with a prefix that have a record of an open transaction.
     pub(crate) fn pending_keys(&self, collection: u32, prefix: &[u8]) -> Vec<Bytes> {
-        self.indexes
-            .get(&collection)
-            .map(|index| index.pending.keys_with(prefix))
-            .unwrap_or_default()
+        self.indexes.get(&collection).map_or_default(|index| index.pending.keys_with(prefix))
     }
 
     /// Returns when a record of an open transaction expires; `None` if a later record has replaced it.

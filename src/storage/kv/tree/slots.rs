@@ -24,7 +24,7 @@ pub(super) fn slot_of(leaf: Leaf) -> LeafSlot {
     let Leaf { segment, position, start, partition, version, expires_ms: _ } = leaf;
     let mut slot = [0; LEAF_SLOT_BYTES];
     let words = [segment, position, start, partition];
-    for (bytes, word) in slot.chunks_exact_mut(4).zip(words) {
+    for (bytes, word) in slot.as_chunks_mut::<4>().0.iter_mut().zip(words) {
         bytes.copy_from_slice(&word.to_le_bytes());
     }
     slot[16..].copy_from_slice(&version.to_le_bytes());

@@ -200,7 +200,7 @@ fn a_second_consumer_fills_the_page_cache_for_all_others() {
     let buffers = ReadAhead::new(10 * BUFFER);
     let (first, _) = rig.consume(1, &buffers);
     assert!(rig.consume(1, &buffers).0 == first);
-    assert!(rig.consume(1, &buffers) == (first, 0));
+    assert_eq!(rig.consume(1, &buffers), (first, 0));
     assert!(rig.is_in_page_cache(1, 1));
 }
 

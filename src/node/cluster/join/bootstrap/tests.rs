@@ -10,7 +10,7 @@ fn node(node_id: u64, cluster: Option<u8>) -> v1::Introduction {
         level: crate::catalog::levels::PREVIOUS_LEVEL,
         node_id,
         address: format!("host{node_id}:1"),
-        cluster_id: cluster.map(|id| Bytes::from(vec![id; 16])).unwrap_or_default(),
+        cluster_id: cluster.map_or_default(|id| Bytes::from(vec![id; 16])),
         replica: cluster.map_or(0, |_| node_id + 100),
         incarnation: node_id + 100,
         peers: vec![1, 2, 3],

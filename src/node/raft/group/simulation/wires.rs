@@ -13,7 +13,7 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
     type_config::alias::{SnapshotOf, VoteOf},
@@ -26,7 +26,6 @@ use crate::raft::{
     Group,
     confirmers::{ConfirmationNetwork, Confirmations},
     damage::Damage,
-    heartbeat_timeout,
     membership::Member,
     messages,
     network::unreachable,
@@ -131,7 +130,7 @@ impl RaftNetworkV2<TypeConfig> for Wire {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let message = messages::from_append(&rpc, CLUSTER_ID);
         let ask = move |group: Arc<Group>| -> BoxFuture<'static, Result<_, String>> {
             let request = messages::to_append(message.clone());
@@ -140,10 +139,8 @@ impl RaftNetworkV2<TypeConfig> for Wire {
                 group.raft.append_entries(request).await.map_err(|error| error.to_string())
             })
         };
-        let answer = heartbeat_timeout::response(ANSWER_TIME_MAX, self.ask(Arc::new(ask))).await;
-        let answer = answer.map_err(unreachable)??;
-        if answer == AppendEntriesResponse::Success {
-            let matched = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let answer = self.ask(Arc::new(ask)).await?;
+        if let Ok(matched) = &answer {
             self.ends.damage.check_stream(matched.as_ref())?;
         }
         Ok(answer)

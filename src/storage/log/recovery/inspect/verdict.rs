@@ -142,7 +142,7 @@ fn blame_checkpoint(report: &mut LogReport, cleaning: Cleaning, may_be_cleaned: 
         path: path.clone(),
         position: *position,
         index: None,
-        following: report.damage.take().map(|damage| damage.following).unwrap_or_default(),
+        following: report.damage.take().map_or_default(|damage| damage.following),
         error,
     });
 }
