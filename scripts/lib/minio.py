@@ -94,7 +94,7 @@ class Minio:
                 raise SystemExit(f"FAILED: MinIO has ended\n{self.log.read_text(errors='replace')[-2000:]}")
             try:
                 return self.signed("PUT", f"/{BUCKET}").status in (200, 409)
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return False
 
         wait_until("MinIO serves", has_bucket)

@@ -115,7 +115,7 @@ class Site(Cluster):
         expect(sorted(keys) == [f"key-{number:06}" for number in range(len(keys))], f"the keys have a gap: {keys}")
         return len(keys)
 
-    def restored(self) -> "Site":
+    def restored(self) -> Site:
         """Returns a node on the newest point, for a `with` block."""
         new = Site(self.endpoint, self.place, has_archive=False)
         self.callback(new.close)

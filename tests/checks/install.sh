@@ -6,6 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
+python=python$(< "$project/.python-version")
 PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket machines kubernetes guides half upgrade)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
@@ -22,10 +23,10 @@ once() {
 }
 
 venv() {
-  python3 -m venv "$tools"
+  "$python" -m venv "$tools"
   "$tools/bin/pip" install -q --disable-pip-version-check "$@"
 }
-pip_packages() { once "$*" venv "$@"; }
+pip_packages() { once "$python $*" venv "$@"; }
 
 need_crates() {
   cargo fetch --locked --quiet --manifest-path "$project/Cargo.toml"
@@ -81,7 +82,7 @@ kafka_clients() {
 need_kafka() {
   local clients=$project/tests/kafka/clients kafkajs=kafkajs@2.2.4
   debian kcat openssl
-  once "$kafkajs $(cat "$clients/requirements.txt" "$clients"/*pom.xml | sha256sum)" kafka_clients $kafkajs
+  once "$python $kafkajs $(cat "$clients/requirements.txt" "$clients"/*pom.xml | sha256sum)" kafka_clients $kafkajs
   go build -C "$clients" -o "$tools/bin/franz-worker" worker.go
   go build -C "$clients" -o "$tools/bin/go-reader" ./reader
 }

@@ -10,8 +10,9 @@ untyped='^tests/(http|kafka)/'
 files() { git ls-files --cached --others --exclude-standard '*.py' | grep -Ev "$older"; }
 mapfile -t typed < <(files | grep -Ev "$untyped")
 mapfile -t tests < <(files | grep -E "$untyped")
-ruff=(--no-cache --line-length 130)
+version=$(< .python-version)
+ruff=(--no-cache --target-version "py${version/./}" --line-length 130)
 ruff check "${ruff[@]}" --select E,F,I,B,UP,ANN,D1 --ignore D107 "${typed[@]}"
 ruff check "${ruff[@]}" --select E,F,I,B,UP "${tests[@]}"
 ruff format "${ruff[@]}" --check "${typed[@]}" "${tests[@]}"
-mypy --strict --cache-dir=/dev/null "${typed[@]}"
+mypy --strict --python-version "$version" --cache-dir=/dev/null "${typed[@]}"

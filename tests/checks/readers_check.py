@@ -22,7 +22,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from socket import IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET, TCP_MAXSEG, create_connection
 from socket import socket as tcp_socket
-from typing import TypeVar
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from lib import kafka_wire as wire
@@ -45,7 +44,6 @@ GRPC_CONNECTIONS = 7
 SEGMENT_BYTES, RECEIVE_BUFFER_BYTES = 1460, 64 << 10
 
 Socket = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-Result = TypeVar("Result")
 
 
 class LoopThread:
@@ -63,7 +61,7 @@ class LoopThread:
         self.longest_pause = max(self.longest_pause, now - before)
         self.loop.call_later(0.1, self.measure_pause, now)
 
-    async def run(self, work: Coroutine[object, object, Result]) -> Result:
+    async def run[Result](self, work: Coroutine[object, object, Result]) -> Result:
         """Runs a coroutine on this loop, and returns its result."""
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
 
@@ -167,7 +165,7 @@ async def consume(socket: Socket, stalls: bool) -> str:
                 wire.check(code)
                 batches[number] += size // len(BATCH)
                 position += 30 + size
-    except (ConnectionError, asyncio.IncompleteReadError):
+    except ConnectionError, asyncio.IncompleteReadError:
         return "failed" if any(batches) else "refused"
     return "finished"
 
