@@ -74,7 +74,7 @@ need_console() {
 kafka_clients() {
   venv -r "$clients/requirements.txt"
   npm install --prefix "$tools" --silent --no-audit --no-fund --ignore-scripts "$1"
-  mvn -q -B -f "$clients/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/jars"
+  mvn -q -B -f "$clients/pom.xml" enforcer:enforce dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/jars"
   mvn -q -B -f "$clients/mirror-pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/mirror"
   mvn -q -B -f "$clients/broker-pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/broker"
 }

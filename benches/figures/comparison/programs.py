@@ -64,7 +64,7 @@ def prepare(needs_etcd: bool) -> None:
     BIN.mkdir(parents=True, exist_ok=True)
     fetch_conda()
     pom = CLIENTS / "pom.xml"
-    copy = ["mvn", "-q", "-B", "-f", pom, "dependency:copy-dependencies", "-DincludeScope=runtime"]
+    copy = ["mvn", "-q", "-B", "-f", pom, "enforcer:enforce", "dependency:copy-dependencies", "-DincludeScope=runtime"]
     fetch_once(JARS, pom.read_text(), *copy, f"-DoutputDirectory={JARS}")
     say(f"building the load clients{' and etcd' * needs_etcd}")
     go = ["go", "build", "-C", CLIENTS, "-buildvcs=false", "-o"]
