@@ -94,7 +94,8 @@ class Site(contextlib.ExitStack):
         """Prepares the namespaces, and starts the nodes."""
         run(*"ip link set lo up mtu 1500 gso_max_segs 1".split())
         run("nft", "add table ip faults; add chain ip faults in { type filter hook input priority 0; }")
-        run("cc", "-O", "-shared", "-fPIC", "-o", self.home / "faults.so", Path(__file__).with_name("faults.c"), "-ldl")
+        source = Path(__file__).with_name("faults.c")
+        run("cc", "-std=c23", "-O", "-shared", "-fPIC", "-o", self.home / "faults.so", source, "-ldl")
         (self.home / "hosts").write_text("".join(f"{it.host} {it.name}\n" for it in self.machines))
         run("mount", "--bind", self.home / "hosts", "/etc/hosts")
         if self.fault in ("audit_log", "key_file"):

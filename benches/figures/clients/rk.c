@@ -5,6 +5,7 @@
  *        rk consume SERVERS TOPIC RECORDS SERVER-PID     reads records of partition 0 from offset 0
  *        rk commit SERVERS TOPIC CLIENTS SECONDS         runs transactions with a record for partitions 0 and 1
  */
+#define _GNU_SOURCE
 #include <librdkafka/rdkafka.h>
 #include <pthread.h>
 #include <stdio.h>

@@ -74,7 +74,7 @@ def prepare(needs_etcd: bool) -> None:
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
         # A rename replaces the program even while another run uses it.
         built, library = Path(folder, "rk"), [f"-I{CONDA}/include", f"-L{CONDA}/lib", f"-Wl,-rpath,{CONDA}/lib", "-lrdkafka"]
-        run("cc", "-O2", "-pthread", "-o", built, CLIENTS / "rk.c", *library)
+        run("cc", "-std=c23", "-O2", "-pthread", "-o", built, CLIENTS / "rk.c", *library)
         built.replace(BIN / "rk")
 
 
