@@ -241,7 +241,7 @@ func main() {
 	case "create":
 		settings := map[string]*string{}
 		if *unsynced {
-			settings["flush.messages"] = kadm.StringPtr(strconv.Itoa(math.MaxInt64))
+			settings["flush.messages"] = new(strconv.Itoa(math.MaxInt64))
 		}
 		must(kadm.NewClient(connect()).CreateTopic(ctx, int32(*partitions), int16(*replicas), settings, *topic))
 	case "load":
