@@ -1,5 +1,5 @@
 # From the root of the repository: docker build -f docker/Dockerfile -t prkdb .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 ARG PRKDB_COMMIT=""
