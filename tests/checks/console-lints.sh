@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the types and lints of the console. Needs Node.js 20; install.sh installs the rest.
+# Checks the types and lints of the console. Needs Node.js 26; install.sh installs the rest.
 # usage: console-lints.sh
 set -euo pipefail
 cd "$(dirname "$0")/../.."

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the HTTP API and the console: requests, schemathesis, and the pages in Chromium.
-# Needs Node.js 20 and Python 3; install.sh installs the rest.
+# Needs Node.js 26 and Python 3.15; install.sh installs the rest.
 # usage: http-check.sh PRKDB-BINARY
 set -euo pipefail
 PRKDB_BIN=$(realpath "${1:?usage: http-check.sh PRKDB-BINARY}")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the checks need and is missing. Debian packages need root; all else goes into the user's cache.
-# Rust, Python 3, Node.js 20, Go, and a JDK with Maven must be there already.
+# Rust 1.100, Python 3.15, Node.js 26, Go 1.27, Java 25, Maven 3.10 and GCC 16 must be there already.
 # usage: install.sh [PART...]     default: all parts
 #        source install.sh, then: need PART     also puts the part's programs on PATH
 
