@@ -18,5 +18,6 @@ for tool in topics=TopicCommand console-producer=ConsoleProducer console-consume
 done
 
 export PRKDB CLASSPATH="$clients/jars/*" MIRROR_JARS="$clients/mirror/*" BROKER_JARS="$clients/broker/*" NODE_PATH="$clients/node_modules"
-export JDK_JAVA_OPTIONS='-Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1' PYTHONDONTWRITEBYTECODE=1
+# RocksDB and the compression codecs load native libraries, and Java warns about that unless it is allowed.
+export JDK_JAVA_OPTIONS='-Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 --enable-native-access=ALL-UNNAMED' PYTHONDONTWRITEBYTECODE=1
 exec pytest -q -p no:cacheprovider -o tmp_path_retention_policy=none --tb=short "$@"
