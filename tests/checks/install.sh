@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Installs what the checks need and is missing. Debian packages need root; all else goes into the user's cache.
-# Rust, Python 3, Node.js 20, Go, and a JDK with Maven must be there already.
+# Rust 1.100, Python 3.15, Node.js 26, Go 1.27, Java 25, Maven 3.10 and GCC 16 must be there already.
 # usage: install.sh [PART...]     default: all parts
 #        source install.sh, then: need PART     also puts the part's programs on PATH
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
+python=python$(< "$project/.python-version")
 PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket machines kubernetes guides half upgrade)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
@@ -22,10 +23,10 @@ once() {
 }
 
 venv() {
-  python3 -m venv "$tools"
+  "$python" -m venv "$tools"
   "$tools/bin/pip" install -q --disable-pip-version-check "$@"
 }
-pip_packages() { once "$*" venv "$@"; }
+pip_packages() { once "$python $*" venv "$@"; }
 
 need_crates() {
   cargo fetch --locked --quiet --manifest-path "$project/Cargo.toml"
@@ -73,7 +74,7 @@ need_console() {
 kafka_clients() {
   venv -r "$clients/requirements.txt"
   npm install --prefix "$tools" --silent --no-audit --no-fund --ignore-scripts "$1"
-  mvn -q -B -f "$clients/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/jars"
+  mvn -q -B -f "$clients/pom.xml" enforcer:enforce dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/jars"
   mvn -q -B -f "$clients/mirror-pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/mirror"
   mvn -q -B -f "$clients/broker-pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/broker"
 }
@@ -81,7 +82,7 @@ kafka_clients() {
 need_kafka() {
   local clients=$project/tests/kafka/clients kafkajs=kafkajs@2.2.4
   debian kcat openssl
-  once "$kafkajs $(cat "$clients/requirements.txt" "$clients"/*pom.xml | sha256sum)" kafka_clients $kafkajs
+  once "$python $kafkajs $(cat "$clients/requirements.txt" "$clients"/*pom.xml | sha256sum)" kafka_clients $kafkajs
   go build -C "$clients" -o "$tools/bin/franz-worker" worker.go
   go build -C "$clients" -o "$tools/bin/go-reader" ./reader
 }

@@ -64,7 +64,7 @@ def prepare(needs_etcd: bool) -> None:
     BIN.mkdir(parents=True, exist_ok=True)
     fetch_conda()
     pom = CLIENTS / "pom.xml"
-    copy = ["mvn", "-q", "-B", "-f", pom, "dependency:copy-dependencies", "-DincludeScope=runtime"]
+    copy = ["mvn", "-q", "-B", "-f", pom, "enforcer:enforce", "dependency:copy-dependencies", "-DincludeScope=runtime"]
     fetch_once(JARS, pom.read_text(), *copy, f"-DoutputDirectory={JARS}")
     say(f"building the load clients{' and etcd' * needs_etcd}")
     go = ["go", "build", "-C", CLIENTS, "-buildvcs=false", "-o"]
@@ -74,7 +74,7 @@ def prepare(needs_etcd: bool) -> None:
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
         # A rename replaces the program even while another run uses it.
         built, library = Path(folder, "rk"), [f"-I{CONDA}/include", f"-L{CONDA}/lib", f"-Wl,-rpath,{CONDA}/lib", "-lrdkafka"]
-        run("cc", "-O2", "-pthread", "-o", built, CLIENTS / "rk.c", *library)
+        run("cc", "-std=c23", "-O2", "-pthread", "-o", built, CLIENTS / "rk.c", *library)
         built.replace(BIN / "rk")
 
 
