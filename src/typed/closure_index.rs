@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use prkdb_types::record::{Key, StoredIndex, ValueKind, list_prefix};
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 use super::{
     Collection, Store,
@@ -32,10 +33,7 @@ fn words(text: &str) -> BTreeSet<String> {
 
 /// Returns whether a character combines with the one before it: an accent, a virama, or a joiner.
 fn is_mark(c: char) -> bool {
-    // The standard library exposes Unicode's property `Grapheme_Extend` only through `escape_debug`, which escapes such
-    // a character at the start of a text and nowhere else.
-    let extends = || c.escape_debug().len() > 1 && format!("a{c}").escape_debug().count() == 2;
-    matches!(c, '\u{200c}' | '\u{200d}') || !c.is_ascii() && extends()
+    matches!(c, '\u{200c}' | '\u{200d}') || c.general_category_group() == GeneralCategoryGroup::Mark
 }
 
 /// Returns a text in full case folding. That is its capitals in lower case, but for two letters.
