@@ -67,7 +67,7 @@ impl Running {
         for shard in node.shards().local() {
             let _leads = shard.leading().wait_for(|term| *term != 0).await.map(drop);
         }
-        while !crate::cluster::has_previous_level(node) {
+        while !crate::catalog::level_gate::has_previous_level(node) {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         Ok(booted)

@@ -2,7 +2,10 @@
 
 use prkdb_storage::{bug::bug, kv::catalog::Catalog};
 
-use crate::rows::{cluster_property, cluster_record};
+use crate::{
+    Node,
+    rows::{cluster_property, cluster_record},
+};
 
 /// The feature level of this release.
 pub(crate) const LEVEL: u32 = 11;
@@ -33,6 +36,11 @@ pub(crate) fn required_level() -> u32 {
 /// Returns the feature level of a cluster; 0 if it has stored none.
 pub(crate) fn level_of(catalog: &Catalog) -> u32 {
     cluster_property(catalog, PROPERTY).map_or(0, |text| text.parse().unwrap_or(u32::MAX))
+}
+
+/// Returns whether the cluster has the feature level of this release, so that its records may be written.
+pub(crate) fn has_current_level(node: &Node) -> bool {
+    level_of(&node.catalog()) >= LEVEL
 }
 
 /// Returns the record that stores a feature level.

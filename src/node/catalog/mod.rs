@@ -11,6 +11,7 @@ mod decide;
 mod declaration;
 mod definition;
 mod forget;
+pub(crate) mod level_gate;
 pub(crate) mod levels;
 mod mirror;
 mod partitions;

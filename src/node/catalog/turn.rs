@@ -37,7 +37,7 @@ impl<'a> Turn<'a> {
     /// feature level.
     pub(crate) async fn take(node: &'a Node) -> Result<Self, Failure> {
         let turn = Self::unchecked(node).await?;
-        crate::cluster::check_previous_level(node)?;
+        super::level_gate::check_previous_level(node)?;
         if node.is_recovering() { Err(crate::fence::recovering()) } else { Ok(turn) }
     }
 

@@ -38,7 +38,7 @@ async fn keep_with(node: &Arc<Node>, mut leading: watch::Receiver<u64>) {
     loop {
         let Ok(term) = leading.wait_for(|term| *term != 0).await.map(|term| *term) else { return };
         while node.is_recovering()
-            || !crate::cluster::has_previous_level(node)
+            || !super::level_gate::has_previous_level(node)
             || node.shards().numbers_everywhere().any(|shard| node.leader_of_shard(shard).is_none())
         {
             tokio::time::sleep(LEADER_PAUSE).await;

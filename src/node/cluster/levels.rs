@@ -15,7 +15,10 @@ use crate::{
     Node, NodeError, VERSION,
     catalog::{
         Turn,
-        levels::{LEVEL, PREVIOUS_LEVEL, level_of, level_record, required_level, supported_level},
+        levels::{
+            LEVEL, PREVIOUS_LEVEL, has_current_level, level_of, level_record, required_level,
+            supported_level,
+        },
     },
     core::Phase,
     outcome::Failure,
@@ -25,11 +28,6 @@ use crate::{
 
 /// Shortest time between two checks whether the level can be raised.
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
-
-/// Returns whether the cluster has the feature level of this release, so that its records may be written.
-pub(crate) fn has_current_level(node: &Node) -> bool {
-    level_of(&node.catalog()) >= LEVEL
-}
 
 /// Refuses a node that does not support the cluster's level. The level of this release does not matter, because it is higher
 /// during an upgrade.

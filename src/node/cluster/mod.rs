@@ -18,7 +18,7 @@ mod ends;
 mod introduction;
 mod join;
 mod lead;
-pub(crate) mod levels;
+mod levels;
 mod links;
 mod next_change;
 mod place;
@@ -60,9 +60,7 @@ pub use recovery::recover;
 pub(super) use repair::{NO_LEADER_FOR_REPAIR, Repair, keep_replicas_sound, watch_replicas};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};
-pub(super) use upgrade::{
-    awaited_level, check_previous_level, has_previous_level, level_obstacle, reach_previous_level,
-};
+pub(super) use upgrade::reach_previous_level;
 
 use self::{
     brokers::Brokers,
@@ -79,7 +77,6 @@ pub(crate) struct ClusterState {
     brokers: Brokers,
     callers: join::callers::Callers,
     repairs: repair::Repairs,
-    upgrade: upgrade::Upgrade,
 }
 
 /// The cluster as one node sees it. Each file of this folder adds the operations of its subject.

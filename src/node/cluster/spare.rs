@@ -16,11 +16,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     Cluster, Survey,
     changes::refused,
-    levels::has_current_level,
     survey::{Goal, has_log},
     voters::{self, Evidence, Fault, Faults, awaited_disks, matters},
 };
-use crate::{forward, health::Standing, outcome::Failure, timeouts::PeerTimeout};
+use crate::{
+    catalog::levels::has_current_level, forward, health::Standing, outcome::Failure,
+    timeouts::PeerTimeout,
+};
 
 /// How long the leader of shard 0 may take to survey the voters for another node.
 const SURVEY_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(8);

@@ -3,12 +3,8 @@
 //! A new cluster and old data have a lower level. Until its catalogue has that level, a node is not ready and refuses writes, and it
 //! leads only while every member supports that level. It always replicates and votes, so it can get the level from a leader.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::Arc;
 
-use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 use tokio::time::{sleep, timeout};
@@ -22,62 +18,13 @@ use crate::{
     Node, NodeError,
     catalog::{
         Turn,
-        levels::{PREVIOUS_LEVEL, PREVIOUS_VERSION, level_of, required_level},
+        level_gate::{has_previous_level, set_awaits_level},
+        levels::{PREVIOUS_LEVEL, PREVIOUS_VERSION, required_level},
         to_the_end,
     },
     fatal::Fatal,
     outcome::Failure,
-    proposer::disk_full,
 };
-
-/// How far a node is.
-#[derive(Debug, Default)]
-pub(crate) struct Upgrade {
-    /// The catalogue has had the level. This stays set while a repair replaces the replica of shard 0.
-    is_done: AtomicBool,
-    /// Why the level cannot be stored. The lock is also held while the candidacies of the replicas change.
-    obstacle: Mutex<Option<String>>,
-}
-
-/// Returns whether the node may write.
-pub(crate) fn has_previous_level(node: &Node) -> bool {
-    let upgrade = &node.cluster.upgrade;
-    if upgrade.is_done.load(Ordering::Acquire) {
-        return true;
-    }
-    let is_done = level_of(&node.catalog()) >= required_level();
-    if is_done {
-        let _changing = lock(&upgrade.obstacle);
-        node.shards().local().for_each(|handle| handle.group.set_awaits_level(false));
-        upgrade.is_done.store(true, Ordering::Release);
-    }
-    is_done
-}
-
-/// Refuses a write below the level. A recovery stores the level itself, before it ends.
-pub(crate) fn check_previous_level(node: &Node) -> Result<(), Failure> {
-    if has_previous_level(node) || node.is_recovering() {
-        return Ok(());
-    }
-    let metadata = node.shard(0)?;
-    Err(if metadata.shard.disk_is_full() {
-        disk_full(&metadata.shard)
-    } else {
-        Failure::new(ErrorCode::NoLeader, awaited_level(node))
-    })
-}
-
-/// Returns what a node below the level waits for.
-pub(crate) fn awaited_level(node: &Node) -> String {
-    level_obstacle(node).unwrap_or_else(|| format!("waiting for feature level {PREVIOUS_LEVEL}"))
-}
-
-/// Returns why a node with the data of an older release does not lead.
-pub(crate) fn level_obstacle(node: &Node) -> Option<String> {
-    // A node without a catalogue has only begun to replicate it.
-    let is_old = !has_previous_level(node) && !node.catalog().collections.is_empty();
-    lock(&node.cluster.upgrade.obstacle).clone().filter(|_| is_old)
-}
 
 /// Refuses to join or to stay with a member that does not support the level.
 pub(super) fn check_peer(peer: &v1::Introduction) -> Result<(), NodeError> {
@@ -89,16 +36,6 @@ fn too_old(peer: &v1::Introduction) -> NodeError {
     let reason = format!("node {id} ({address}) runs a version before {PREVIOUS_VERSION}");
     let hint = format!("upgrade every node to version {PREVIOUS_VERSION} first");
     refuse(ErrorCode::Unsupported, reason, hint)
-}
-
-/// Keeps the replicas out of elections, or allows them to lead. It has no effect once the catalogue has the level.
-fn set_awaits_level(node: &Node, awaits: bool, obstacle: Option<String>) {
-    let upgrade = &node.cluster.upgrade;
-    let mut stored = lock(&upgrade.obstacle);
-    if !upgrade.is_done.load(Ordering::Acquire) {
-        node.shards().local().for_each(|handle| handle.group.set_awaits_level(awaits));
-        *stored = obstacle;
-    }
 }
 
 /// Runs until the catalogue has the level. Ends the node if a member does not support it.

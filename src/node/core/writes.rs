@@ -55,7 +55,7 @@ impl Node {
             return (write.reply)(Err(failure));
         }
         // `Turn` checks the changes of the catalogue, one of which stores the level.
-        if let Err(failure) = crate::cluster::check_previous_level(self)
+        if let Err(failure) = crate::catalog::level_gate::check_previous_level(self)
             && !(shard == 0 && matches!(write.request, WriteRequest::Catalog { .. }))
         {
             return (write.reply)(Err(failure));

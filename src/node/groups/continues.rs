@@ -4,7 +4,7 @@ use prkdb_storage::bug;
 use prkdb_types::ErrorCode;
 
 use super::{CommitKey, Group};
-use crate::{Node, cluster::levels::has_current_level, outcome::Failure, router::Route};
+use crate::{Node, catalog::levels::has_current_level, outcome::Failure, router::Route};
 
 /// Refuses a commit with `code` if the group has an offset in the partition that differs from `continues`.
 pub(super) fn check(

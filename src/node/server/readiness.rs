@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use prkdb_storage::bug::bug;
 use prkdb_types::command::PartitionPlace;
 
-use crate::{Node, cluster, core::Phase, problems, raft::Replica, shards::ShardHandle};
+use crate::{
+    Node, catalog::level_gate, cluster, core::Phase, problems, raft::Replica, shards::ShardHandle,
+};
 
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -113,7 +115,7 @@ fn begins(handle: &ShardHandle) -> bool {
 }
 
 fn missing(node: &Node) -> Option<String> {
-    if let Some(reason) = lost(node).or_else(|| cluster::level_obstacle(node)) {
+    if let Some(reason) = lost(node).or_else(|| level_gate::level_obstacle(node)) {
         return Some(reason);
     }
     for handle in node.shards().local().filter(|handle| !node.shards().has_row(handle.number)) {
@@ -151,8 +153,8 @@ fn missing(node: &Node) -> Option<String> {
     }
     // A single node with a full disk serves reads meanwhile.
     let is_full = node.shard(0).is_ok_and(|metadata| metadata.shard.disk_is_full());
-    if !(cluster::has_previous_level(node) || is_full && node.other_replicas().is_empty()) {
-        return Some(cluster::awaited_level(node));
+    if !(level_gate::has_previous_level(node) || is_full && node.other_replicas().is_empty()) {
+        return Some(level_gate::awaited_level(node));
     }
     let unhosted =
         catalog.live().find(|row| row.partitions.iter().any(|place| !hosts(node, place)));

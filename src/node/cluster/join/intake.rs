@@ -30,7 +30,7 @@ async fn admit(node: &Node) -> Step {
     let Ok(_turn) = node.cluster().member_changes.try_lock() else { return Ok(Next::Pause) };
     let candidates = unrecorded(node);
     // A founder stores its feature level first, because a silent member would prevent that.
-    if candidates.is_empty() || !crate::cluster::has_previous_level(node) {
+    if candidates.is_empty() || !crate::catalog::level_gate::has_previous_level(node) {
         return Ok(Next::Change);
     }
     let probes = candidates.into_iter().map(|candidate| checked(node, candidate));

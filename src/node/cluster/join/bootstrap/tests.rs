@@ -89,7 +89,7 @@ fn a_node_whose_directory_is_gone_is_told_how_it_comes_back() {
     let reply =
         v1::IntroduceReply { fence: None, from: Some(node(1, Some(7))), members: vec![known] };
     let decided = |replica| {
-        let own = unrepaired(node(3, None), replica);
+        let own = Own { repairs: false, ..unrepaired(node(3, None), replica) };
         decide(&own, &[(1, "host1:1".into(), Ok(reply.clone()))])
     };
     let error = decided(0).unwrap_err();
