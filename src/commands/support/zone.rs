@@ -57,9 +57,11 @@ fn is_rule(text: &str) -> bool {
     // Without directories, the library reads no file of that name.
     let settings = tz::TimeZoneSettings::new(&[], |_| Err("no files".into()));
     let Ok(zone) = settings.parse_posix_tz(text) else { return false };
-    // The library for times panics or uses UTC at an offset of a day.
-    let offsets = zone.as_ref().local_time_types().iter().map(tz::LocalTimeType::ut_offset);
-    offsets.map(chrono::FixedOffset::east_opt).all(|offset| offset.is_some())
+    // The library for times uses UTC for a shorter name, and may panic at an offset of a day.
+    zone.as_ref().local_time_types().iter().all(|time| {
+        time.time_zone_designation().len() >= 3
+            && chrono::FixedOffset::east_opt(time.ut_offset()).is_some()
+    })
 }
 
 #[cfg(test)]
