@@ -17,43 +17,47 @@ use serde::{Deserialize, Serialize};
 
 /// The libraries that a program needs.
 struct Libraries {
-    folder: PathBuf,
+    /// The output directories of all packages, which have their dependencies.
+    folders: Vec<PathBuf>,
     prkdb: PathBuf,
     serde: PathBuf,
 }
 
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
 /// Returns the compiled forms of a library, the newest first.
-fn compiled(folder: &Path, name: &str) -> Vec<PathBuf> {
-    let start = format!("lib{name}-");
-    let is_form = |path: &PathBuf| {
-        let file = path.file_name().unwrap().to_string_lossy().into_owned();
-        file.starts_with(&start) && file.ends_with(".rlib")
-    };
+fn compiled(build: &Path, name: &str) -> Vec<PathBuf> {
+    let files = entries(&build.join(name)).flat_map(|form| entries(&form.join("out")));
     let mut found: Vec<PathBuf> =
-        fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).filter(is_form).collect();
+        files.filter(|path| path.extension().is_some_and(|it| it == "rlib")).collect();
     let age = |path: &PathBuf| path.metadata().and_then(|it| it.modified()).ok();
     found.sort_by_key(|path| std::cmp::Reverse(age(path).unwrap_or(SystemTime::UNIX_EPOCH)));
     found
 }
 
-/// Finds the libraries by a program that is right: a folder may have several forms of each.
+/// Finds the libraries by a program that is right: Cargo may have built several forms of each.
 fn libraries() -> &'static Libraries {
     static FOUND: OnceLock<Libraries> = OnceLock::new();
     FOUND.get_or_init(|| {
-        let folder = env::current_exe().unwrap().parent().unwrap().to_owned();
+        // Cargo writes each library and test to `build/PACKAGE/HASH/out`.
+        let build = env::current_exe().unwrap().ancestors().nth(4).unwrap().to_owned();
+        let forms = entries(&build).flat_map(|package| entries(&package));
+        let folders: Vec<PathBuf> = forms.map(|form| form.join("out")).collect();
         let right = "#[derive(Collection, Serialize, Deserialize)] struct User { id: u64 }";
         let mut last = String::new();
-        for prkdb in compiled(&folder, "prkdb") {
-            for serde in compiled(&folder, "serde") {
-                let (folder, prkdb) = (folder.clone(), prkdb.clone());
-                let libraries = Libraries { folder, prkdb, serde };
+        for prkdb in compiled(&build, "prkdb") {
+            for serde in compiled(&build, "serde") {
+                let (folders, prkdb) = (folders.clone(), prkdb.clone());
+                let libraries = Libraries { folders, prkdb, serde };
                 match compile(&libraries, right) {
                     Ok(()) => return libraries,
                     Err(message) => last = message,
                 }
             }
         }
-        panic!("no library in {} compiles a program that is right:\n{last}", folder.display());
+        panic!("no library in {} compiles a program that is right:\n{last}", build.display());
     })
 }
 
@@ -65,10 +69,9 @@ fn compile(libraries: &Libraries, program: &str) -> Result<(), String> {
     let outcome = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
         .args(["--edition", "2024", "--crate-type", "lib", "--emit", "metadata", "-o"])
         .arg(&out)
-        .arg("-L")
-        .arg(library("dependency", &libraries.folder))
-        .args(["--extern", &library("prkdb", &libraries.prkdb)])
-        .args(["--extern", &library("serde", &libraries.serde)])
+        .args(libraries.folders.iter().map(|folder| library("-Ldependency", folder)))
+        .args(["--extern", &library("prkdb", &libraries.prkdb.with_extension("rmeta"))])
+        .args(["--extern", &library("serde", &libraries.serde.with_extension("rmeta"))])
         .arg(&source)
         .output()
         .unwrap();
