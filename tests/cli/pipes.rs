@@ -67,11 +67,11 @@ fn ambiguous_row_is_reported_while_the_pipe_is_open() {
     let path = pipe(&node, "rows.csv");
     let mut load = node.follow(&["batch-put", "rows.csv", "--key-column", "a,b"]);
     let mut writer = fs::File::create(path).unwrap();
-    writer.write_all(b"a,b,v\nx|y,z,1\n").unwrap();
-    let mut warnings = BufReader::new(load.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(warnings.any(|line| line.contains("line 2 has the key separator")));
-    drop(writer);
-    assert_eq!((load.wait().unwrap().code(), warnings.count()), (Some(0), 0));
+    writer.write_all(b"a,b,v\nx|y,z,1\nx,y|z,2\n").unwrap();
+    wait_until("the load ends", || load.try_wait().unwrap().is_some());
+    let mut errors = BufReader::new(load.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(errors.any(|line| line.contains("rows.csv:3: an earlier row has the key 'x|y|z'")));
+    assert_eq!(load.wait().unwrap().code(), Some(8));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Truncations and retentions that would delete records which a group has not read.
 
 use prkdb_client::{Client, ClientOptions, Consumer};
+use prkdb_types::{Batch, ProducerStamp};
 
 use crate::{fake::Fake, serve::Node, support::lines};
 
@@ -44,7 +45,7 @@ fn refusal_precedes_the_confirmation_and_lists_only_groups_with_unread_records()
             .stderr
             .contains("deletes each key")
     );
-    assert_eq!(node.run(&format!("{line} --dry-run --partition 1")).stderr, "");
+    assert_eq!(node.run(&format!("{line} --dry-run --partition 1 -q")).stderr, "");
     assert_eq!(node.run(&format!("{line} --dry-run --partition 2")).code, 3);
     assert_eq!(node.run("collection truncate events --before @2020-01-01 --yes -q").stderr, "");
     node.exits("prkdb collection alter events --retention 1d", 9, &["'billing'"]);
@@ -67,7 +68,8 @@ fn refusal_does_not_list_every_group() {
 #[test]
 fn failed_lookup_of_the_groups_stops_a_truncation() {
     let node = Fake::new();
-    node.run("put k v");
+    let batch = Batch::single(ProducerStamp::NONE, 0, None, Some(b"unread"), &[]).unwrap();
+    node.state().stream.push(0, batch);
     let said = node.run("collection truncate default --before latest --dry-run");
     assert!(said.code != 0 && said.stderr.contains("--drop-unread"), "{}", said.stderr);
 }

@@ -138,7 +138,8 @@ impl admin_server::Admin for Fake {
         _: Request<v1::DiagnoseRequest>,
     ) -> Result<Response<v1::DiagnoseReply>, Status> {
         let errors = vec!["the fake has no logs".to_owned()];
-        Ok(Response::new(v1::DiagnoseReply { errors, ..Default::default() }))
+        let nodes = vec![v1::Node { id: 1, address: self.address.clone() }];
+        Ok(Response::new(v1::DiagnoseReply { node_id: 1, nodes, errors, ..Default::default() }))
     }
 
     async fn confirm_backup(
