@@ -12,7 +12,7 @@ const PAGE_WORDS_MAX: usize = 1_200;
 const GUIDES_WORDS_MAX: usize = 38_000;
 /// The pages that have their own limit.
 const OTHER_WORDS_MAX: [(&str, usize); 3] =
-    [("README.md", 850), ("CHANGELOG.md", 6_300), ("docs/guide/runbooks.md", 2_400)];
+    [("README.md", 850), ("CHANGELOG.md", 3_400), ("docs/guide/runbooks.md", 2_400)];
 
 /// Counts as `wc -w` does.
 fn words(page: &Path) -> usize {
