@@ -38,10 +38,11 @@ async fn sink_notices_that_its_table_was_recreated_or_emptied() -> anyhow::Resul
     let before = Some(wire::truncate_collection_request::Before::Offset(1));
     client
         .truncate_collection(wire::TruncateCollectionRequest {
-drop_unread: true,
+            drop_unread: true,
             name: name.clone(),
             partition: None,
             before,
+            ..Default::default()
         })
         .await?;
     recreate().await?;
