@@ -210,6 +210,15 @@ fn load_that_would_lose_a_row_or_a_column_fails_before_its_first_write() {
     node.loads(third, "--header-row", Err("--value-column"));
 }
 
+// Only the exact bytes of the header were recognised, so it was stored after a spreadsheet had saved the file.
+#[test]
+fn header_of_a_scan_is_refused_with_any_line_break_and_letter_case() {
+    let node = Node::start();
+    node.loads(("returns.csv", "KEY,VALUE\r\na,x\r\n"), "", Err("--header-row"));
+    node.loads(("lower.csv", "key,value\na,x\n"), "", Err("--header-row"));
+    node.loads(("record.csv", "key,value\n"), "--no-header-row", Ok(&[("key", "value")]));
+}
+
 #[test]
 fn load_with_two_readings_names_the_option_that_settles_it() {
     let node = Node::start();

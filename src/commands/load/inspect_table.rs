@@ -233,7 +233,8 @@ fn names(
             None => (options.separator, begin),
         };
         let hint = "pass --header-row if it is a header, or --no-header-row if it is a record";
-        if table.starts_with(b"KEY,VALUE\n") {
+        let first = table.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        if first.trim_ascii_end().eq_ignore_ascii_case(b"key,value") {
             return Err(
                 refusal(name, ("the first row looks like the header of a scan", hint)).into()
             );
