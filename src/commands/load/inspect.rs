@@ -108,10 +108,10 @@ impl Judge<'_> {
             (*separator, begin, has_separator_line) = (vec![named], rest, true);
         }
         let has_default_separator = job.input.separator.is_none() && !has_separator_line;
-        let own_table = self.own_table(begin)?;
+        self.own_table(begin)?;
         let (layout, is_dump) = (JsonLayout::of(begin), is_dump(begin));
         let is_indented = is_dump && layout == Some(JsonLayout::Object);
-        let mut notices = Vec::from_iter(own_table);
+        let mut notices = Vec::new();
         let is_event = matches!(job.kind, Kind::Events { .. });
         match &mut parsing {
             Parsing::Table(options) => match layout {
@@ -170,14 +170,13 @@ impl Judge<'_> {
         Ok(Inspected { parsing, layout, dialect, has_separator_line, notices })
     }
 
-    /// Refuses the table that a command prints, whose header and rows would be stored as data. Only prints a notice if the header
-    /// may as well be from another program.
-    fn own_table(&self, text: &[u8]) -> Result<Option<Notice>> {
+    /// Refuses the table that a command prints, whose header and rows would be stored as data.
+    fn own_table(&self, text: &[u8]) -> Result {
         let job = self.job;
         let reads_header = matches!(&job.parsing, Parsing::Table(options)
             if job.input.header_row || options.columns().any(ColumnName::is_name));
         if job.is_format_named || reads_header {
-            return Ok(None);
+            return Ok(());
         }
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii_end();
         let readers = [
@@ -193,7 +192,6 @@ impl Judge<'_> {
             && !job.input.header_row
             && job.run.skip == 0
             && job.input.skip_lines == 0;
-        let mut notice = None;
         for (reader, listing, shown) in readers {
             let names = || listing.columns.iter().map(|column| column.name.as_bytes());
             let is_default = fields().eq(names().take(shown));
@@ -211,13 +209,13 @@ impl Judge<'_> {
                 return Err(Failure::usage(message).hint(hint).into());
             }
             if is_stored {
-                notice = Some(Notice::new(
-                    "the first line looks like the header of a table, and is stored as data",
-                    "copy the output of prkdb with -o ndjson and --format jsonl; for other input, pass --skip-lines 1",
-                ));
+                let message =
+                    format!("{}: its first line is a header that {reader} prints", self.name);
+                let hint = "copy the output of prkdb with -o ndjson and --format jsonl; for other input, pass --skip-lines 1, or --format to store the line";
+                return Err(Failure::usage(message).hint(hint).into());
             }
         }
-        Ok(notice)
+        Ok(())
     }
 
     /// Inspects lines whose format was not given.
