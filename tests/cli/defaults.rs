@@ -234,6 +234,17 @@ fn load_with_two_readings_names_the_option_that_settles_it() {
     node.loads(("postgres.tsv", "tea\tgreen\\tloose\nmilk\t\\N\n"), "", Err("--escape"));
 }
 
+// A header above prices or NA was stored as a record, and a first record with NA was refused as a header.
+#[test]
+fn header_is_recognised_above_amounts_and_missing_values() {
+    let node = Node::start();
+    node.loads(("dollars.csv", "name,price\ntea,$1.50\nmilk,$2.00\n"), "", Err("--header-row"));
+    node.loads(("shares.csv", "name,share\ntea,20%\nmilk,80%\n"), "", Err("--header-row"));
+    node.loads(("gaps.csv", "name,price\ntea,2\nmilk,NA\nrice,3\n"), "", Err("--header-row"));
+    let rows = [("tea", "NA"), ("milk", "3"), ("rice", "4")];
+    node.loads(("first.csv", "tea,NA\nmilk,3\nrice,4\n"), "", Ok(&rows));
+}
+
 #[test]
 fn irregular_file_with_one_meaning_is_loaded_like_a_clean_one() {
     let node = Node::start();

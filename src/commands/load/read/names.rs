@@ -43,17 +43,25 @@ fn fields(row: &[u8], separator: u8) -> Vec<Vec<u8>> {
     row.split(|byte| *byte == separator).map(bare).collect()
 }
 
-/// Returns whether a column has only numbers or times below its first row, and at least two.
+/// Returns whether a cell is empty, or has a usual marker for a missing or infinite number.
+fn is_missing(cell: &[u8]) -> bool {
+    const MARKERS: [&str; 8] = ["", "-", "na", "n/a", "nan", "null", "inf", "infinity"];
+    MARKERS.iter().any(|marker| cell.eq_ignore_ascii_case(marker.as_bytes()))
+}
+
+/// Returns whether a column has only numbers, amounts or times below its first row, and at least two. Missing values are
+/// ignored, and are not names either.
 pub(super) fn has_numbers_below<'a>(cells: impl Iterator<Item = &'a [u8]>) -> bool {
     let is_value = |cell: &[u8]| {
-        let cell: Vec<u8> =
-            cell.iter().map(|byte| if *byte == b',' { b'.' } else { *byte }).collect();
-        cell.iter().any(u8::is_ascii_digit)
-            && matches!(FieldKind::of(&cell), FieldKind::Number | FieldKind::Time)
+        let text = String::from_utf8_lossy(cell).replace(',', ".");
+        let number = text.trim_matches(['$', '€', '£', '¥', '%', ' ']).as_bytes();
+        number.iter().any(u8::is_ascii_digit)
+            && matches!(FieldKind::of(number), FieldKind::Number | FieldKind::Time)
     };
-    let filled: Vec<&[u8]> =
-        cells.skip(1).map(<[u8]>::trim_ascii).filter(|cell| !cell.is_empty()).collect();
-    filled.len() >= 2 && filled.into_iter().all(is_value)
+    let mut cells = cells.map(<[u8]>::trim_ascii);
+    let has_name = cells.next().is_some_and(|name| !is_missing(name));
+    let filled: Vec<&[u8]> = cells.filter(|cell| !is_missing(cell)).collect();
+    has_name && filled.len() >= 2 && filled.into_iter().all(is_value)
 }
 
 /// Returns whether a cell can be the name of a column, in any language.
