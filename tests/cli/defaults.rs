@@ -258,6 +258,13 @@ fn irregular_file_with_one_meaning_is_loaded_like_a_clean_one() {
     node.loads(("exact.txt", "\"a\",1\n"), "--format delimited", Ok(&[("\"a\"", "1")]));
 }
 
+// The last row was not counted, so the header was stored as a record.
+#[test]
+fn header_is_recognised_if_the_last_row_has_no_line_break() {
+    let node = Node::start();
+    node.loads(("prices.csv", "name,price\ntea,2\nmilk,3"), "", Err("--header-row"));
+}
+
 #[test]
 fn correct_file_is_loaded_although_a_row_resembles_a_header_or_a_total() {
     let node = Node::start();

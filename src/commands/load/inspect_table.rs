@@ -239,7 +239,10 @@ fn names(
                 refusal(name, ("the first row looks like the header of a scan", hint)).into()
             );
         }
-        if Sample::of(table, separator, &options.comment).has_names_above_numbers() {
+        // A sample omits a last row without a line break, but even a part of a row shows whether it has a number.
+        if Sample::of(&[table, b"\n"].concat(), separator, &options.comment)
+            .has_names_above_numbers()
+        {
             let why = "the first row looks like the names of the columns, because the rows below it have numbers or times";
             return Err(refusal(name, (why, hint)).into());
         }
