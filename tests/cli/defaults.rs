@@ -286,6 +286,15 @@ fn correct_file_is_loaded_although_a_row_resembles_a_header_or_a_total() {
     );
 }
 
+// A header with a unit such as `price/kg` was stored as a record, without a notice.
+#[test]
+fn header_is_recognised_if_a_later_name_has_a_slash() {
+    let node = Node::start();
+    node.loads(("unit.csv", "name,price/kg\ntea,2\nmilk,3\n"), "", Err("--header-row"));
+    let rows = [("db/host", "alpha"), ("db/port", "1"), ("db/pool", "2")];
+    node.loads(("paths.csv", "db/host,alpha\ndb/port,1\ndb/pool,2\n"), "", Ok(&rows));
+}
+
 #[test]
 fn ambiguous_value_is_refused_and_changes_nothing() {
     let node = Node::with_events(5);

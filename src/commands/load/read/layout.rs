@@ -100,7 +100,11 @@ impl Sample {
         let Some(names) = rows.first() else { return false };
         let column =
             |at: usize| rows.iter().map(move |row| row.get(at).copied().unwrap_or_default());
-        names.iter().all(|name| name.is_empty() || is_label(name))
+        // A slash separates units, as in `price/kg`. In the first column, it more likely belongs to a key.
+        let is_name = |at: usize, name: &[u8]| {
+            is_label(name) || (at > 0 && name.split(|byte| *byte == b'/').all(is_label))
+        };
+        names.iter().enumerate().all(|(at, name)| name.is_empty() || is_name(at, name))
             && names
                 .iter()
                 .enumerate()
