@@ -315,6 +315,16 @@ fn ambiguous_value_is_refused_and_changes_nothing() {
     assert_eq!(node.done("scan --from z --to a -f %k"), "");
 }
 
+// The error did not name the option that accepts such a record.
+#[test]
+fn record_with_most_names_of_the_columns_is_loaded_with_the_option_of_its_error() {
+    let node = Node::start();
+    let text = "name,label,type\nlabel,Name,text\n";
+    let columns = "--key-column name --value-column label";
+    node.loads(("refused.csv", text), columns, Err("--ragged-rows"));
+    node.loads(("loaded.csv", text), &format!("{columns} --ragged-rows"), Ok(&[("label", "Name")]));
+}
+
 #[test]
 fn diff_needs_a_mode_for_a_copy_that_has_lost_events() {
     let node = Node::start();

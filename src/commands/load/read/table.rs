@@ -375,7 +375,7 @@ impl Table {
         }
         if let Some(line) = self.other_header_line {
             return Err(format!(
-                "the header in line {line} has other columns, or has them in another order; load each file separately"
+                "the header in line {line} has other columns, or has them in another order; load each file separately, or pass --ragged-rows and --value-column if that line is a record with only some of the names"
             ));
         }
         let fields = &self.fields;
