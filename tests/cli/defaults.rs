@@ -10,7 +10,7 @@ use crate::{
     support::{Home, Said, lines, said},
 };
 
-type Pairs<'a> = &'a [(&'a str, &'a str)];
+pub(crate) type Pairs<'a> = &'a [(&'a str, &'a str)];
 
 impl Node {
     /// Runs a line in a shell that finds `prkdb`, and whose default cluster is this node.
@@ -66,7 +66,12 @@ impl Node {
 
     /// Loads a file into a new collection, and checks the exit code, the messages and the stored keys.
     #[track_caller]
-    fn loads(&self, (name, text): (&str, &str), options: &str, expected: Result<Pairs<'_>, &str>) {
+    pub(crate) fn loads(
+        &self,
+        (name, text): (&str, &str),
+        options: &str,
+        expected: Result<Pairs<'_>, &str>,
+    ) {
         self.write(name, text);
         self.done(&format!("collection create {name} --partitions 1"));
         let line = format!("prkdb batch-put -c {name} {name} {options}");

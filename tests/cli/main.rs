@@ -49,6 +49,7 @@ mod misreads;
 mod monitoring;
 mod offsets;
 mod operator;
+mod ordinary;
 mod output;
 mod owners;
 mod pipes;
