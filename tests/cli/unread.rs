@@ -74,6 +74,17 @@ fn failed_lookup_of_the_groups_stops_a_truncation() {
     assert!(said.code != 0 && said.stderr.contains("--drop-unread"), "{}", said.stderr);
 }
 
+// A mistyped offset deleted all records, with a warning.
+#[test]
+fn offset_after_the_end_is_refused() {
+    let node = Node::start();
+    add_events(&node);
+    node.exits("prkdb collection truncate events --before 11 --yes", 2, &["--before latest"]);
+    assert_eq!(starts(&node), "0 0 ");
+    node.done("collection truncate events --before 10 --yes");
+    assert_eq!(starts(&node), "10 10 ");
+}
+
 #[test]
 fn keep_unread_truncates_each_partition_at_its_slowest_group() {
     let node = Node::start();

@@ -63,14 +63,14 @@ pub(super) struct Args {
 /// Runs `collection truncate`.
 ///
 /// # Errors
-/// 2 for a time without `@`, 3 if the collection or the partition does not exist, 9 if it is not confirmed; 7 if a
+/// 2 for a time without `@` and an offset after the end, 3 if the collection or the partition does not exist, 9 if it is not confirmed; 7 if a
 /// group has not read the records; 6 or 7 if `--keep-unread` cannot protect the groups.
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.begin(LISTING)?;
     let position = args.before.at(session, "--before")?;
     let client = session.client().await?;
     if let At::Offset(offset) = position {
-        check_offset(session, &client, args, offset).await?;
+        check_offset(&client, args, offset).await?;
     }
     let plan = if args.keep_unread {
         Some(plan_keeping_unread(session, &client, args, position).await?)
@@ -262,8 +262,8 @@ async fn truncate_each(
     Ok(done)
 }
 
-/// Warns of an offset that deletes all records, and refuses one that is probably a time.
-async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u64) -> Result {
+/// Refuses an offset that is probably a time, or that is after the last record.
+async fn check_offset(client: &Client, args: &Args, offset: u64) -> Result {
     if unix_time::is_meant(client, &args.name, args.partition.as_slice(), offset).await? {
         return Err(unix_time::refusal("--before", offset, "--before").into());
     }
@@ -276,11 +276,7 @@ async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u
         Ok(ends) => ends,
         // The truncation reports a missing collection or partition.
         Err(error) if error.code().kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => {
-            let message = format!("cannot check whether --before {offset} deletes all records");
-            session.stderr.warning(&format!("{message}: {error}"));
-            return Ok(());
-        }
+        Err(error) => return Err(error.into()),
     };
     if ends
         .iter()
@@ -290,10 +286,8 @@ async fn check_offset(session: &Session, client: &Client, args: &Args, offset: u
     {
         return Ok(());
     }
-    session.stderr.warning(&format!(
-        "--before {offset}: this offset is after the last record, so all records are deleted"
-    ));
-    Ok(())
+    let message = format!("--before {offset}: this offset is after the last record");
+    Err(Failure::usage(message).hint("pass --before latest to delete all records").into())
 }
 
 /// Warns that a collection has keys, which neither a dry run's table nor a group's offsets show.

@@ -54,7 +54,7 @@ fn truncation_reports_an_offset_that_it_cannot_check() {
     let error = time.stderr.lines().find(|line| line.starts_with("prkdb:")).unwrap();
     assert!(error.contains("offsets are not available"), "{error}");
     let offset = node.run("collection truncate default --before 5 --yes");
-    assert!(offset.stderr.contains("warning: cannot check"), "{}", offset.stderr);
+    assert!(offset.code != 0 && offset.stderr.contains("not available"), "{}", offset.stderr);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn ambiguous_values_are_refused() {
         ("collection create a --retention 86400B", 0, ""),
         ("collection alter a --retention 500M", 2, "500MiB"),
         ("collection truncate a --before 1700000000 --yes", 2, "--before @1700000000"),
-        ("collection truncate a --before 20240601 --yes", 0, "all records are deleted"),
+        ("collection truncate a --before 20240601 --yes", 2, "--before latest"),
         (
             "collection truncate a --before 1700000000 --partition 1 --yes",
             2,
