@@ -48,7 +48,7 @@ fn splits_change_no_record_version_size_or_lag() {
     let cluster = node(&[]);
     cluster.must(0, "collection create users --partitioner range --cleanup compact");
     cluster.put_all(0, "users", "a,1\nn,2\nx,3\n");
-    cluster.records("users --group done");
+    cluster.records("users --group done --commit-on-write");
     let seen = || {
         let size: u64 = cluster.numbers("collection describe users", "size_bytes").iter().sum();
         (cluster.records("users"), cluster.numbers("scan -c users", "version"), size)
@@ -58,7 +58,7 @@ fn splits_change_no_record_version_size_or_lag() {
     cluster.split("users:1", "t");
     assert_eq!(seen(), before);
     assert_eq!(cluster.numbers("consumer lag done", "lag"), [0; 3]);
-    assert_eq!(cluster.records("users --group done"), [""; 0]);
+    assert_eq!(cluster.records("users --group done --commit-on-write"), [""; 0]);
 }
 
 #[test]
@@ -156,7 +156,7 @@ async fn a_member_gets_the_child_when_another_one_has_committed_the_parent() {
     .await;
     first.commit().await.unwrap();
     assert_eq!(within_limit("the child is read", value(&mut second)).await, "new");
-    assert_eq!(cluster.records("users --group alone"), ["zoe,old", "zoe,new"]);
+    assert_eq!(cluster.records("users --group alone --commit-on-write"), ["zoe,old", "zoe,new"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,7 +164,7 @@ async fn a_kafka_group_begins_the_child_at_its_first_record() {
     let cluster = node(&["--kafka", "127.0.0.1:0"]);
     cluster.must(0, "collection create users --partitioner range");
     cluster.must(0, "put -c users x 1");
-    cluster.records("users --group mailer");
+    cluster.records("users --group mailer --commit-on-write");
     cluster.must(0, "put -c users x 2");
     cluster.split("users:0", "m");
     cluster.must(0, "put -c users x 3");

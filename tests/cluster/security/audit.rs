@@ -68,9 +68,11 @@ async fn audit_log_has_the_result_of_each_request_about_members() {
 async fn counted_commits_are_written_when_the_node_stops() {
     let mut scene = Scene::start(1).await;
     for offset in 1..=4 {
+        let continues =
+            if offset > 1 { format!(r#","continues":"0:{}""#, offset - 1) } else { String::new() };
         scene
             .step(&format!(
-                r#"http POST groups/g/offsets {{"collection":"t","after":"0:{offset}"}}"#
+                r#"http POST groups/g/offsets {{"collection":"t","after":"0:{offset}"{continues}}}"#
             ))
             .await;
     }

@@ -37,9 +37,11 @@ fn a_group_hides_and_keeps_the_offsets_of_other_collections() {
         "consumer describe orders.app",
         "consumer lag",
         "consumer history orders.app",
-        "reset-offset orders.app --all-topics --to-latest --dry-run",
     ]);
-    assert!(cluster.ok(&shop, "consumer list -o json").contains("\"lag\": 2"));
+    assert!(cluster.ok(&shop, "consumer list -o json").contains("\"lag\": null"));
+    let (code, _, stderr) =
+        cluster.run(&shop, "reset-offset orders.app --all-topics --to-latest --dry-run", "");
+    assert!(code == 6 && !stderr.contains("billing"), "{code}: {stderr}");
     let (code, _, stderr) = cluster.run(&shop, "consumer delete orders.app --yes", "");
     assert!(code == 6 && !stderr.contains("billing"), "{code}: {stderr}");
     lists_billing(&["consumer describe orders.app"]);

@@ -80,7 +80,6 @@ fn list_continues_only_after_a_cursor() {
         (page["items"][0]["key"].clone(), page["next"].clone())
     };
     let (old_form, (_, next)) = ("dXNlcjAwMDE", first_key(""));
-    assert_eq!(first_key(old_form).0, "user0002");
     cluster.ok(NOBODY, "delete user0001");
     assert_eq!(first_key(next.as_str().unwrap()).0, "user0002");
     cluster.ok(NOBODY, "collection create other --partitions 1");
@@ -221,18 +220,18 @@ fn groups_of_a_collection_are_listed_with_their_latest_commit_there() {
 }
 
 #[test]
-fn creation_of_a_collection_warns_only_of_a_condition_that_may_not_hold() {
+fn creation_of_a_collection_meets_its_condition_or_is_refused() {
     let cluster = Cluster::configured(1, "").started();
-    for (name, header, status, is_warned) in [
-        ("a", "Accept: */*", 201, false),
-        ("a", "Accept: */*", 200, false),
-        ("b", "If-None-Match: *", 201, false),
-        ("b", "If-None-Match: *", 200, true),
-        ("c", "If-Match: *", 201, true),
-        ("c", "If-Match: *", 200, true),
+    for (name, header, status) in [
+        ("a", "Accept: */*", 201),
+        ("a", "Accept: */*", 200),
+        ("b", "If-None-Match: *", 201),
+        ("b", "If-None-Match: *", 412),
+        ("c", "If-Match: *", 400),
+        ("c", "Accept: */*", 201),
     ] {
         let options = ["-X", "PUT", "-H", header, "-d", "{}"];
         let (found, document) = cluster.api(0, &format!("collections/{name}"), &options);
-        assert_eq!((found, document["warning"].is_string()), (status, is_warned), "{header}");
+        assert_eq!(found, status, "{header}: {document}");
     }
 }

@@ -30,7 +30,11 @@ fn open_transactions_move_with_their_partition_and_keep_their_keys_pending() {
     scene.cluster.kill(&[0]);
     scene.start_again(&[0]);
     assert_eq!(scene.cluster.must(0, "get -c t key"), "old");
-    assert_eq!(scene.committed().into_keys().collect::<Vec<_>>(), ["old"]);
+    assert_eq!(scene.cluster.must(0, "consume t -n 1 -f %v"), "old");
+    // The reader waits for the open transactions.
+    let waited =
+        scene.cluster.line(0, "consume t --exit-at-end -f %v --timeout 2s").output().unwrap();
+    assert!(waited.status.code() == Some(5) && b"old".starts_with(&waited.stdout), "{waited:?}");
     kept.end(true).unwrap();
     dropped.end(false).unwrap();
     assert_eq!(scene.cluster.must(0, "get -c t key"), "new");
