@@ -169,7 +169,7 @@ pub(super) async fn new_disk_with_many_shards(run: &Run) {
     second_failure::check(run).await;
 }
 
-/// The operator replaces all three disks of a shard, each as soon as every node is ready. The other disks are slow, so a
+/// The operator replaces all three disks of a shard, each as soon as every node is ready. All disks are slow, so a
 /// new replica votes for some time before its repair ends.
 pub(super) async fn disks_in_turn(run: &Run) {
     let client = start_with_shards(run, 1).await;
@@ -180,9 +180,9 @@ pub(super) async fn disks_in_turn(run: &Run) {
         let (first_line, mut tail) = (log::len(), log::Tail::new());
         run.hosts.renew(host);
         tail.next(&["a new replica takes the place of the old one shard=1"]).await;
-        let others = || run.hosts.all().into_iter().filter(|other| *other != host);
+        let disks = || run.hosts.all().into_iter().map(|host| run.hosts.disk(host));
         let slow_sync = || scheduler::pause(Duration::from_millis(800));
-        others().for_each(|other| run.hosts.disk(other).before_each_sync(slow_sync));
+        disks().for_each(|disk| disk.before_each_sync(slow_sync));
         while !operator::are_ready(run).await {
             sleep(Duration::from_millis(10)).await;
         }
@@ -190,7 +190,7 @@ pub(super) async fn disks_in_turn(run: &Run) {
             log::lines(first_line).iter().any(|it| it.contains("a replica is repaired shard=1")),
             "node {host} is ready before its repair has ended"
         );
-        others().for_each(|other| run.hosts.disk(other).before_each_sync(hosts::wait_for_sync));
+        disks().for_each(|disk| disk.before_each_sync(hosts::wait_for_sync));
     }
     operator::await_healthy(run).await;
     let read = run.hosts.client(None).await.get(Get::new("default", "key")).await.unwrap();
