@@ -221,6 +221,7 @@ fn header_of_a_scan_is_refused_with_any_line_break_and_letter_case() {
     let node = Node::start();
     node.loads(("returns.csv", "KEY,VALUE\r\na,x\r\n"), "", Err("--header-row"));
     node.loads(("lower.csv", "key,value\na,x\n"), "", Err("--header-row"));
+    node.loads(("quoted.csv", "\"key\",\"value\"\na,x\n"), "", Err("--header-row"));
     node.loads(("record.csv", "key,value\n"), "--no-header-row", Ok(&[("key", "value")]));
 }
 
@@ -248,6 +249,8 @@ fn header_is_recognised_above_amounts_and_missing_values() {
     node.loads(("gaps.csv", "name,price\ntea,2\nmilk,NA\nrice,3\n"), "", Err("--header-row"));
     let rows = [("tea", "NA"), ("milk", "3"), ("rice", "4")];
     node.loads(("first.csv", "tea,NA\nmilk,3\nrice,4\n"), "", Ok(&rows));
+    let rows = [("tea", "None"), ("milk", "3"), ("rice", "4")];
+    node.loads(("python.csv", "tea,None\nmilk,3\nrice,4\n"), "", Ok(&rows));
 }
 
 #[test]

@@ -234,6 +234,7 @@ fn names(
         };
         let hint = "pass --header-row if it is a header, or --no-header-row if it is a record";
         let first = table.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let first: Vec<u8> = first.iter().copied().filter(|byte| *byte != b'"').collect();
         if first.trim_ascii_end().eq_ignore_ascii_case(b"key,value") {
             return Err(
                 refusal(name, ("the first row looks like the header of a scan", hint)).into()

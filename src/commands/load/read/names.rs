@@ -45,7 +45,7 @@ fn fields(row: &[u8], separator: u8) -> Vec<Vec<u8>> {
 
 /// Returns whether a cell is empty, or has a usual marker for a missing or infinite number.
 fn is_missing(cell: &[u8]) -> bool {
-    const MARKERS: [&str; 8] = ["", "-", "na", "n/a", "nan", "null", "inf", "infinity"];
+    const MARKERS: [&str; 9] = ["", "-", "na", "n/a", "nan", "none", "null", "inf", "infinity"];
     MARKERS.iter().any(|marker| cell.eq_ignore_ascii_case(marker.as_bytes()))
 }
 
