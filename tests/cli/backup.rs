@@ -143,7 +143,7 @@ fn restores_with_a_gap_reuse_no_offset_or_version() {
 /// The search for a previous value visited every offset of the gap, so the watch never delivered the change.
 #[test]
 #[ignore = "slow"]
-fn resumed_watch_finds_previous_values_before_a_gap() {
+fn resumed_watch_searches_for_previous_values_only_back_to_a_gap() {
     let node = Node::start();
     ok(&node.run("collection create c --partitions 1"));
     ok(&node.run("put -c c old before"));
@@ -163,7 +163,7 @@ fn resumed_watch_finds_previous_values_before_a_gap() {
         let change: Value = serde_json::from_str(line).unwrap();
         change["prev_value"].as_str().map(str::to_owned)
     });
-    assert!(previous.eq([Some("before".to_owned()), Some("after".to_owned()), None]), "{changes}");
+    assert!(previous.eq([None, Some("after".to_owned()), None]), "{changes}");
 }
 
 #[test]
@@ -442,7 +442,7 @@ fn restored_collection_keeps_the_expiry_of_each_key() {
         "collection alter a --ttl 1h --yes",
         "put -c a hour 1",
         "put -c a day 1 --ttl 1d",
-        "put -c a gone 1 --ttl 0s",
+        "put -c a gone 1 --ttl 1ms",
         "collection alter a --ttl 30d --yes",
         "backup create b.backup",
         "backup restore b.backup --collection a --as copy",

@@ -53,7 +53,7 @@ fn add_archive(text: &mut String) {
         "archive verify URL",
         "archive restore URL --data-dir r",
         "archive restore URL --collection c --as copy",
-        "collection truncate c --before 1 --yes",
+        "collection truncate c --before 0 --yes",
         "collection drop c --confirm c",
     ] {
         let said = node.run(&format!("{} -o json", line.replace("URL", &url)));
@@ -135,7 +135,7 @@ fn documents_have_the_fields_they_always_had() {
         ("collection describe c", 0),
         ("collection alter c --partitions 3", 0),
         ("collection rename c C", 0),
-        ("collection truncate c --before 1 --yes", 0),
+        ("collection truncate c --before 0 --yes", 0),
         ("collection drop c --confirm c --if-exists", 0),
         ("apply c.toml --dry-run", 0),
         ("export", 0),

@@ -138,9 +138,9 @@ fn load_without_a_timeout_waits_for_a_restart() {
 fn group_member_gives_up_after_the_reconnect_timeout() {
     let node = Node::start_at(Home::new(), &free_addresses(1)[0].to_string());
     node.done("put k v");
-    let mut members = ["printing", "running --exec /bin/cat"].map(|group| {
+    let mut members = ["printing --commit-on-write", "running --exec /bin/cat"].map(|group| {
         let line =
-            format!("consume default -f %v\\n --reconnect-timeout 1s --timeout 1h --group {group} --commit-on-write");
+            format!("consume default -f %v\\n --reconnect-timeout 1s --timeout 1h --group {group}");
         let mut member = Process::spawn(&mut program(&node.home, &node.address, &line));
         assert_eq!(member.read_line(), "v\n");
         member

@@ -37,7 +37,7 @@ const LISTING: Listing = Listing {
 /// Arguments of `collection truncate`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --drop-unread --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n  prkdb collection truncate flights --before latest --keep-unread --dry-run\n\nThis also deletes the keys whose latest record is removed. The exit code is 7 if a consumer group has not read the records, unless you pass --keep-unread or --drop-unread.\n\n--keep-unread considers each group that has an offset in the collection, or a member that reads it. A group keeps the whole of a partition in which it has no valid offset. A group that starts or is reset during the command is not protected. The exit code is 7 if there is no such group, or if the collection has key ranges."
+    after_help = "Examples:\n  prkdb collection truncate events --before latest --partition 0 --drop-unread --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n  prkdb collection truncate flights --before latest --keep-unread --dry-run\n\nThis also deletes the keys whose latest record is removed. The exit code is 7 if a consumer group has not read the records, unless you pass --keep-unread or --drop-unread.\n\n--keep-unread considers each group that has an offset in the collection, or a member that reads it. A group keeps the whole of a partition in which it has no valid offset. A group that starts or is reset during the command is not protected. The exit code is 7 if there is no such group, or if the collection has key ranges."
 )]
 pub(super) struct Args {
     /// Name of the collection

@@ -1,4 +1,4 @@
-//! A closed output cancels neither a change nor a failing exit code, and what the reader never took is not committed.
+//! A closed output cancels neither a change nor a failing exit code, and what was never written is not committed.
 
 use std::{
     io::{self, Read as _},
@@ -73,9 +73,11 @@ fn streaming_commands_stop_with_0_at_a_closed_output() {
 // All records that had been written to the pipe were committed, so those that a failed reader left there were skipped.
 #[test]
 #[ignore = "slow"]
-fn consume_commits_exactly_the_records_that_the_reader_took() {
+fn consume_commits_the_written_records_if_its_reader_leaves() {
     let node = Node::with_data();
-    for (group, end) in [("ends", "--exit-at-end"), ("follows", ""), ("counts", "-n 5")] {
+    for (group, end, written) in
+        [("ends", "--exit-at-end", "9"), ("follows", "", "9"), ("counts", "-n 5", "5")]
+    {
         let (mut reader, writer) = io::pipe().unwrap();
         let line = format!("consume c --group {group} --commit-on-write -f %v\\n {end}");
         let mut consume = node.spawn_with_output(&line, writer);
@@ -83,10 +85,7 @@ fn consume_commits_exactly_the_records_that_the_reader_took() {
         reader.read_exact(&mut [0; 5]).unwrap();
         drop(reader);
         assert_eq!(consume.wait(), Some(0), "{line}");
-        assert_eq!(
-            node.done(&format!("consume c --group {group} --commit-on-write -n 1 -f %v")),
-            "3",
-            "{line}"
-        );
+        let committed = node.done(&format!("consumer lag {group} --columns current"));
+        assert_eq!(committed.trim(), written, "{line}");
     }
 }

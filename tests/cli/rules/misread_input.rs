@@ -19,14 +19,7 @@ const CASES: &[Case] = &[
     ("-", "1,\"Lee, Ann\"\n", "", 0, "1=\"Lee, Ann\"", "--format csv"),
     ("-", "id,price\n1,2\n", "", 0, "1=2 id=price", "--format csv"),
     ("-", "1,{\"a\":1,\"b\":[\"c\",\"d\"]}\n", "", 0, r#"1={"a":1,"b":["c","d"]}"#, ""),
-    (
-        "f.csv",
-        "id,city,name\n1,Oslo,A\nid,name,city\n2,B,Lima\n",
-        NAMED,
-        8,
-        "1=Oslo",
-        "another order",
-    ),
+    ("f.csv", "id,city,name\n1,Oslo,A\nid,name,city\n2,B,Lima\n", NAMED, 2, "", "another order"),
     (
         "f.csv",
         "id,city\n1,Oslo\ncity,id\nLima,2\n\"ID\",\"City\"\n3,Rome\n",

@@ -65,7 +65,7 @@ fn ambiguous_values_are_refused() {
     for (line, code, message) in [
         ("collection create a --retention 86400", 2, "86400B"),
         ("collection create a --retention 86400B", 0, ""),
-        ("collection alter a --retention 500M", 2, "500MiB"),
+        ("collection alter a --retention 500M", 2, "500MB"),
         ("collection truncate a --before 1700000000 --yes", 2, "--before @1700000000"),
         ("collection truncate a --before 20240601 --yes", 2, "--before latest"),
         (

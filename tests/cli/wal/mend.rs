@@ -204,7 +204,12 @@ fn group_reads_all_new_records_after_each_truncation() {
     let append_and_read = |node: &Node| {
         node.done("produce a lines --format lines --partition 0");
         node.done("produce a lines --format lines --partition 1");
-        assert_eq!(node.done("consume a --group g --exit-at-end --no-headers").lines().count(), 6);
+        assert_eq!(
+            node.done("consume a --group g --commit-on-write --exit-at-end --no-headers")
+                .lines()
+                .count(),
+            6
+        );
     };
     append_and_read(&node);
     // The second truncation also removes the gap of the first one.

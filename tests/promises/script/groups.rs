@@ -21,7 +21,11 @@ impl Run {
         );
         match self.script.rng.below(4) {
             0 => drop(self.shell(&line, &[], false).await.expect(&[0])),
-            1 => drop(self.shell(&format!("{line} --no-commit"), &[], true).await.expect(&[0])),
+            1 => drop(
+                self.shell(&line.replace("--commit-on-write", "--no-commit"), &[], true)
+                    .await
+                    .expect(&[0]),
+            ),
             _ => {}
         }
         let records = self.shell(&line, &[], true).await.expect(&[0]).documents();
