@@ -24,7 +24,8 @@ impl Run {
         fetched.unwrap().offsets.iter().map(|it| (it.partition, it.offset)).collect()
     }
 
-    /// Resets some partitions, or all if the list is empty. The group must then have the offsets of the returned plan.
+    /// Resets some partitions, or all if the list is empty. The group must then have the offsets of the returned plan,
+    /// which is empty if no record has reached the requested time.
     async fn move_group(
         &self,
         kind: Kind,
@@ -40,7 +41,15 @@ impl Run {
         let mut plan = Vec::new();
         // A plan is refused if retention has passed it meanwhile.
         wait_until_async("the group is reset", async || {
-            plan = self.client.plan_offset_reset(request.clone()).await.unwrap().offsets;
+            let planned = self.client.plan_offset_reset(request.clone()).await;
+            if let (Err(error), Some(Destination::TimestampMs(stamp))) =
+                (&planned, &request.destination)
+            {
+                self.check_unreached(*stamp, &error.to_string()).await;
+                plan.clear();
+                return true;
+            }
+            plan = planned.unwrap().offsets;
             let reset = wire::ResetConsumerOffsetRequest {
                 group: request.group.clone(),
                 offsets: plan.clone(),
@@ -75,8 +84,8 @@ impl Run {
                 (Destination::TimestampMs(self.stamp_at(at)), Some(self.stamp_at(at)))
             }
         };
-        self.move_group(kind, Vec::new(), destination).await;
-        let Some(from) = from else { return };
+        let plan = self.move_group(kind, Vec::new(), destination).await;
+        let Some(from) = from.filter(|_| !plan.is_empty()) else { return };
         let reading = if self.options.has_old_stamps && matches!(to, Reset::Time(_)) {
             let found = self.committed(kind).await;
             self.check_search(from, &found).await;
@@ -85,6 +94,18 @@ impl Run {
             self.expected.model.reading(from)
         };
         self.expected.readings.insert(kind, reading);
+    }
+
+    /// The timestamps of the model are in the future, so a reset to one is refused exactly if no record has reached it.
+    pub(crate) async fn check_unreached(&self, stamp: i64, refusal: &str) {
+        assert!(refusal.contains("no record has reached it"), "{refusal}");
+        let position =
+            Some(wire::Position { place: Some(wire::position::Place::TimestampMs(stamp)) });
+        let partitions = ends(&self.client, &self.expected.name).await.into_keys();
+        let items =
+            partitions.map(|partition| wire::list_offsets_request::Item { partition, position });
+        let found = self.client.list_offsets(&self.expected.name, items.collect()).await.unwrap();
+        assert!(found.iter().all(|it| it.timestamp_ms.is_none()), "{stamp} is reached: {found:?}");
     }
 
     /// A search by time must find the first record that is not older, which may be a tombstone of the node.

@@ -79,7 +79,7 @@ fn ambiguous_values_are_refused() {
         ("put k v --ttl 5M", 2, "5months"),
         ("expire k --in 5M", 2, "5months"),
         ("collection alter a --ttl 1h30M", 2, "1h30m"),
-        ("collection alter a --retention 1h30M", 2, "1h30m"),
+        ("collection alter a --retention 1h30M", 2, "write an age"),
         ("put k --json --value-encoding hex 22e922", 2, "not JSON"),
         ("metrics -o prometheus --match x", 0, "all metrics"),
         ("apply a.toml --dry-run", 2, "5months"),

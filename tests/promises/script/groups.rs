@@ -51,6 +51,12 @@ impl Run {
                 answer = reset(self).await;
             }
         }
+        if let Reset::Time(percent) = to
+            && [7, 409].contains(&answer.code)
+        {
+            let refusal = format!("{} {}", answer.context, String::from_utf8_lossy(&answer.body));
+            return self.check_unreached(self.stamp_at(percent), &refusal).await;
+        }
         answer.expect(&[0, 200]);
         let from = match to {
             Reset::Earliest => 0,
@@ -92,8 +98,11 @@ impl Run {
         };
         let question = json!({"collection": self.expected.name, "to": destination}).to_string();
         let reset = async |run: &mut Self| {
-            let planned =
-                run.http(REQUEST, "", question.as_bytes()).await.expect(&[200]).documents();
+            let answer = run.http(REQUEST, "", question.as_bytes()).await;
+            if answer.code == 409 {
+                return answer;
+            }
+            let planned = answer.expect(&[200]).documents();
             run.http(REQUEST, "", json!({"plan": planned[0]["plan"]}).to_string().as_bytes()).await
         };
         self.repeat_reset(Kind::Script, to, reset).await;
