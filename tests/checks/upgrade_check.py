@@ -289,6 +289,8 @@ def check_mirror(cluster: Cluster, new: str) -> None:
         source.run(f"put -c {name} key value")
         nodes = f"--server {cluster.env['PRKDB_SERVER']} --source-server {source.addresses[0]}"
         source.run(f"mirror run {name} --exit-at-end {nodes}")
+        # A mirror without a copier would be reported as stalled.
+        source.run(f"mirror promote {name} --yes {nodes}")
     cluster.run(f"get -c {name} key")
 
 
