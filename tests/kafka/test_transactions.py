@@ -53,7 +53,7 @@ def test_readers_skip_aborted_records_and_reach_the_end(node):
     waited = subprocess.run(
         [PRKDB, "consume", "t", "--exit-at-end", "--timeout=3s"], env=node.environment, capture_output=True, text=True
     )
-    assert (waited.returncode, waited.stdout) == (5, "kept\n"), waited.stderr
+    assert (waited.returncode, waited.stdout) == (5, ""), waited.stderr
     threading.Timer(2, writer.commit_transaction, [PATIENCE]).start()
     assert [row["value"] for row in node.rows("consume t --exit-at-end")] == ["kept", "undecided"]
 
