@@ -95,7 +95,7 @@ fn list_continues_only_after_a_cursor() {
             );
         }
     }
-    assert_eq!(cluster.api(0, "collections?after=ZGVmYXVsdA", &[]).0, 200);
+    assert_eq!(cluster.api(0, "collections?after=ZGVmYXVsdA", &[]).0, 400);
 }
 
 // One user used to be able to keep all others out.
