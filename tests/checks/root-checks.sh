@@ -194,3 +194,14 @@ until grep -q '"slow disk".*"meanwhile":"[^"]*zeroing a segment' "$work/log"; do
 done
 grep -q '"WARN".*"slow sync".*"meanwhile":' "$work/log" || fail "a slow sync got no warning"
 echo "a slow disk: the node warns, and names the zeroing of a segment after $n puts"
+
+# A group commits the records in a file only after that file is synced.
+echo record | prkdb produce lines --create=1 -q
+strace -f -o /dev/null -e trace=fdatasync -e inject=fdatasync:error=EIO \
+  "$binary" --server "$PRKDB_SERVER" consume lines --group g --exit-at-end >"$work/records" 2>"$work/error" &&
+  fail "consume succeeded although the sync of its file failed"
+for expected in record ""; do
+  prkdb consume lines --group g --exit-at-end --format %v >"$work/records"
+  [ "$(cat "$work/records")" = "$expected" ] || fail "the group read '$(cat "$work/records")' instead of '$expected'"
+done
+echo "a file whose sync fails: its record is not committed, and is read again"

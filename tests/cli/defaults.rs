@@ -352,6 +352,25 @@ fn lock_fails_for_an_ordinary_value_and_for_a_deleted_key() {
     node.exits("prkdb lock deploy --ttl 10m -- prkdb delete deploy", 5, &[]);
 }
 
+// The copy counted as a held lock, so jobs were skipped until it expired.
+#[test]
+fn copy_of_a_lock_with_a_longer_time_to_live_is_not_a_lock() {
+    let node = Node::start();
+    node.exits("prkdb lock job --ttl 5m -- sh -c 'prkdb get job > held'", 0, &[]);
+    node.done("put job --value-file held --ttl 1h");
+    node.exits("prkdb lock job --wait 0 --conflict-exit-code 0 -- true", 7, &["not a lock"]);
+}
+
+#[test]
+fn revert_does_not_restore_a_lock_whose_holder_has_exited() {
+    let node = Node::start();
+    let put = node.exits("prkdb lock job --ttl 5m -- sh -c 'prkdb put job wrong'", 5, &[]);
+    let history = node.done("get job --history --columns value,writer --no-headers -o csv");
+    let wrong = history.lines().find_map(|line| line.strip_prefix("wrong,"));
+    node.done(&format!("revert {} --restart-ttl --yes", wrong.expect(&put.stderr)));
+    assert_eq!(node.run("get job").code, 3);
+}
+
 #[test]
 fn command_reaches_only_the_named_cluster() {
     let (usual, other) = (Node::start(), Node::start());

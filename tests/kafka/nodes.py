@@ -84,6 +84,7 @@ class Cluster(Brokers):
     def __init__(self, home, count, options):
         free = iter(free_addresses(2 * count))
         self.home, self.options, self.nodes = home, options, {}
+        self.http = "none"
         self.grpc = {node: next(free) for node in range(1, count + 1)}
         self.kafka = {node: next(free) for node in self.grpc}
         super().__init__(",".join(self.kafka.values()))
@@ -94,7 +95,7 @@ class Cluster(Brokers):
         levels = "error,prkdb::kafka=warn,prkdb_node::groups::coordinator=info,prkdb_node::groups::classic=info"
         options = [f"--node-id={node}", f"--peers={peers}", f"--log-level={levels}", *self.options]
         options += [f"--kafka={self.kafka[node]}"] if kafka else []
-        self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http="none").start()
+        self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http=self.http).start()
 
     def start(self, *nodes, kafka=True):
         for node in nodes:

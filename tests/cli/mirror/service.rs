@@ -258,8 +258,8 @@ async fn status_and_metrics_show_a_report_until_the_promotion() {
     assert!(status.contains("1 mirror has stopped copying: m"), "{status}");
     assert!(status.contains("prkdb mirror list"), "{status}");
     assert_eq!(
-        node.done("mirror list --columns state,error --no-headers -o csv"),
-        "stalled,diverged\n"
+        node.done("mirror list --columns state,error,lag --no-headers -o csv"),
+        "stalled,diverged,\n"
     );
 
     assert_eq!(target.promote(vec![0]).await, None);
