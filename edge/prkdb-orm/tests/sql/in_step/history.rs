@@ -178,7 +178,8 @@ impl History {
         let bounds = &all[self.random.below(all.len())];
         let before =
             bounds.log_end.saturating_sub(self.random.pick(&[0, 1, 5])).max(bounds.log_start);
-        let line = format!("--partition {} --before {before} --drop-unread --yes", bounds.partition);
+        let line =
+            format!("--partition {} --before {before} --drop-unread --yes", bounds.partition);
         self.node.run(&format!("collection truncate {} {line}", self.collection))
     }
 
