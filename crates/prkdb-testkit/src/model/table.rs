@@ -112,9 +112,19 @@ impl Model {
                 }
                 record.check_offset(&(stamp, key.to_owned()), found.version)
             }
-            (live, Some(Found { stamp, .. })) => Err(format!(
-                "key {key} has a value of {stamp:?}, instead of {:?}",
-                live.map(|it| it.0)
+            (live, Some(Found { stamp, time_left, version, .. })) => Err(format!(
+                "key {key} has a value of {:?} at offset {version} that expires in {time_left:?}, instead of {:?}; its last record is {:?} at {}",
+                stamp.map(|at| self.stamp_of(at)),
+                live.map(|it| it.0),
+                latest.map(|(stamp, it)| (
+                    stamp,
+                    it.offset.get(),
+                    it.value.is_some(),
+                    it.expires,
+                    it.is_truncated,
+                    it.is_released
+                )),
+                self.now
             )),
         }
     }
