@@ -14,7 +14,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::{core::Node, outcome::WrittenKind, shards::ShardHandle};
+use crate::{
+    catalog::level_gate::has_previous_level, core::Node, outcome::WrittenKind, shards::ShardHandle,
+};
 
 /// Interval of checks for expired keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,7 +38,13 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
                 Err(_) => return,
             },
         };
+        let is_starting = !node.shards().is_open() || !has_previous_level(&node);
         let mut has_more = sweep(&node, &handle).await;
+        if is_starting && is_due(&handle, handle.now_ms()) && !stop.is_cancelled() {
+            // A shard can lead before the node accepts writes. Reads must wait for a sweep that was not refused.
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
         handle.group.note_sweep(term);
         while has_more && !stop.is_cancelled() {
             tokio::time::sleep(PAUSE).await;
@@ -54,10 +62,15 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
     }
 }
 
+/// Returns whether a key has expired that has no tombstone yet.
+fn is_due(handle: &ShardHandle, now_ms: i64) -> bool {
+    handle.shard.next_expiry_ms().is_some_and(|next_ms| next_ms <= now_ms)
+}
+
 /// Appends the tombstones of the keys that expired first. Returns whether there may be more.
 async fn sweep(node: &Node, handle: &ShardHandle) -> bool {
     let now_ms = handle.now_ms();
-    if handle.shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
+    if !is_due(handle, now_ms) {
         return false;
     }
     let has_more = stream::iter(handle.shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX))
