@@ -189,7 +189,8 @@ test("the page of a collection shows a lagging group, a missing offset and a ful
   const node = await start(t, { secured: true, args: ["--allow-insecure"] });
   for (const name of ["orders", "other"]) {
     await node.prkdb(`produce ${name} --create=2 --partition 0`, "v\n".repeat(100));
-    await node.prkdb(`reset-offset billing --topic ${name} --to-offset 40 --allow-new --yes`);
+    await node.prkdb(`reset-offset billing --topic ${name} --to-earliest --allow-new --yes`);
+    await node.prkdb(`reset-offset billing --topic ${name}:0 --to-offset 40 --yes`);
   }
   await node.prkdb("reset-offset elsewhere --topic other --to-earliest --allow-new --yes");
   const { page, go, complaints } = await browse(t, node);
@@ -198,7 +199,8 @@ test("the page of a collection shows a lagging group, a missing offset and a ful
   assert.deepEqual(await lags(), ["billing: 60"]);
   assert.equal(await page.locator("#problems .problem").count(), 0);
 
-  await node.prkdb("reset-offset mailer --topic orders --to-offset 90 --allow-new --yes");
+  await node.prkdb("reset-offset mailer --topic orders --to-earliest --allow-new --yes");
+  await node.prkdb("reset-offset mailer --topic orders:0 --to-offset 90 --yes");
   await node.prkdb("consumer delete-offsets mailer --topic orders:1 --yes");
   await node.prkdb("produce orders --partition 1", "v\n".repeat(20));
   await node.prkdb("quota set --collections orders --space 100B");
