@@ -21,7 +21,7 @@ fn number(value: Option<&[u8]>) -> u32 {
 
 /// For each order, counts the sale and emits a shipment.
 async fn work(client: Client) -> anyhow::Result<()> {
-    let member = Consumer::builder().group("shop").topics([node::EVENTS]).manual_commit();
+    let member = Consumer::builder().group("shop").topics([node::EVENTS]);
     let mut orders = member.join(&client).await?;
     while let Some(batch) = orders.next_batch().await? {
         let shipped = client.run_transaction(Isolation::Serializable, async |mut tx| {
@@ -51,7 +51,7 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         let orders = Producer::open(&client, node::EVENTS, ProducerOptions::default()).await?;
         for order in 0..ORDERS {
-            orders.send(Record::new(format!("order {order}").as_bytes())).await?.await?;
+            orders.send(Record::new(format!("order {order}").as_bytes())).await?;
         }
         let (mut sold, mut lives) = (0, 0);
         while sold < ORDERS {

@@ -30,7 +30,7 @@ async fn measure(client: Client) -> anyhow::Result<()> {
 
     let begun = Instant::now();
     for _ in 0..records {
-        producer.send(Record::new(&value)).await?;
+        let _delivery = producer.enqueue(Record::new(&value)).await?;
     }
     producer.flush().await?;
     report("produce, synced", records, begun.elapsed());
@@ -48,7 +48,7 @@ async fn measure(client: Client) -> anyhow::Result<()> {
 
     let (begun, singles) = (Instant::now(), SINGLES.min(records));
     for _ in 0..singles {
-        producer.send(Record::new(&value)).await?.await?;
+        producer.send(Record::new(&value)).await?;
     }
     report("produce one at a time, synced", singles, begun.elapsed());
 

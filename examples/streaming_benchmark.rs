@@ -60,7 +60,7 @@ async fn produce(
             tokio::time::sleep_until((begun + due).into()).await;
         }
         value[..8].copy_from_slice(&u64::try_from(due.as_nanos())?.to_le_bytes());
-        producer.send(Record::new(&value)).await?;
+        let _delivery = producer.enqueue(Record::new(&value)).await?;
     }
     Ok(producer.flush().await?)
 }

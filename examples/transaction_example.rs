@@ -16,6 +16,8 @@ struct Account {
 
 /// Moves an amount. Another transfer of the same accounts may come between: the transfer is then worked out again.
 async fn transfer(db: &PrkDb, from: &str, to: &str, amount: u64) -> anyhow::Result<()> {
+    // Two copies of one account would each get only half of the change.
+    anyhow::ensure!(from != to, "the payer and the payee are the same account");
     loop {
         let mut tx = db.transaction();
         let mut payer: Account = tx.get(from)?.context("the payer has no account")?;
@@ -40,8 +42,10 @@ async fn main() -> anyhow::Result<()> {
     db.insert(&Account { id: "bob".into(), balance: 0 }).await?;
 
     transfer(&db, "ada", "bob", 30).await?;
-    if let Err(error) = transfer(&db, "ada", "bob", 1000).await {
-        println!("refused: {error}");
+    for (payee, amount) in [("bob", 1000), ("ada", 30)] {
+        if let Err(error) = transfer(&db, "ada", payee, amount).await {
+            println!("refused: {error}");
+        }
     }
     for account in db.snapshot::<Account>().await? {
         println!("{}: {}", account.id, account.balance);

@@ -203,7 +203,7 @@ async fn delete(
     }
     let deleted = Box::pin(client.delete(delete)).await;
     let context = || format!("delete {}", escape_bytes(key));
-    Ok(deleted.map_err(|error| session::failure(&error).context(context()))?.existed)
+    Ok(deleted.map_err(|error| session::failure(&error).context(context()))?.existed == Some(true))
 }
 
 /// Counts the keys with the prefix, asks, and deletes them; keys that are added meanwhile are deleted too.

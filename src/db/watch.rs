@@ -1,10 +1,11 @@
 //! Watching the keys of one collection: the feed of commits, filtered by a prefix.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, fmt, str::FromStr};
 
 use bytes::Bytes;
+use prkdb_types::ErrorCode;
 
-use super::{DbError, Feed, FeedCommit, Kv, PrkDb, Scan};
+use super::{DbError, Feed, FeedCommit, Kv, PrkDb, Scan, engine::refused};
 
 /// Where a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,9 +17,45 @@ pub enum WatchFrom {
     Initial,
     /// After a [`KeyWatch::revision`], which stays valid when the database is opened again.
     ///
-    /// A revision does not identify its history. Store it with [`PrkDb::id`] and the ID of the collection, and start
-    /// with `Initial` if either has changed: after a restore or a drop, the watch would otherwise miss changes.
-    Revision(u64),
+    /// After a restore or a drop, the watch fails with `token_too_old`. Start again with `Initial` then.
+    Revision(WatchToken),
+}
+
+/// The position of a watch in the history of one collection. To store it, convert it to text, and parse that text later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchToken {
+    database: u128,
+    collection: u32,
+    revision: u64,
+}
+
+impl fmt::Display for WatchToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}-{}-{}", self.database, self.collection, self.revision)
+    }
+}
+
+impl FromStr for WatchToken {
+    type Err = DbError;
+
+    fn from_str(text: &str) -> Result<Self, DbError> {
+        let parse = || {
+            let (database, rest) = text.split_once('-')?;
+            let (collection, revision) = rest.split_once('-')?;
+            let database = u128::from_str_radix(database, 16).ok()?;
+            Some(Self {
+                database,
+                collection: collection.parse().ok()?,
+                revision: revision.parse().ok()?,
+            })
+        };
+        parse().ok_or_else(|| {
+            refused(
+                ErrorCode::InvalidArgument,
+                format!("'{text}' is not the token of a watch; start with `WatchFrom::Initial`"),
+            )
+        })
+    }
 }
 
 /// A change of a watched key.
@@ -43,6 +80,8 @@ pub struct KeyEvent {
 #[derive(Debug)]
 pub struct KeyWatch {
     feed: Feed,
+    /// The position at which the watch began.
+    start: WatchToken,
     prefix: Vec<u8>,
     initial: Option<Scan>,
     ready: VecDeque<KeyEvent>,
@@ -63,27 +102,40 @@ impl Kv {
     /// Watches the keys that start with a prefix.
     ///
     /// # Errors
-    /// As [`PrkDb::feed`].
+    /// `token_too_old` for the token of another database or collection. Otherwise as [`PrkDb::feed`].
     pub fn watch(&self, prefix: impl AsRef<[u8]>, from: WatchFrom) -> Result<KeyWatch, DbError> {
         let prefix = prefix.as_ref().to_vec();
+        let database = u128::from_str_radix(&self.db.id(), 16).unwrap_or_default();
+        let collection = self.collection().id();
         let (after, initial) = match from {
             WatchFrom::Now => (self.db.shard().revision(), None),
-            WatchFrom::Revision(revision) => (revision, None),
+            WatchFrom::Revision(token)
+                if (token.database, token.collection) == (database, collection) =>
+            {
+                (token.revision, None)
+            }
+            WatchFrom::Revision(token) => {
+                let message = format!(
+                    "the watch token {token} belongs to another database or collection, as after a restore or a drop; start again with `WatchFrom::Initial`"
+                );
+                return Err(refused(ErrorCode::TokenTooOld, message));
+            }
             WatchFrom::Initial => {
                 let snapshot = self.db.feed_snapshot();
                 (snapshot.revision(), Some(snapshot.scan_prefix(self.collection(), &prefix)))
             }
         };
         let feed = self.db.feed(std::slice::from_ref(self.collection()), after)?;
-        Ok(KeyWatch { feed, prefix, initial, ready: VecDeque::new(), has_ended: false })
+        let start = WatchToken { database, collection, revision: after };
+        Ok(KeyWatch { feed, start, prefix, initial, ready: VecDeque::new(), has_ended: false })
     }
 }
 
 impl KeyWatch {
-    /// Returns the last revision of which all events were returned; `None` until the initial keys have ended.
-    pub fn revision(&self) -> Option<u64> {
+    /// Returns the position after the last commit of which all events were returned; `None` until the initial keys have ended.
+    pub fn revision(&self) -> Option<WatchToken> {
         let revision = self.ready.front().map_or(self.feed.revision(), |next| next.revision - 1);
-        self.initial.is_none().then_some(revision)
+        self.initial.is_none().then_some(WatchToken { revision, ..self.start })
     }
 
     /// Returns the next event if there is one, without waiting for a commit.

@@ -106,7 +106,7 @@ pub(super) async fn delete(call: Call) -> Result {
             Expected::Anything | Expected::Absent => delete,
         })
     };
-    let existed = conditional(&call, &key, write).await?.existed;
+    let existed = conditional(&call, &key, write).await?.existed == Some(true);
     Ok(call.done(&keys::deleted(existed.into(), (!existed).then_some(key).as_slice())))
 }
 

@@ -3,19 +3,20 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_types::{ErrorCode, limits::MAX_TRANSACTION_WRITES};
+use prkdb_types::{ErrorCode, limits::MAX_TRANSACTION_WRITES, record::RecordHeader};
 
 use super::{
-    Collection, Store,
+    Collection, Key as _, Store, defaults, envelope,
     limits::COMMIT_BYTES_MAX,
     port::View,
-    schema::{Schema, Stored},
+    schema::{Prepared, Schema},
 };
 use crate::db::{DbError, Reply};
 
 impl Store {
     /// Copies the records that a collection has now to another store. Returns how many. Records of the other store with
-    /// the same keys are replaced.
+    /// the same keys are replaced. The copies have the stored bytes, including the fields of other releases, and softly deleted
+    /// records stay so.
     ///
     /// A collection that fits into one commit is copied completely or not at all. A larger one takes several commits:
     /// after an error a part of it may be there, and the call can be repeated.
@@ -32,17 +33,16 @@ impl Store {
             loop {
                 let ahead_ms = other.0.expiry_clock_ms().saturating_sub(this.0.expiry_clock_ms());
                 let records = read_part(view.as_ref(), &schema, from.clone(), limit, ahead_ms)?;
-                let Some(last) = records.last() else { return Ok(copied) };
-                match other.put_stored(&records)?.wait() {
+                let Some(last) = records.last().map(|it| it.key.clone()) else { return Ok(copied) };
+                let count = records.len();
+                match other.put_stored::<T>(records).wait() {
                     Ok(()) => {
-                        copied += records.len();
-                        from = Bound::Excluded(last.key.clone());
+                        copied += count;
+                        from = Bound::Excluded(last);
                     }
                     // The size of a commit depends on the other store's indexes, and on the records that it replaces.
-                    Err(error)
-                        if error.code() == ErrorCode::MessageTooLarge && records.len() > 1 =>
-                    {
-                        limit = records.len() / 2;
+                    Err(error) if error.code() == ErrorCode::MessageTooLarge && count > 1 => {
+                        limit = count / 2;
                     }
                     Err(error) => return Err(error),
                 }
@@ -50,12 +50,10 @@ impl Store {
         })
     }
 
-    fn put_stored<T: Collection>(&self, records: &[Stored<T>]) -> Result<Reply<()>, DbError> {
-        let records = records.iter().map(|found| (&found.record, found.header));
-        let records = self.schema::<T>()?.prepare_all(records)?;
-        Ok(self.write(move |draft, schema: &Arc<Schema<T>>| {
+    fn put_stored<T: Collection>(&self, records: Vec<Prepared>) -> Reply<()> {
+        self.write(move |draft, schema: &Arc<Schema<T>>| {
             records.iter().try_for_each(|record| draft.put(schema, record).map(drop))
-        }))
+        })
     }
 
     /// Creates the collection of a type and its indexes if they are missing, as the first write would.
@@ -89,14 +87,22 @@ fn read_part<T: Collection>(
     from: Bound<Bytes>,
     limit: usize,
     ahead_ms: i64,
-) -> Result<Vec<Stored<T>>, DbError> {
+) -> Result<Vec<Prepared>, DbError> {
     let (mut records, mut bytes) = (Vec::new(), 0);
     for row in view.scan(Schema::<T>::RECORDS, (from, Bound::Unbounded))?.take(limit) {
         let (key, stored) = row?;
-        let mut found = schema.read(key, &stored)?;
+        let found = schema.read(key, &stored)?;
         let expires_ms = view.expiry(Schema::<T>::RECORDS, &found.key, found.header.expires_ms)?;
-        found.header.expires_ms = expires_ms.map(|at| at.saturating_add(ahead_ms));
-        records.push(found);
+        let expires_ms = expires_ms.map(|at| at.saturating_add(ahead_ms));
+        let stored = defaults::completed(schema, &found, &stored)?.unwrap_or(stored);
+        let (header, fields) = envelope::open(T::DESCRIPTOR.name, &stored)?;
+        let id = found.record.id().text().into();
+        records.push(Prepared::of_fields(
+            found.key,
+            id,
+            RecordHeader { expires_ms, ..header },
+            fields,
+        ));
         bytes += stored.len();
         if bytes > COMMIT_BYTES_MAX {
             break;

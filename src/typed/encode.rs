@@ -47,7 +47,7 @@ pub(super) struct Notes {
 impl Notes {
     /// Begins to write a record; `writes_bytes` says whether `Vec<u8>` is written as bytes.
     pub(super) fn new<T: Collection>(writes_bytes: bool) -> Self {
-        let computed = T::COMPUTED_FIELDS.unwrap_or_default();
+        let computed = T::COMPUTED_FIELDS;
         Self { writes_bytes, computed, counts: Cell::default(), places: None }
     }
 
@@ -60,7 +60,7 @@ impl Notes {
     }
 
     /// Returns whether a top-level field has `skip_deserializing`.
-    pub(super) fn is_computed(&self, name: &str) -> bool {
+    fn is_computed(&self, name: &str) -> bool {
         is_listed(self.computed, name)
     }
 

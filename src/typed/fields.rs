@@ -18,16 +18,20 @@ pub(super) struct Field<'b> {
     value_len: usize,
 }
 
-impl Field<'_> {
-    /// Returns the encoded name, with nil as the value.
-    fn cleared(&self) -> Vec<u8> {
-        let (name, _) = self.bytes.split_at(self.bytes.len() - self.value_len);
-        [name, &[marker::NIL]].concat()
+impl<'b> Field<'b> {
+    /// Returns the encoded value.
+    pub(super) fn value(&self) -> &'b [u8] {
+        self.bytes.split_at(self.bytes.len() - self.value_len).1
     }
-}
 
-pub(super) fn position(fields: &[Field<'_>], name: &str) -> Option<usize> {
-    fields.iter().position(|field| field.name == name)
+    /// Returns the encoded name.
+    pub(super) fn key(&self) -> &'b [u8] {
+        self.bytes.split_at(self.bytes.len() - self.value_len).0
+    }
+
+    pub(super) fn is_null(&self) -> bool {
+        self.value() == [marker::NIL]
+    }
 }
 
 /// Splits a `MessagePack` map into its fields; `None` for anything else.
@@ -51,10 +55,17 @@ pub(super) fn split(map: &[u8]) -> Option<Vec<Field<'_>>> {
 }
 
 pub(super) fn join(fields: &[Field<'_>]) -> Option<Vec<u8>> {
-    let mut map = vec![marker::MAP_16];
-    map.extend(u16::try_from(fields.len()).ok()?.to_be_bytes());
+    let mut map = map_head(fields.len())?;
     fields.iter().for_each(|field| map.extend_from_slice(field.bytes));
     Some(map)
+}
+
+/// Returns the beginning of a map with this many fields.
+pub(super) fn map_head(count: usize) -> Option<Vec<u8>> {
+    Some(match u16::try_from(count).ok()?.to_be_bytes() {
+        [0, small @ 0..16] => vec![0x80 + small],
+        [high, low] => vec![marker::MAP_16, high, low],
+    })
 }
 
 /// Returns the names that a type reads, with their aliases; `None` if it does not list them, as with `flatten`.
@@ -62,11 +73,6 @@ pub(super) fn accepted_names<T: DeserializeOwned>() -> Option<&'static [&'static
     let names = Cell::new(None);
     let _always_fails = T::deserialize(NameProbe(&names));
     names.get()
-}
-
-/// Returns whether a type reads an entry into a field that is not flattened.
-pub(super) fn is_read<T: DeserializeOwned>(field: Field<'_>) -> bool {
-    are_aliases::<T>(field, field)
 }
 
 /// A deserializer without data, which records the names that a struct passes to it.
@@ -99,56 +105,6 @@ impl<'de> Deserializer<'de> for NameProbe<'_> {
     }
 }
 
-/// Adds the fields of `stored` that the type neither reads nor has written; `None` if there are none. They belong to another
-/// release of the program. `old` is the record that was read from `stored`.
-///
-/// That release may read two of the fields as one, through an alias. So the fields are ordered by their last change, newest
-/// first, and the defaults that serde has only filled in come last.
-pub(super) fn with_unknown<T: DeserializeOwned>(
-    written: &[u8],
-    stored: &[u8],
-    old: &T,
-    encode: impl Fn(&T) -> Option<Vec<u8>>,
-) -> Option<Vec<u8>> {
-    let accepted = accepted_names::<T>()?;
-    let stored = split(stored)?;
-    if stored.iter().all(|field| accepted.contains(&field.name)) {
-        return None;
-    }
-    let written = split(written)?;
-    let unwritten = stored.iter().filter(|field| position(&written, field.name).is_none());
-    let (omitted, unknown): (Vec<Field<'_>>, Vec<_>) =
-        unwritten.partition(|field| accepted.contains(&field.name));
-    if unknown.is_empty() {
-        return None;
-    }
-    let before = encode(old).unwrap_or_default();
-    let before = split(&before).unwrap_or_default();
-    // A `None` that serde omits must still hide the older value under the other name.
-    let cleared: Vec<_> = omitted.iter().map(Field::cleared).collect();
-    let nils = omitted.iter().zip(&cleared).filter_map(|(field, bytes)| {
-        let nil = Field { name: field.name, bytes, value_len: 1 };
-        let was_cleared = field.bytes == nil.bytes || position(&before, nil.name).is_some();
-        (was_cleared && is_omitted_again(&written, nil, &encode)?).then_some(nil)
-    });
-    let (mut changed, mut kept): (Vec<_>, Vec<_>) = (written.iter().copied().chain(nils))
-        .partition(|field| before.iter().chain(&stored).all(|other| other.bytes != field.bytes));
-    kept.extend(unknown);
-    kept.sort_by_key(|field| position(&stored, field.name).unwrap_or(usize::MAX));
-    changed.extend(kept);
-    join(&changed)
-}
-
-/// Returns whether the type omits an added field when it writes the record again; `None` if it cannot read the field.
-fn is_omitted_again<T: DeserializeOwned>(
-    fields: &[Field<'_>],
-    added: Field<'_>,
-    encode: impl Fn(&T) -> Option<Vec<u8>>,
-) -> Option<bool> {
-    let read = decode::read(&join(&[fields, &[added]].concat())?).ok()?;
-    Some(split(&encode(&read)?)?.len() == fields.len())
-}
-
 /// Adds the fields of `all` that `stored` has under none of their names; `None` if there are none.
 pub(super) fn with_missing<T: DeserializeOwned>(stored: &[u8], all: &[u8]) -> Option<Vec<u8>> {
     let stored = split(stored)?;
@@ -163,7 +119,7 @@ pub(super) fn with_missing<T: DeserializeOwned>(stored: &[u8], all: &[u8]) -> Op
 }
 
 /// Reads a record again that has a field under both its name and its alias, as it can after a rollback. The first entry
-/// counts, because [`with_unknown`] puts the newest change first.
+/// counts, because an update puts the newest change first.
 #[cold]
 pub(super) fn read_without_duplicates<T: DeserializeOwned>(
     map: &[u8],

@@ -30,8 +30,10 @@ pub enum Defect {
     UnknownFieldsErased,
     /// A raw write does not wait for the queued writes of earlier calls.
     RawWriteOvertakes,
-    /// An update erases the nested and flattened fields that its type does not know.
+    /// An update encodes the fields again that it does not change.
     NestedFieldsErased,
+    /// An update changes a field whose stored value does not round-trip.
+    LossyChangeAllowed,
 }
 
 #[cfg(debug_assertions)]

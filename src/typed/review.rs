@@ -17,7 +17,7 @@ use prkdb_types::{
 };
 
 use super::{
-    Collection, Store,
+    Collection, Store, aliases,
     error::{is_unreadable, refused},
     indexes::{ActiveIndexes, check_key_kind, other_key_kind},
     limits::check_entry,
@@ -44,6 +44,7 @@ impl Store {
         // A missing collection is checked once it exists.
         let Some(indexes) = schema.indexes(view.as_ref())? else { return Ok(()) };
         check_key_kind(T::DESCRIPTOR, &indexes.schema)?;
+        aliases::check(schema, view.as_ref(), &indexes.schema.aliases)?;
         let mut outdated = review_records(schema, view.as_ref(), &indexes)?;
         for position in 0..indexes.declared.len() {
             if let Some(reader) = IndexReader::declared(schema, view.as_ref(), position)?

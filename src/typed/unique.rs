@@ -52,7 +52,7 @@ impl Store {
     ) -> Result<(Option<T>, FoundAt), DbError> {
         let (mut found, mut found_at) = (None, hint.found_at);
         self.0.read_hinted(T::DESCRIPTOR.name, hint.as_ref(), &mut found_at, &mut |stored| {
-            found = Some(schema.record(hint.as_ref(), stored)?);
+            found = schema.active(hint.as_ref(), stored)?;
             Ok(())
         })?;
         Ok((found, found_at))
@@ -98,7 +98,7 @@ impl Store {
             }
             let (name, mut found, mut found_at) = (T::DESCRIPTOR.name, None, [0; 4]);
             let is_there = self.0.read_by_entry(name, entry, &mut found_at, &mut |stored| {
-                found = Some(schema.record(&[], stored)?);
+                found = schema.active(&[], stored)?;
                 Ok(())
             })?;
             if !is_there {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prkdb_types::record::Key;
 
 use super::{
-    Collection, Store,
+    Collection, Store, deleted, envelope,
     schema::{Entry, Schema},
 };
 use crate::db::{DbError, Reply};
@@ -104,6 +104,18 @@ pub(super) fn verify<T: Collection>(
     for row in view.scan(Schema::<T>::RECORDS, all())? {
         let (key, stored) = row?;
         found.records += 1;
+        if let Some(entry) =
+            deleted::entry(&indexes.schema, &key).filter(|_| envelope::is_soft_deleted(&stored))
+        {
+            if view.stamp(Schema::<T>::INDEXES, &entry)?.is_none() {
+                found.add(
+                    name,
+                    ProblemKind::MissingEntry,
+                    format!("softly deleted key \"{}\"", key.escape_ascii()),
+                );
+            }
+            expected.insert(entry);
+        }
         let record = match schema.read(key.clone(), &stored) {
             Ok(stored) => stored.record,
             Err(error) => {
@@ -137,9 +149,10 @@ pub(super) fn verify<T: Collection>(
             expected.extend(schema.entries(&indexes, &key, &record).into_iter().map(|it| it.key));
         }
     }
+    let mark = deleted::entry(&indexes.schema, &[]);
     for entry in view.keys(Schema::<T>::INDEXES, all())? {
         let entry = entry?;
-        if entry == prkdb_types::record::SCHEMA_KEY {
+        if entry == prkdb_types::record::SCHEMA_KEY || Some(&entry) == mark.as_ref() {
             continue;
         }
         found.entries += 1;

@@ -1,15 +1,12 @@
 //! Writing the fields of a record, and reading them back where a type may not be able to.
 
-use std::{
-    any::type_name,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
-};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use prkdb_types::{
     ErrorCode,
     record::{
         Key,
-        entries::{Difference, Form, Logged, is_listed, is_reordering},
+        entries::{Form, is_listed},
     },
 };
 
@@ -17,7 +14,7 @@ use super::{
     Collection, decode,
     encode::{Doubt, Notes},
     error::refused,
-    fields::{self, Field},
+    fields,
     planted::planted,
     schema::{Schema, declared_values},
 };
@@ -133,16 +130,6 @@ fn read_back<T: Collection>(
     let again = Notes::new::<T>(notes.writes_bytes);
     again.write(&read, out).map_err(|error| error.to_string())?;
     let (written, rewritten) = out.get(begin..).unwrap_or_default().split_at(len);
-    let differs =
-        written != rewritten && (lists_names::<T>() || !is_reordering(written, rewritten));
-    let differing = differs.then(|| fields::split(written).zip(fields::split(rewritten))).flatten();
-    if let Some((written, rewritten)) = &differing
-        && let Some(name) = unread_field::<T>(written, rewritten, notes)
-    {
-        return Err(format!(
-            "serde writes the field `{name}`, but does not read that name: rename the field in both directions, or add #[serde(alias = \"{name}\")]"
-        ));
-    }
     for (doubt, problem) in [
         (Doubt::LeftOut, "is left out by `skip_serializing_if`, and its default is another value"),
         (Doubt::NoneInSome, "is `Some(None)`, which is read as `None`: use an enum instead"),
@@ -159,52 +146,32 @@ fn read_back<T: Collection>(
             return Err(format!("`{}` {problem}", fields.join("`, `")));
         }
     }
-    if let Some((written, rewritten)) = &differing {
-        warn_of_unread::<T>(written, rewritten, notes);
+    if written != rewritten
+        && let Some(name) = unread_name::<T>(written, rewritten)
+    {
+        return Err(format!(
+            "serde writes the field `{name}`, but does not read that name: rename the field in both directions, or add #[serde(alias = \"{name}\")]"
+        ));
+    }
+    if written != rewritten
+        && let Some((written, again)) =
+            Form::of_message_pack(written).zip(Form::of_message_pack(rewritten))
+        && let Some(path) = written.without(T::COMPUTED_FIELDS).lost_in(&again)
+    {
+        return Err(format!(
+            "serde writes the field `{path}`, but does not read its value back. Rename a field in both directions, replace a nested `skip_deserializing` with `skip`, and normalise a value before you write it"
+        ));
     }
     Ok(read)
 }
 
-/// Logs a warning about a type, unless this process has logged it before.
-pub(super) fn warn_once<T: Collection>(problem: &str) {
-    static LOGGED: Logged = Logged::new();
-    let warning =
-        format!("collection '{}', type {}: {problem}", T::DESCRIPTOR.name, type_name::<T>());
-    if LOGGED.is_new(&warning) {
-        tracing::warn!("{warning}");
-    }
-}
-
-/// Logs the nested and flattened fields whose values are not read back. Released programs store such records, so they are not refused.
-fn warn_of_unread<'b, T: Collection>(
-    written: &[Field<'b>],
-    rewritten: &[Field<'b>],
-    notes: &Notes,
-) {
-    let differing = |fields: &[Field<'b>], others: &[Field<'b>]| -> Vec<Field<'b>> {
-        let is_equal = |(at, field): (usize, &Field<'_>)| {
-            others.get(at).is_some_and(|it| {
-                it.bytes == field.bytes
-                    || it.name == field.name && is_reordering(it.bytes, field.bytes)
-            })
-        };
-        let fields =
-            fields.iter().enumerate().filter(|it| !is_equal(*it) && !notes.is_computed(it.1.name));
-        fields.map(|(_, field)| *field).collect()
-    };
-    let unequal = differing(written, rewritten);
-    if unequal.is_empty() {
-        return;
-    }
-    let form = |fields: &[Field<'_>]| Form::of_message_pack(&fields::join(fields)?);
-    let Some((form, again)) = form(&unequal).zip(form(&differing(rewritten, written))) else {
-        return;
-    };
-    for Difference { path, .. } in form.differences(&again).iter().filter(|it| it.is_unread()) {
-        warn_once::<T>(&format!(
-            "serde writes the field `{path}`, but does not read its value back; if the field is renamed only for `serialize`, rename it in both directions"
-        ));
-    }
+/// Returns a top-level name that the type writes but does not read, if its value comes back with other bytes, even only in another order.
+fn unread_name<'b, T: Collection>(written: &'b [u8], rewritten: &[u8]) -> Option<&'b str> {
+    let (accepted, rewritten) = (fields::accepted_names::<T>()?, fields::split(rewritten)?);
+    let mut unread = fields::split(written)?
+        .into_iter()
+        .filter(|it| !accepted.contains(&it.name) && !is_listed(T::COMPUTED_FIELDS, it.name));
+    unread.find(|field| rewritten.iter().all(|other| other.bytes != field.bytes)).map(|it| it.name)
 }
 
 fn unreadable_hint(notes: &Notes) -> String {
@@ -221,31 +188,4 @@ fn unreadable_hint(notes: &Notes) -> String {
         "remove `skip_serializing` and `rename(serialize = ..)` from fields that must be stored",
     );
     hints.join("; ")
-}
-
-/// Returns whether [`unread_field`] can find a field of the type.
-fn lists_names<T: Collection>() -> bool {
-    !T::DIRECTED_FIELDS.is_empty()
-        || T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>()).is_some()
-}
-
-/// Returns a field whose value is lost, because it is written under a name that the type does not read. Other fields are not
-/// compared, because sets and maps have no stable order.
-fn unread_field<'b, T: Collection>(
-    written: &[Field<'b>],
-    rewritten: &[Field<'_>],
-    notes: &Notes,
-) -> Option<&'b str> {
-    let accepted = T::COMPUTED_FIELDS.and_then(|_| fields::accepted_names::<T>());
-    let is_unread = |field: &Field<'_>| match accepted {
-        Some(accepted) => !accepted.contains(&field.name),
-        None => is_listed(T::DIRECTED_FIELDS, field.name) && !fields::is_read::<T>(*field),
-    };
-    let lost = written.iter().find(|field| {
-        // A flattened map collects the unread entry, and writes its name a second time.
-        let mut again = rewritten.iter().filter(|other| other.name == field.name).peekable();
-        let differs = again.peek().is_none() || again.any(|other| other.bytes != field.bytes);
-        differs && !notes.is_computed(field.name) && is_unread(field)
-    });
-    lost.map(|field| field.name)
 }

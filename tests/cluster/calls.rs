@@ -158,7 +158,7 @@ async fn write(
     match call % 10 {
         2 => {
             let deleted = client.delete(Delete::new(collection, key.to_owned())).await;
-            let existed = |done: Written| (!done.duplicate).then_some(done.existed);
+            let existed = |done: Written| done.existed;
             (Did::Deleted(None), deleted.map(|done| Did::Deleted(existed(done))))
         }
         4 => {

@@ -50,7 +50,7 @@ async fn transfer(tx: &mut Transaction, batch: &FetchedBatch) -> Result<(), Clie
 async fn work(servers: &str) {
     let servers: Vec<SocketAddr> = servers.split(',').map(|at| at.parse().unwrap()).collect();
     let client = client_of(&servers, Transport::Stream, u32::MAX).await;
-    let member = Consumer::builder().group("bank").topics(["transfers"]).manual_commit();
+    let member = Consumer::builder().group("bank").topics(["transfers"]);
     let mut input = member.session_timeout(Duration::from_secs(2)).join(&client).await.unwrap();
     loop {
         let Ok(Some(batch)) = input.next_batch().await else { continue };
@@ -99,12 +99,7 @@ async fn feed(
         *balances.entry(from).or_default() -= amount;
         *balances.entry(to).or_default() += amount;
         let partition = u32::try_from(rng.below(PARTITIONS)).unwrap();
-        producer
-            .send(Record::new(line.as_bytes()).partition(partition))
-            .await
-            .unwrap()
-            .await
-            .unwrap();
+        producer.send(Record::new(line.as_bytes()).partition(partition)).await.unwrap();
         sent.push(line);
         count.send_modify(|count| *count += 1);
         // The workers must be able to catch up, however slow the machine is.

@@ -69,8 +69,9 @@ async fn a_producer_and_a_consumer_follow_splits_and_keep_the_order_of_each_key(
         splits.iter().for_each(|split| {
             drop(cluster.must(0, &format!("partition split {split} --wait --yes")));
         });
-        deliveries
-            .push(producer.send(Record::new(value.as_bytes()).key(key.as_bytes())).await.unwrap());
+        deliveries.push(
+            producer.enqueue(Record::new(value.as_bytes()).key(key.as_bytes())).await.unwrap(),
+        );
     }
     within_limit("the producer ends", producer.close()).await.unwrap();
     let mut places: BTreeMap<_, _> = deliveries

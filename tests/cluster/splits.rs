@@ -128,7 +128,9 @@ fn compaction_removes_a_deleted_key_from_the_parent_and_then_its_tombstone_from_
 }
 
 async fn value(member: &mut GroupConsumer) -> bytes::Bytes {
-    member.next().await.unwrap().unwrap().value.unwrap()
+    let record = member.next().await.unwrap().unwrap();
+    record.done();
+    record.value.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,10 +141,11 @@ async fn a_member_gets_the_child_when_another_one_has_committed_the_parent() {
     cluster.must(0, "collection create marks --partitions 1");
     cluster.must(0, "put -c users zoe old");
     let join = |topics: &[&str]| {
-        Consumer::builder().group("g").topics(topics.iter().copied()).manual_commit().join(&client)
+        Consumer::builder().group("g").topics(topics.iter().copied()).join(&client)
     };
     let mut first = join(&["users"]).await.unwrap();
-    assert_eq!(within_limit("the parent is read", value(&mut first)).await, "old");
+    let parent = within_limit("the parent is read", first.next()).await.unwrap().unwrap();
+    assert_eq!(parent.value.as_deref(), Some(&b"old"[..]));
     let mut second = join(&["users", "marks"]).await.unwrap();
     cluster.split("users:0", "m");
     cluster.must(0, "put -c users zoe new");
@@ -154,6 +157,7 @@ async fn a_member_gets_the_child_when_another_one_has_committed_the_parent() {
         rounds == 5
     })
     .await;
+    parent.done();
     first.commit().await.unwrap();
     assert_eq!(within_limit("the child is read", value(&mut second)).await, "new");
     assert_eq!(cluster.records("users --group alone --commit-on-write"), ["zoe,old", "zoe,new"]);

@@ -71,3 +71,19 @@ fn a_feed_is_refused_where_the_log_was_cleaned() {
     assert_eq!(snapshot.scan_prefix(&all[0], b"").count(), 100);
     assert!(db.feed(&all, snapshot.revision()).unwrap().read().unwrap().is_empty());
 }
+
+#[test]
+fn watch_token_is_refused_after_a_restore_and_in_another_collection() {
+    let (dir, db) = fresh();
+    db.backup(dir.path().join("backup")).wait().unwrap();
+    let text = db.watch_keys("").unwrap().revision().unwrap().to_string();
+    let from = WatchFrom::Revision(text.parse().unwrap());
+    db.kv().watch("", from).unwrap();
+    let restored = PrkDb::open(dir.path().join("backup")).unwrap();
+    let other =
+        db.create_collection("other", prkdb::db::CollectionSettings::default()).wait().unwrap();
+    for kv in [restored.kv(), db.kv_in(&other)] {
+        assert_eq!(kv.watch("", from).unwrap_err().code().name(), "token_too_old");
+    }
+    "7".parse::<prkdb::db::WatchToken>().unwrap_err();
+}

@@ -16,16 +16,18 @@ async fn clients_wait_for_a_node_that_restarts() {
     let client = Client::connect(options).await.unwrap();
     client.ensure_collection("events", 1).await.unwrap();
     let producer = Producer::open(&client, "events", ProducerOptions::default()).await.unwrap();
-    producer.send(Record::new(b"before")).await.unwrap().await.unwrap();
+    producer.send(Record::new(b"before")).await.unwrap();
     let group = Consumer::builder().group("readers").topics(["events"]);
     let mut consumer = group.join(&client).await.unwrap();
-    assert_eq!(consumer.next().await.unwrap().unwrap().value.unwrap(), "before");
+    let record = consumer.next().await.unwrap().unwrap();
+    record.done();
+    assert_eq!(record.value.unwrap(), "before");
 
     server.kill();
     let calls = tokio::spawn(async move {
         tokio::join!(
             client.put(Put::new("default", "key", "value")),
-            async { producer.send(Record::new(b"after")).await?.await },
+            async { producer.send(Record::new(b"after")).await },
             consumer.next(),
         )
     });
@@ -61,7 +63,7 @@ async fn producer_resumes_after_an_outage_that_exceeds_its_retries() {
     client.ensure_collection("events", 1).await.unwrap();
     let impatient = Client::connect(ClientOptions { retries: 0, ..options }).await.unwrap();
     let producer = Producer::open(&impatient, "events", ProducerOptions::default()).await.unwrap();
-    let send = async || producer.send(Record::new(b"record")).await?.await;
+    let send = async || producer.send(Record::new(b"record")).await;
     send().await.unwrap();
 
     server.kill();

@@ -76,11 +76,11 @@ async fn pause_and_seek_apply_after_transactions_and_errors() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn processing_timeout_runs_after_a_cancelled_call() {
     let (_server, client) = scene(Server::start()).await;
-    let builder = Consumer::builder().group("g").topics(["in"]).manual_commit();
+    let builder = Consumer::builder().group("g").topics(["in"]);
     let builder = builder.commit_interval(Duration::MAX).processing_timeout(Duration::from_secs(1));
     let mut stuck = builder.join(&client).await.unwrap();
-    next(&mut stuck).await;
-    while timeout(Duration::from_millis(200), stuck.next()).await.is_ok() {}
+    let _held = [next(&mut stuck).await, next(&mut stuck).await];
+    timeout(Duration::from_millis(200), stuck.next()).await.unwrap_err();
     assert_eq!(next(&mut member(&client).await).await.base_offset(), 0);
 }
 
@@ -160,7 +160,7 @@ async fn handles_reconnect_after_the_deadline_of_their_opening() {
     sleep_until(deadline).await;
     proxy.cut();
     direct.put(Put::new("out", "key", "value")).await.unwrap();
-    producer.send(Record::new(b"three")).await.unwrap().await.unwrap();
+    producer.send(Record::new(b"three")).await.unwrap();
     within_limit("the record arrives", consumer.next()).await.unwrap().unwrap();
 }
 
@@ -170,7 +170,7 @@ async fn failed_transaction_also_rewinds_the_batches_that_it_did_not_reach() {
     for name in ["out", "default"] {
         client.put(Put::new(name, "key", "value")).await.unwrap();
     }
-    let builder = Consumer::builder().group("g").topics(["out", "default"]).manual_commit();
+    let builder = Consumer::builder().group("g").topics(["out", "default"]);
     let mut member = builder.join(&client).await.unwrap();
     for _ in 0..2 {
         let [first, second] = [next(&mut member).await, next(&mut member).await];

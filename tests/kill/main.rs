@@ -6,6 +6,7 @@
 
 mod away;
 mod clients;
+mod confirmations;
 mod direct;
 mod files;
 mod groups;

@@ -38,7 +38,7 @@ async fn produce(client: &Client, collection: &str, numbers: std::ops::Range<u8>
         for partition in 0..2 {
             let value = [number];
             let record = Record { partition: Some(partition), ..Record::new(&value) };
-            producer.send(record).await.unwrap();
+            let _delivery = producer.enqueue(record).await.unwrap();
         }
     }
     producer.close().await.unwrap();
@@ -48,7 +48,7 @@ fn builder() -> ConsumerBuilder {
     Consumer::builder().group("g").topics(["a", "b"])
 }
 
-/// Takes so many records; returns them as collection, partition and offset.
+/// Confirms so many records; returns them as collection, partition and offset.
 async fn take(consumer: &mut GroupConsumer, count: usize) -> BTreeSet<(String, u32, u64)> {
     let mut taken = BTreeSet::new();
     while taken.len() < count {
@@ -56,6 +56,7 @@ async fn take(consumer: &mut GroupConsumer, count: usize) -> BTreeSet<(String, u
         let record = next.unwrap().unwrap();
         let place = (record.collection().to_owned(), record.partition, record.offset);
         assert!(taken.insert(place), "{record:?} came twice");
+        record.done();
     }
     taken
 }
@@ -77,14 +78,13 @@ async fn records_of_several_collections_are_committed_when_they_are_done() {
         (vec![5, 5], vec![5, 5])
     );
 
-    // By hand, only what was said to be done counts.
     produce(&client, "a", 5..9).await;
-    let mut consumer = builder().manual_commit().join(&client).await.unwrap();
+    let mut consumer = builder().join(&client).await.unwrap();
     take(&mut consumer, 3).await;
     consumer.commit().await.unwrap();
     let committed: u64 = commits(&client, "a").await.iter().sum();
     assert_eq!(committed, 13);
-    take(&mut consumer, 2).await;
+    let _unconfirmed = consumer.next().await;
     consumer.leave().await.unwrap();
     assert_eq!(commits(&client, "a").await.iter().sum::<u64>(), committed);
     let mut consumer = builder().join(&client).await.unwrap();
@@ -128,6 +128,7 @@ async fn partitions_are_paused_sought_and_told() {
                 record = other.next() => (record, &mut two),
             };
             let record = record.unwrap().unwrap();
+            record.done();
             seen.insert((record.collection().to_owned(), record.partition, record.offset));
         }
     };
@@ -136,8 +137,8 @@ async fn partitions_are_paused_sought_and_told() {
     let settled = async {
         while consumer.partitions().count() != 2 || other.partitions().count() != 2 {
             tokio::select! {
-                record = consumer.next() => drop(record),
-                record = other.next() => drop(record),
+                record = consumer.next() => record.unwrap().unwrap().done(),
+                record = other.next() => record.unwrap().unwrap().done(),
                 () = tokio::time::sleep(Duration::from_millis(10)) => {}
             }
         }
@@ -154,8 +155,8 @@ async fn an_instance_has_its_partitions_after_a_restart_and_is_there_once() {
     let shared = async {
         while left.partitions().count() != 2 || right.partitions().count() != 2 {
             tokio::select! {
-                record = left.next() => drop(record),
-                record = right.next() => drop(record),
+                record = left.next() => record.unwrap().unwrap().done(),
+                record = right.next() => record.unwrap().unwrap().done(),
                 () = tokio::time::sleep(Duration::from_millis(10)) => {}
             }
         }
@@ -167,8 +168,8 @@ async fn an_instance_has_its_partitions_after_a_restart_and_is_there_once() {
     let back = async {
         while left.partitions().count() != 2 {
             tokio::select! {
-                record = left.next() => drop(record),
-                record = right.next() => drop(record),
+                record = left.next() => record.unwrap().unwrap().done(),
+                record = right.next() => record.unwrap().unwrap().done(),
                 () = tokio::time::sleep(Duration::from_millis(10)) => {}
             }
         }
@@ -180,8 +181,9 @@ async fn an_instance_has_its_partitions_after_a_restart_and_is_there_once() {
     let _second = named("left").await.unwrap();
     let out = async {
         loop {
-            if let Err(error) = left.next_batch().await {
-                break error;
+            match left.next_batch().await {
+                Ok(batch) => batch.unwrap().done(),
+                Err(error) => break error,
             }
         }
     };
@@ -195,7 +197,7 @@ async fn who_works_for_too_long_is_out_until_it_asks_for_more() {
     // A short session, so that it looks often whether its work takes too long.
     let hasty = builder().session_timeout(Duration::from_secs(1));
     let mut slow = hasty.processing_timeout(Duration::from_secs(1)).join(&client).await.unwrap();
-    take(&mut slow, 1).await;
+    let _unfinished = slow.next().await;
     // Meanwhile it asks for nothing, and another one gets all of it: also what it has not done.
     let mut other = builder().join(&client).await.unwrap();
     take(&mut other, 20).await;
@@ -216,7 +218,8 @@ fn a_program_without_async_reads_for_a_group_too() {
     let blocking = prkdb_client::blocking::Client::connect(options).unwrap();
     let joining = prkdb_client::blocking::GroupConsumer::join(&blocking, builder());
     let mut consumer = joining.unwrap();
-    let records = consumer.by_ref().take(20).map(Result::unwrap);
+    let records =
+        consumer.by_ref().take(20).map(Result::unwrap).inspect(prkdb_client::ConsumedRecord::done);
     assert_eq!(records.map(|record| record.offset).sum::<u64>(), 40);
     consumer.leave().unwrap();
     assert_eq!(runtime.block_on(commits(&client, "a")), [5, 5]);

@@ -37,7 +37,9 @@ async fn read(client: Client, log: Log, owned: Owned) {
     let joining = member.on_revoked(count(usize::saturating_sub)).join(&client);
     let mut consumer = joining.await.unwrap();
     while let Some(record) = consumer.next().await {
-        log.lock().unwrap().push((record.unwrap().partition, Instant::now()));
+        let record = record.unwrap();
+        log.lock().unwrap().push((record.partition, Instant::now()));
+        record.done();
     }
 }
 

@@ -17,13 +17,13 @@ pub(crate) async fn scene(server: Server) -> (Server, Client) {
     client.ensure_collection("in", 1).await.unwrap();
     let producer = Producer::open(&client, "in", ProducerOptions::default()).await.unwrap();
     for value in [b"one", b"two"] {
-        producer.send(Record::new(value)).await.unwrap().await.unwrap();
+        producer.send(Record::new(value)).await.unwrap();
     }
     (server, client)
 }
 
 pub(crate) async fn member(client: &Client) -> GroupConsumer {
-    Consumer::builder().group("g").topics(["in"]).manual_commit().join(client).await.unwrap()
+    Consumer::builder().group("g").topics(["in"]).join(client).await.unwrap()
 }
 
 pub(crate) async fn next(member: &mut GroupConsumer) -> FetchedBatch {
@@ -110,7 +110,7 @@ async fn a_batch_whose_transaction_did_not_commit_comes_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn movable_outputs_and_automatic_commits_are_refused() {
+async fn movable_outputs_and_batches_without_a_group_are_refused() {
     let (_server, client) = scene(Server::start_with_shards(2)).await;
     let append = async |collection| {
         let mut tx = client.begin();
@@ -133,8 +133,8 @@ async fn movable_outputs_and_automatic_commits_are_refused() {
     client.ensure_collection("spread", 2).await.unwrap();
     assert_eq!(client.colocate("spread").await.unwrap_err().code(), ErrorCode::AlterRefused);
 
-    let mut automatic = Consumer::builder().group("g").topics(["in"]).join(&client).await.unwrap();
-    let refused = client.begin().consumed(&next(&mut automatic).await).unwrap_err();
+    let mut alone = Consumer::open(&client, "in", ConsumerOptions::default()).await.unwrap();
+    let refused = client.begin().consumed(&alone.next_batch().await.unwrap().unwrap()).unwrap_err();
     assert_eq!(refused.code(), ErrorCode::InvalidArgument);
 }
 
@@ -145,7 +145,7 @@ fn the_blocking_client_commits_events_and_offsets() {
     let servers = vec![Endpoint::parse(&server.address.to_string()).unwrap()];
     let client =
         blocking::Client::connect(ClientOptions { servers, ..ClientOptions::default() }).unwrap();
-    let builder = blocking::Consumer::builder().group("g").topics(["in"]).manual_commit();
+    let builder = blocking::Consumer::builder().group("g").topics(["in"]);
     let mut member = blocking::GroupConsumer::join(&client, builder).unwrap();
     for _ in 0..2 {
         let batch = member.next_batch().unwrap().unwrap();

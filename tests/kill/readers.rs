@@ -202,7 +202,7 @@ pub(crate) async fn produce(client: Client, count: u64, during: Duration) {
         let due = ((count as f64 * due) as u64).min(count);
         for number in sent..due {
             let key = number.to_le_bytes();
-            producer.send(Record::new(b"x").key(&key)).await.unwrap();
+            let _delivery = producer.enqueue(Record::new(b"x").key(&key)).await.unwrap();
         }
         sent = due;
     }

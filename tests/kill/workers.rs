@@ -15,28 +15,32 @@ use crate::{
 };
 
 fn worker() -> ConsumerBuilder {
-    let builder = Consumer::builder().group("g").topics(["in"]).manual_commit();
+    let builder = Consumer::builder().group("g").topics(["in"]);
     builder.commit_interval(Duration::from_millis(1))
 }
 
 /// Appends one batch to the two records of the scene.
-async fn append(client: &Client, records: u32) {
+pub(crate) async fn append(client: &Client, records: u32) {
     let options = ProducerOptions { linger: Duration::from_hours(1), ..ProducerOptions::default() };
     let producer = Producer::open(client, "in", options).await.unwrap();
     for _ in 0..records {
-        producer.send(Record::new(b"more")).await.unwrap();
+        let _delivery = producer.enqueue(Record::new(b"more")).await.unwrap();
     }
     producer.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commit_covers_earlier_batches_that_are_held_or_dropped() {
+async fn transaction_passes_only_confirmed_batches() {
     let (_server, client) = scene(Server::start()).await;
     append(&client, 1).await;
     let mut member = member(&client).await;
-    let _held = next(&mut member).await;
-    drop(next(&mut member).await);
-    assert_eq!(commit(&client, &[&next(&mut member).await]).await, Ok(()));
+    let [held, skipped, last] =
+        [next(&mut member).await, next(&mut member).await, next(&mut member).await];
+    skipped.done();
+    assert_eq!(commit(&client, &[&last]).await, Err(ErrorCode::NotOwner));
+    assert_eq!(offset(&client).await, 0);
+    held.done();
+    assert_eq!(commit(&client, &[&last]).await, Ok(()));
     assert_eq!(offset(&client).await, 3);
 }
 
@@ -78,7 +82,7 @@ async fn seek_to_a_removed_offset_is_not_committed() {
     client.truncate_collection(request).await.unwrap();
     for builder in [worker(), Consumer::builder().group("g").topics(["in"])] {
         let mut member = builder.join(&client).await.unwrap();
-        next(&mut member).await;
+        let _held = next(&mut member).await;
         member.seek("in", 0, 0).unwrap();
         assert_eq!(member.next_batch().await.unwrap_err().code(), ErrorCode::OffsetOutOfRange);
         assert!(member.next().await.is_none());

@@ -119,7 +119,7 @@ impl Run {
             }
             Kind::Group | Kind::Worker | Kind::Script => {
                 let member = Consumer::builder().group(format!("{kind:?}")).topics([name]);
-                let member = member.instance_id("only").manual_commit().skip_trimmed();
+                let member = member.instance_id("only").skip_trimmed();
                 Link::Member(Box::new(member.join(&client).await?), client)
             }
             Kind::Kafka => Link::Kafka,
@@ -207,6 +207,7 @@ impl Run {
                 let batch = member.next_batch().await?.expect("a member has no end");
                 let inputs = records(&batch);
                 if kind == Kind::Group {
+                    batch.done();
                     let failure = member.commit().await.err();
                     reader.is_uncommitted = failure.is_some();
                     let is_final =

@@ -149,10 +149,10 @@ impl Run {
                 }
                 None => self.client.delete(Delete::new(name, key_bytes(&key))).await.unwrap(),
             };
-            if !written.existed {
+            if written.existed == Some(false) {
                 hold("a write", self.expected.model.check_key(&key, None));
             }
-            if written.existed || record.value.is_some() {
+            if written.existed == Some(true) || record.value.is_some() {
                 let id = record.id.clone();
                 let records = vec![record];
                 self.expected.model.append(written.partition, size_of(&records), records);

@@ -77,15 +77,15 @@ fn a_soft_delete_keeps_the_record_and_is_told() {
     assert!(db.soft_delete::<Session>(&1).wait().unwrap(), "it is there, and told once");
     assert!(!db.soft_delete::<Session>(&2).wait().unwrap());
     assert_eq!(db.query_active::<Session>().wait().unwrap(), []);
-    assert_eq!(db.query::<Session>().active().where_user_eq(1).count().wait().unwrap(), 0);
-    assert_eq!(db.get::<Session>(&1).wait().unwrap(), Some(session(1, "a")));
+    assert_eq!(db.query::<Session>().where_user_eq(1).count().wait().unwrap(), 0);
+    assert_eq!(db.snapshot::<Session>().wait().unwrap(), [session(1, "a")]);
     // It keeps its key and its unique value.
     let error = db.insert(&session(1, "b")).wait().unwrap_err();
     assert_eq!(error.code().name(), "already_exists");
     let error = db.insert(&session(2, "a")).wait().unwrap_err();
     assert_eq!(error.code().name(), "unique_violation");
     // An update leaves it hidden, a put brings it back, and so does a restore.
-    db.update::<Session, _>(&1, |session| session.user = 7).wait().unwrap();
+    assert_eq!(db.update::<Session, _>(&1, |session| session.user = 7).wait().unwrap(), None);
     assert_eq!(db.query_active::<Session>().wait().unwrap(), []);
     db.put(&session(1, "a")).wait().unwrap();
     assert_eq!(db.query_active::<Session>().wait().unwrap().len(), 1);
@@ -218,4 +218,46 @@ fn transaction_conflicts_with_a_record_of_a_recreated_collection() {
     tx.put(&read).unwrap();
     tx.commit().wait().unwrap_err();
     assert_eq!(db.get::<Session>(&1).wait().unwrap(), Some(session(1, "new")));
+}
+
+#[test]
+fn transaction_keeps_the_expiry_only_of_a_record_that_it_has_read() {
+    let ((_dir, db), adapter) = (fresh(), IndexedStorage::new(MemoryStorage::new()));
+    for store in [&*db, &*adapter] {
+        for (id, token) in [(1, "a"), (2, "b"), (3, "c")] {
+            store.put_with_ttl(&session(id, token), 60 * MINUTE).wait().unwrap();
+        }
+        let mut tx = store.transaction();
+        let [read, deleted] = [1, 3].map(|id| tx.get::<Session>(&id).unwrap().unwrap());
+        tx.put(&Session { user: 2, ..read }).unwrap();
+        tx.put(&session(2, "b")).unwrap();
+        tx.delete(&deleted).unwrap();
+        tx.put(&deleted).unwrap();
+        tx.commit().wait().unwrap();
+        assert_eq!(
+            [1, 2, 3].map(|id| store.ttl::<Session>(&id).wait().unwrap().is_some()),
+            [true, false, false]
+        );
+        assert_clean(store);
+    }
+}
+
+#[test]
+fn ttl_storage_applies_writes_in_the_order_of_their_calls() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || TtlStorage::new(WalStorage::open(dir.path().join("data")).unwrap());
+    let sessions = open();
+    for key in (0..20).map(|it| format!("session:{it}")) {
+        let (login, logout) = (sessions.put_with_ttl(&key, "ada", MINUTE), sessions.delete(&key));
+        logout.wait().and(login.wait()).unwrap();
+        assert_eq!(sessions.get(&key).wait().unwrap(), None);
+    }
+    let replies = [
+        sessions.put("kept", "1"),
+        sessions.put(vec![0; 1 << 20], "too long"),
+        sessions.put("kept", "2"),
+    ];
+    drop(sessions);
+    assert_eq!(replies.map(|it| it.wait().is_ok()), [true, false, true]);
+    assert_eq!(open().get("kept").wait().unwrap(), Some("2".into()));
 }

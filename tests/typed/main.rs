@@ -17,12 +17,12 @@ mod opening;
 mod pages;
 mod pending_writes;
 mod races;
+mod reads;
 mod removals;
 mod results;
 mod rollbacks;
 mod type_changes;
 mod unreadable;
-mod warnings;
 
 use prkdb::{PrkDb, db::Durability};
 use tempfile::TempDir;

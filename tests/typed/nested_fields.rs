@@ -1,8 +1,7 @@
-//! Nested and flattened fields that a type does not read are kept, or cause a warning.
+//! An update keeps the stored fields that it does not change, and refuses to change a field in which it would lose a value.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    mem::take,
     sync::Arc,
 };
 
@@ -10,10 +9,7 @@ use prkdb::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{
-    nested_values::{LOSSES, Nested, Session, UPDATES, Wallet, last_names},
-    warnings,
-};
+use crate::nested_values::{Nested, STORED};
 
 /// Any record, as another release or program would write it.
 #[derive(Collection, Serialize, Deserialize)]
@@ -24,141 +20,118 @@ struct Any {
     fields: BTreeMap<String, Value>,
 }
 
-/// Stores some fields, updates them as a `T`, and returns the stored fields.
-fn updated<T: Collection<Id = u8>>(fields: Value, change: fn(&mut T)) -> Value {
-    warnings::collect();
-    let storage = Arc::new(MemoryStorage::new());
-    let release = || IndexedStorage::new(Arc::clone(&storage));
-    release().put(&Any { id: 0, fields: serde_json::from_value(fields).unwrap() }).wait().unwrap();
-    release().update::<T, _>(&0, change).wait().unwrap().unwrap();
-    json!(release().get::<Any>(&0).wait().unwrap().unwrap().fields)
+/// Stores some fields, updates them as a `T`, copies the record as a `T`, and returns the fields of the copy.
+fn updated<T: Collection<Id = u8>>(fields: Value, change: fn(&mut T)) -> Result<Value, String> {
+    let [storage, copy] = [(); 2].map(|()| Arc::new(MemoryStorage::new()));
+    let release = |storage| IndexedStorage::new(Arc::clone(storage));
+    release(&storage)
+        .put(&Any { id: 0, fields: serde_json::from_value(fields).unwrap() })
+        .wait()
+        .unwrap();
+    release(&storage).update::<T, _>(&0, change).wait().map_err(|error| error.to_string())?;
+    release(&storage).clone_to::<T>(&release(&copy)).wait().unwrap();
+    Ok(json!(release(&copy).get::<Any>(&0).wait().unwrap().unwrap().fields))
 }
 
 #[test]
-fn update_keeps_an_unchanged_struct_and_warns_once_of_a_changed_struct() {
-    #[derive(Serialize, Deserialize)]
-    struct Address {
-        #[serde(alias = "town")]
-        city: String,
-    }
-    #[derive(Collection, Serialize, Deserialize)]
-    #[collection(name = "records")]
-    struct User {
-        id: u8,
-        visits: u8,
-        home: Address,
-    }
-    let newer = || json!({ "visits": 0, "home": { "city": "Oslo", "zip": 150 }, "age": 9 });
-    let visited = updated(newer(), |it: &mut User| it.visits += 1);
-    assert_eq!(visited, json!({ "visits": 1, "home": { "city": "Oslo", "zip": 150 }, "age": 9 }));
-    let older = updated(json!({ "visits": 0, "home": { "town": "Oslo" } }), |_: &mut User| {});
-    assert_eq!(older["home"], json!({ "city": "Oslo" }), "a value moves from an alias to its name");
-    assert!(warnings::fields_of::<User>().is_empty());
-    for _ in 0..2 {
-        let moved = updated(newer(), |it: &mut User| it.home.city = "Bergen".into());
-        assert_eq!(moved, json!({ "visits": 0, "home": { "city": "Bergen" }, "age": 9 }));
-    }
-    assert_eq!(warnings::fields_of::<User>(), ["home.zip"]);
-}
-
-#[test]
-fn update_keeps_a_stored_value_only_for_the_entries_that_the_type_ignores() {
+fn stored_value_is_kept_and_can_be_changed_only_if_it_round_trips() {
     #[derive(Collection, Serialize, Deserialize)]
     #[collection(name = "records")]
     struct Record {
         id: u8,
         value: Nested,
     }
-    let record = |text: &str| json!({ "value": text.parse::<Value>().unwrap() });
-    for (stored, expected) in UPDATES {
-        assert_eq!(
-            updated(record(stored), |_: &mut Record| {}),
-            record(expected.unwrap_or(stored))
-        );
-        assert!(warnings::fields_of::<Record>().is_empty(), "{stored}");
+    for (stored, lost) in STORED {
+        let record = json!({ "value": stored.parse::<Value>().unwrap(), "age": 9 });
+        assert_eq!(updated(record.clone(), |_: &mut Record| {}), Ok(record.clone()));
+        let replaced = updated(record, |it: &mut Record| it.value = Nested::Replaced);
+        match lost {
+            Some(path) => assert!(
+                replaced.as_ref().is_err_and(|it| it.contains(path)),
+                "{stored}: {replaced:?}"
+            ),
+            None => assert_eq!(replaced, Ok(json!({ "value": "Replaced", "age": 9 }))),
+        }
     }
-    for (stored, expected, name) in LOSSES {
-        assert!(!last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
-        assert_eq!(updated(record(stored), |_: &mut Record| {}), record(expected));
-        assert!(last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
-    }
-    assert_eq!(warnings::fields_of::<Record>().len(), LOSSES.len());
 }
 
-/// A closure's change of a field with `skip_serializing` does not change the encoding, so the credit was paid at each update.
 #[test]
-fn update_stores_a_generated_default_and_removes_a_flattened_field_that_is_not_written() {
-    #[derive(Collection, Serialize, Deserialize)]
+fn update_moves_aliases_stores_defaults_and_omits_a_cleared_option() {
+    #[derive(Collection, Serialize, Deserialize, Default)]
     #[collection(name = "records")]
+    #[serde(default, rename_all = "camelCase")]
     struct User {
         id: u8,
-        paid: u32,
-        session: Session,
-        #[serde(flatten)]
-        wallet: Wallet,
+        #[serde(alias = "phone")]
+        mobile_number: u8,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        limit: Option<u8>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<u8>,
+        level: u8,
+        #[serde(skip_deserializing)]
+        rank: u8,
     }
-    let stored = json!({ "paid": 0, "session": {}, "credit": 50, "zip": 1 });
-    let pay = |it: &mut User| it.paid += take(&mut it.wallet.credit);
-    let once = updated(stored, pay);
-    let token = once["session"]["token"].as_str().unwrap();
-    assert_eq!(once, json!({ "paid": 50, "session": { "token": token }, "zip": 1 }));
-    assert_eq!(updated(once.clone(), pay), once);
-    assert!(warnings::fields_of::<User>().is_empty());
+    let stored = json!({ "phone": 5, "limit": 1, "tags": [], "rank": 3 });
+    let kept = updated(stored.clone(), |_: &mut User| {});
+    assert_eq!(
+        kept,
+        Ok(json!({ "mobileNumber": 5, "limit": 1, "tags": [], "rank": 3, "level": 0 }))
+    );
+    let changed = updated(stored, |it: &mut User| {
+        *it = User { mobile_number: 6, tags: Vec::new(), rank: 4, ..User::default() }
+    });
+    assert_eq!(changed, Ok(json!({ "mobileNumber": 6, "tags": [], "rank": 4, "level": 0 })));
 }
 
 #[test]
-fn update_warns_of_a_number_that_it_rounds() {
+fn omitted_value_can_be_changed_only_if_it_is_empty() {
     #[derive(Collection, Serialize, Deserialize)]
     #[collection(name = "records")]
-    struct Place {
+    struct Note {
         id: u8,
-        latitude: f32,
+        #[serde(default, skip_serializing_if = "is_short")]
+        text: String,
     }
-    let rounded = updated(json!({ "latitude": 0.1 }), |_: &mut Place| {});
-    assert_eq!(rounded, json!({ "latitude": 0.1_f32 }));
-    assert_eq!(warnings::fields_of::<Place>(), ["latitude"]);
+    fn is_short(text: &str) -> bool {
+        text.len() < 2
+    }
+    let change = |it: &mut Note| it.text = "long".into();
+    assert_eq!(updated(json!({ "text": "" }), change), Ok(json!({ "text": "long" })));
+    assert!(updated(json!({ "text": "x" }), change).unwrap_err().contains("`text`"));
 }
 
 #[test]
-fn flattened_type_keeps_unknown_entries_unless_they_could_be_misread() {
+fn flattened_type_is_refused_for_an_unknown_name() {
     #[derive(Serialize, Deserialize)]
-    #[serde(tag = "kind")]
-    enum Contact {
-        Phone {
-            phone: Option<u8>,
-        },
-        Mail {
-            #[serde(skip_serializing_if = "Option::is_none")]
-            mail: Option<u8>,
-        },
+    #[serde(tag = "method")]
+    enum Payment {
+        Card { number: u8 },
+        Cash,
     }
     #[derive(Collection, Serialize, Deserialize)]
     #[collection(name = "records")]
-    struct User {
+    struct Order {
         id: u8,
+        #[serde(alias = "sum")]
+        total: u8,
         #[serde(flatten)]
-        contact: Contact,
+        payment: Payment,
     }
-    let newer = || json!({ "kind": "Phone", "phone": 1, "mail": 2 });
-    let changed = updated(newer(), |it: &mut User| it.contact = Contact::Phone { phone: Some(3) });
-    assert_eq!(changed, json!({ "kind": "Phone", "phone": 3, "mail": 2 }));
-    assert!(warnings::fields_of::<User>().is_empty());
-    let other_variant = updated(newer(), |it: &mut User| it.contact = Contact::Mail { mail: None });
-    assert_eq!(other_variant, json!({ "kind": "Mail" }));
-    // The newer release reads `phone` as an alias of `mobile`, and would refuse a record with both.
-    let renamed = updated(json!({ "kind": "Phone", "mobile": 1 }), |_: &mut User| {});
-    assert_eq!(renamed, json!({ "kind": "Phone", "phone": null }));
-    assert_eq!(warnings::fields_of::<User>(), ["mail", "mobile"]);
+    let pay_cash = |it: &mut Order| it.payment = Payment::Cash;
+    let known = updated(json!({ "sum": 1, "method": "Card", "number": 4, "fee": null }), pay_cash);
+    assert_eq!(known, Ok(json!({ "total": 1, "method": "Cash", "fee": null })));
+    let error = updated(json!({ "total": 1, "method": "Card", "number": 4, "fee": 3 }), pay_cash)
+        .unwrap_err();
+    assert!(error.contains("record '0'") && error.contains("`fee`"), "{error}");
 }
 
 #[test]
-fn write_warns_of_a_nested_name_that_is_not_read_and_of_nothing_else() {
+fn write_is_refused_for_a_nested_name_that_is_not_read_and_for_nothing_else() {
     #[derive(Serialize, Deserialize)]
     #[serde(rename_all(serialize = "camelCase"))]
     struct Theme {
         font_size: Option<u32>,
-        #[serde(default)]
-        line_height: u32,
     }
     #[derive(Collection, Serialize, Deserialize)]
     struct Profile {
@@ -169,16 +142,11 @@ fn write_warns_of_a_nested_name_that_is_not_read_and_of_nothing_else() {
         #[serde(skip_deserializing)]
         rank: u8,
     }
-    warnings::collect();
     let store = IndexedStorage::new(MemoryStorage::new());
-    let put = |font_size, line_height| {
+    let put = |font_size| {
         let (tags, scores) = ((0..20).collect(), (0..20).map(|it| (it.to_string(), it)).collect());
-        let theme = Theme { font_size, line_height };
-        store.put(&Profile { id: 0, theme, tags, scores, rank: 1 }).wait().unwrap();
+        store.put(&Profile { id: 0, theme: Theme { font_size }, tags, scores, rank: 1 }).wait()
     };
-    put(None, 0);
-    assert!(warnings::fields_of::<Profile>().is_empty());
-    put(Some(12), 2);
-    put(Some(14), 2);
-    assert_eq!(warnings::fields_of::<Profile>(), ["theme.fontSize", "theme.lineHeight"]);
+    put(None).unwrap();
+    assert!(put(Some(12)).unwrap_err().to_string().contains("`theme.fontSize`"));
 }

@@ -121,6 +121,7 @@ fn default_ttl_applies_to_records_and_their_entries() {
     db.alter_collection("sessions", changes).wait().unwrap();
     db.put(&session(2)).wait().unwrap();
     db.soft_delete::<Session>(&session(1).id).wait().unwrap();
+    db.restore::<Session>(&session(1).id).wait().unwrap();
     let ttls = [1, 2].map(|id| db.ttl::<Session>(&session(id).id).wait().unwrap());
     assert_eq!(ttls, [None, Some(MINUTE)]);
     clock.advance(2 * MINUTE);

@@ -111,17 +111,12 @@ fn previous_release_opens_unless_a_key_has_a_new_variant() {
     roll_back().unwrap();
 }
 
-// The first entry that was not nil counted, so a default replaced a value, and a cleared field got its old value back.
 #[test]
-fn renamed_field_has_the_value_of_its_last_change() {
-    #[derive(Collection, Serialize, Deserialize, Default)]
-    #[serde(default)]
+fn rollback_of_a_rename_is_refused_once_a_value_has_the_new_name() {
+    #[derive(Collection, Serialize, Deserialize)]
     struct Old {
         id: u8,
         phone: Option<u8>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        mail: Option<u8>,
-        level: u8,
     }
     #[derive(Collection, Serialize, Deserialize)]
     #[collection(name = "Old")]
@@ -129,22 +124,29 @@ fn renamed_field_has_the_value_of_its_last_change() {
         id: u8,
         #[serde(alias = "phone")]
         mobile: Option<u8>,
-        #[serde(alias = "mail")]
-        email: Option<u8>,
-        #[serde(alias = "level")]
-        rank: u8,
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "Old")]
+    struct Remedy {
+        id: u8,
+        #[serde(alias = "mobile")]
+        phone: Option<u8>,
     }
     let storage = Arc::new(MemoryStorage::new());
     let release = || IndexedStorage::new(Arc::clone(&storage));
-    release().put(&New { id: 0, mobile: Some(1), email: Some(1), rank: 1 }).wait().unwrap();
-    for (written, expected) in [(None, Some(1)), (Some(2), Some(2)), (None, None)] {
-        for _ in 0..2 {
-            let change = move |it: &mut Old| {
-                *it = Old { id: 0, phone: written, mail: written, level: written.unwrap_or(0) };
-            };
-            release().update::<Old, _>(&0, change).wait().unwrap();
-            let New { mobile, email, rank, .. } = release().get::<New>(&0).wait().unwrap().unwrap();
-            assert_eq!((mobile, email, rank), (expected, expected, expected.unwrap_or(0)));
-        }
-    }
+    let (newer, older) = (release(), release());
+    newer.put(&New { id: 0, mobile: None }).wait().unwrap();
+    older.update::<Old, _>(&0, |it| it.phone = Some(1)).wait().unwrap();
+    // Neither release can write once the other one has opened the collection.
+    assert_eq!(
+        newer.put(&New { id: 1, mobile: Some(1) }).wait().unwrap_err().code().name(),
+        "collection_exists"
+    );
+    assert_eq!(release().update::<New, _>(&0, |_| {}).wait().unwrap().unwrap().mobile, Some(1));
+    assert_eq!(
+        older.put(&Old { id: 0, phone: None }).wait().unwrap_err().code().name(),
+        "collection_exists"
+    );
+    assert_eq!(release().get::<Old>(&0).wait().err().unwrap().code().name(), "future_version");
+    assert_eq!(release().get::<Remedy>(&0).wait().unwrap().unwrap().phone, Some(1));
 }

@@ -297,3 +297,35 @@ fn failed_index_build_keeps_the_previous_variants_of_the_key() {
     assert_eq!(refused.code().name(), "unique_violation");
     release().put(&Old { id: Two::B, rank: 2 }).wait().unwrap();
 }
+
+#[test]
+fn previous_version_needs_the_same_collection_but_no_implementation_of_versioned() {
+    #[derive(Collection, Serialize, Deserialize)]
+    struct First {
+        id: u8,
+    }
+    macro_rules! second {
+        ($name:ident, $collection:literal) => {
+            #[derive(Collection, Serialize, Deserialize)]
+            #[collection(name = $collection)]
+            struct $name {
+                id: u8,
+            }
+            impl Versioned for $name {
+                const VERSION: u32 = 2;
+                type PreviousVersion = First;
+
+                fn migrate(old: First) -> Self {
+                    Self { id: old.id }
+                }
+            }
+        };
+    }
+    second!(Same, "First");
+    second!(Other, "Other");
+    let open = releases();
+    open().put(&First { id: 1 }).wait().unwrap();
+    assert!(open().get::<Same>(&1).wait().unwrap().is_some());
+    let error = open().count::<Other>().wait().unwrap_err();
+    assert!(error.to_string().contains("#[collection(name"), "{error}");
+}

@@ -63,7 +63,9 @@ enum Response {
 impl Response {
     fn of(write: Write, result: Result<Written, ClientError>) -> Self {
         match result.inspect_err(refuse_internal) {
-            Ok(written) if write.is_put() || written.existed => Self::Applied(written),
+            Ok(written) if write.is_put() || written.existed == Some(true) => {
+                Self::Applied(written)
+            }
             Ok(_) => Self::Saw(None),
             Err(error) if error.code() == ErrorCode::VersionMismatch => {
                 Self::Saw(error.current_version())
@@ -256,7 +258,7 @@ fn check_replay(run: &Run, log: &[&Call]) {
             overtaken.is_none(),
             "a late write replaces a newer one: {call:?} after {overtaken:?}"
         );
-        if let Response::Applied(Written { duplicate: false, existed, .. }) = call.response {
+        if let Response::Applied(Written { existed: Some(existed), .. }) = call.response {
             assert_eq!(existed, version.is_some(), "`existed` of {call:?} after {before:?}");
         }
         count_dependency(run, call, before.copied());

@@ -41,10 +41,10 @@ pub(crate) fn raise(offsets: &RefCell<Offsets>, partition: u32, offset: u64) {
     *known = offset.max(*known);
 }
 
-/// Joins a group as a member that commits by itself.
+/// Joins a group as a member.
 pub(crate) async fn join(client: &Client, group: &str, collection: &str) -> GroupConsumer {
     loop {
-        let member = Consumer::builder().group(group).topics([collection]).manual_commit();
+        let member = Consumer::builder().group(group).topics([collection]);
         let member = member.session_timeout(MEMBER_TIMEOUT).processing_timeout(MEMBER_TIMEOUT);
         match member.join(client).await.inspect_err(refuse_internal) {
             Ok(member) => return member,
@@ -120,6 +120,7 @@ impl Groups {
             } else if chance::one_in(10) && !run.is_ending() {
                 self.process(client, partition).await;
             }
+            batch.done();
             if bounded("a commit", member.commit()).await.inspect_err(refuse_internal).is_ok() {
                 raise(&self.committed, partition, next);
                 run.count("commits");

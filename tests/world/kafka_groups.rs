@@ -169,7 +169,7 @@ pub(crate) async fn check_skips(run: &Run, client: &Client) {
     let options = ProducerOptions::default();
     let producer = Producer::open(client, streams::COLLECTION, options).await.unwrap();
     for _ in 0..10 {
-        producer.send(Record::new(b"record").partition(0)).await.unwrap();
+        let _delivery = producer.enqueue(Record::new(b"record").partition(0)).await.unwrap();
     }
     producer.close().await.unwrap();
     let kafka = Kafka::new(run, ANSWER_TIME_MAX);

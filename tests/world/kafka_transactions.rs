@@ -137,7 +137,7 @@ async fn read_partitions(client: &Client) -> BTreeMap<u64, Vec<i32>> {
         prkdb_client::Producer::open(client, TOPIC, ProducerOptions::default()).await.unwrap();
     for partition in PARTITIONS {
         let last = Record::new(LAST).key(LAST).partition(partition.cast_unsigned());
-        producer.send(last).await.unwrap().await.unwrap();
+        producer.send(last).await.unwrap();
     }
     let mut reader = Consumer::open(client, TOPIC, ConsumerOptions::default()).await.unwrap();
     let (mut found, mut ends) = (BTreeMap::<u64, Vec<i32>>::new(), 0);

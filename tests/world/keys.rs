@@ -156,10 +156,7 @@ impl Keys {
                 let deleted =
                     bounded("a delete", client.delete(Delete::new(COLLECTION, key.to_owned())))
                         .await;
-                (
-                    Did::Deleted(None),
-                    deleted.map(|it| Did::Deleted((!it.duplicate).then_some(it.existed))),
-                )
+                (Did::Deleted(None), deleted.map(|it| Did::Deleted(it.existed)))
             }
             1 => match bounded("a put", client.put(put.if_absent())).await {
                 Err(error) if error.code() == ErrorCode::VersionMismatch => {

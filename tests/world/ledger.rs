@@ -109,7 +109,7 @@ impl Ledger {
                 Producer::open(client, streams::COLLECTION, ProducerOptions::default()).await?;
             let partition = u32::try_from(chance::below(streams::PARTITIONS.into())).unwrap();
             let delivery =
-                producer.send(Record::new(value.as_bytes()).partition(partition)).await?;
+                producer.enqueue(Record::new(value.as_bytes()).partition(partition)).await?;
             let at = bounded("a record", delivery).await?;
             Place::Event { partition, offset: at.offset }
         };

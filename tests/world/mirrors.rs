@@ -297,7 +297,7 @@ impl Sites<'_> {
         let count = client.describe_collection(name).await.unwrap().partitions.len();
         for (partition, log) in (0..).zip(&logs).take(count) {
             let record = Record::new(b"own").key(b"own").partition(partition);
-            let offset = producer.send(record).await.unwrap().await.unwrap().offset;
+            let offset = producer.send(record).await.unwrap().offset;
             assert!(
                 offset == log.end || (has_gap && offset > log.end),
                 "the first write gets offset {offset}, but the source ends at {}",

@@ -147,7 +147,8 @@ async fn append(client: &Client, name: &str, partitions: Range<u32>, count: u64)
     let producer = Producer::open(client, name, options).await.unwrap();
     for partition in partitions {
         for _ in 0..count {
-            producer.send(Record::new(b"record").partition(partition)).await.unwrap();
+            let _delivery =
+                producer.enqueue(Record::new(b"record").partition(partition)).await.unwrap();
         }
     }
     producer.close().await.unwrap();

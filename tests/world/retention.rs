@@ -46,7 +46,7 @@ pub(crate) async fn work(run: &Run) {
     let client = run.hosts.client(Some(Duration::from_secs(3))).await;
     let (mut log_start, mut group) = (0, 0);
     for offset in (0..).take_while(|_| !run.is_ending()) {
-        let delivery = producer.send(Record::new(&value_at(offset))).await.unwrap();
+        let delivery = producer.enqueue(Record::new(&value_at(offset))).await.unwrap();
         assert_eq!(delivery.await.unwrap().offset, offset);
         if chance::one_in(4) {
             match reset(&client, &format!("reset-{group}"), log_start..offset + 1).await {

@@ -73,7 +73,7 @@ impl Streams {
                     let value = format!("{:500}", format!("{number}-{count}"));
                     let partition = u32::try_from(chance::below(PARTITIONS.into())).unwrap();
                     let record = Record::new(value.as_bytes()).partition(partition);
-                    sent.push((producer.send(record).await.unwrap(), value.trim().to_owned()));
+                    sent.push((producer.enqueue(record).await.unwrap(), value.trim().to_owned()));
                     sleep(chance::millis(0..10)).await;
                 }
                 for (delivery, value) in sent {

@@ -123,7 +123,7 @@ impl Transfers {
                 self.orders.set(self.orders.get() + 1);
                 let order = self.orders.get().to_string();
                 let record = Record::new(order.as_bytes()).partition(chance::one_of(&[0, 1, 2]));
-                producer.send(record).await.unwrap().await.unwrap();
+                producer.send(record).await.unwrap();
                 sleep(chance::millis(0..300)).await;
             }
         };

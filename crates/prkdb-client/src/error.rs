@@ -139,9 +139,21 @@ pub enum ClientError {
         /// Why nothing more is known.
         reason: String,
     },
+    /// A write with `return_previous` is applied, but the response with the previous value was lost.
+    #[error(
+        "{operation}: the write is applied as version {offset}, but the response with the previous value was lost; do not repeat the write; to always know that value, read the key first, and write with its version as a condition"
+    )]
+    PreviousValueLost {
+        /// The operation in progress.
+        operation: &'static str,
+        /// The number of the partition in its collection.
+        partition: u32,
+        /// The offset of the write's record.
+        offset: u64,
+    },
     /// The partition of a batch writer stopped after a failure and waits for `resume`.
     ///
-    /// This is expected in an outage, although its code is `internal`. The record was not stored, so send it again after `resume`.
+    /// This is expected in an outage. The record was not stored, so send it again after `resume`.
     #[error(
         "writes to partition {partition} are halted because an earlier batch failed; the result of that batch, or a flush, has the cause; call `resume`, and resend the failed records"
     )]
@@ -205,7 +217,9 @@ impl ClientError {
             Self::Broken { source, .. } => detail::broken_code(source),
             Self::Refused(refusal) => refusal.code,
             Self::Deadline { .. } => ErrorCode::Deadline,
-            Self::UnknownOutcome { .. } => ErrorCode::UnknownOutcome,
+            Self::UnknownOutcome { .. } | Self::PreviousValueLost { .. } => {
+                ErrorCode::UnknownOutcome
+            }
             Self::Corrupt { .. } => ErrorCode::Corrupt,
             Self::Runtime { .. } => ErrorCode::Io,
             Self::Halted { .. } => ErrorCode::Halted,
@@ -238,6 +252,7 @@ impl ClientError {
         match self {
             Self::Refused(refusal) => refusal.outcome,
             Self::UnknownOutcome { .. } => Some(Outcome::Unknown),
+            Self::PreviousValueLost { .. } => Some(Outcome::Applied),
             Self::Protocol { .. } => None,
             _ => Some(Outcome::NotApplied),
         }

@@ -96,7 +96,7 @@ impl Put {
     }
 
     /// Asks for the value that is replaced. If the response is lost and the write is retried, that value is
-    /// unknown: the result then has `duplicate` set, and no `previous`. To be sure of the value, read it first, and
+    /// unknown: the write then fails with the outcome `Applied`. To be sure of the value, read it first, and
     /// write with `if_version`.
     #[must_use]
     pub fn return_previous(mut self) -> Self {
@@ -219,7 +219,7 @@ impl Delete {
     }
 
     /// Asks for the value that is deleted. If the response is lost and the write is retried, that value is
-    /// unknown: the result then has `duplicate` set, and no `previous`. To be sure of the value, read it first, and
+    /// unknown: the write then fails with the outcome `Applied`. To be sure of the value, read it first, and
     /// write with `if_version`.
     #[must_use]
     pub fn return_previous(mut self) -> Self {
@@ -250,9 +250,10 @@ pub struct Written {
     pub revision: u64,
     /// The shard's time when it was appended, in milliseconds since 1970.
     pub append_time_ms: i64,
-    /// Whether the key had a value before. It is always true for a `duplicate`, and can be true for a value that has just expired.
-    pub existed: bool,
-    /// The value before, if it was asked for and there was one. It is `None` for a `duplicate`.
+    /// Whether the key had a value before. It can be true for a value that has just expired. It is `None` for a put that is a
+    /// `duplicate` and has no `if_absent`, because the node does not remember that.
+    pub existed: Option<bool>,
+    /// The value before, if it was asked for and there was one.
     pub previous: Option<Bytes>,
     /// Whether an earlier attempt had been applied, whose answer this is.
     pub duplicate: bool,
@@ -265,7 +266,7 @@ impl From<v1::WriteReply> for Written {
             offset: reply.offset,
             revision: reply.revision,
             append_time_ms: reply.append_time_ms,
-            existed: reply.existed,
+            existed: (!reply.duplicate).then_some(reply.existed),
             previous: reply.previous,
             duplicate: reply.duplicate,
         }

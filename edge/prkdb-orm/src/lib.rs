@@ -86,9 +86,9 @@ mod outbox;
 mod plan;
 mod query;
 mod retry;
+mod round_trip;
 mod sink;
 mod sql;
-mod warning;
 
 pub use prkdb_macros::Table;
 pub use prkdb_types::{ErrorCode, Isolation as IsolationLevel};

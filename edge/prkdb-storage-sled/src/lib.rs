@@ -55,6 +55,10 @@ impl SledStorage {
             message: format!("cannot open the Sled database '{}': {error}", path.display()),
         };
         let open = || {
+            prkdb_storage_common::create_private_directory(path)?;
+            // The directory may exist already, and be open to others.
+            prkdb_storage_common::create_private_file(&path.join("db"))?;
+            prkdb_storage_common::create_private_directory(&path.join("blobs"))?;
             remove_unfinished_snapshots(path)?;
             let database = sled::open(path)?;
             Ok((database.open_tree("prkdb")?, database, File::open(path.join("db"))?))

@@ -44,7 +44,7 @@ pub struct SqliteStorage {
 }
 
 impl SqliteStorage {
-    /// Opens a file, and creates it and its directory if they are missing.
+    /// Opens a file, and creates it and its directory if they are missing. Only their owner can read them.
     ///
     /// # Errors
     /// `io` if the file cannot be opened, or is no SQLite database.
@@ -62,7 +62,9 @@ impl SqliteStorage {
         }
         // Readers connect later, when the program may have changed its directory.
         let path = std::path::absolute(path)?;
-        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        path.parent().map_or(Ok(()), prkdb_storage_common::create_private_directory)?;
+        // SQLite gives its other files the mode of this file.
+        prkdb_storage_common::create_private_file(&path)?;
         let connection = connect(&path)?;
         use_wal(&connection)?;
         connection.execute_batch(SET_UP)?;

@@ -112,7 +112,7 @@ pub(super) async fn copy(from: Place<'_>, to: Place<'_>, clock: &dyn Clock) -> R
             partition: (!partitions.has_ranges() || record.key.is_none())
                 .then_some(record.partition),
         };
-        producer.send(copied).await?;
+        let _delivery = producer.enqueue(copied).await?;
     }
     close(&producer, partitions.count()).await?;
     if partitions.has_client_partitioner() || partitions.has_ranges() {
@@ -165,7 +165,7 @@ async fn expire_surplus_keys(
                 timestamp_ms: None,
                 partition: Some(partition),
             };
-            producer.send(tombstone).await?;
+            let _delivery = producer.enqueue(tombstone).await?;
         }
     }
     close(&producer, partitions).await

@@ -41,6 +41,7 @@ pub(super) async fn for_group(
     let mut read = (0, 0);
     while let Some(batch) = consumer.next_batch().await? {
         count(&batch, &mut read)?;
+        batch.done();
     }
     consumer.leave().await?;
     // Only the last member can delete the group; for the others it still has members.

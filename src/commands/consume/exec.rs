@@ -125,6 +125,7 @@ impl Handler<'_> {
             let handled = self.handle(&task).await?;
             if let Handled::Done(signal) = handled {
                 left -= task.count;
+                task.done();
                 self.commit().await?;
                 if let Some(code) = signal {
                     return Err(Stop::Quiet(code));
@@ -228,12 +229,6 @@ impl Handler<'_> {
             collection: task.first.collection().into(),
             partition: *partition,
         };
-        if let Source::Group(member) = &mut self.source {
-            // From here on, the member counts these records as unprocessed.
-            for (partition, offset) in &task.starts {
-                member.mark_done_before(&named(partition), *offset);
-            }
-        }
         let started = Instant::now();
         loop {
             tokio::select! {
@@ -248,7 +243,11 @@ impl Handler<'_> {
                 {
                     return Err(session::failure(&error).into());
                 }
-                if !task.starts.keys().any(|partition| member.has_unprocessed(&named(partition))) {
+                if !task
+                    .partitions
+                    .iter()
+                    .any(|partition| member.has_unprocessed(&named(partition)))
+                {
                     return Ok(false);
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::BTreeSet,
     ffi::{OsStr, OsString},
     fs::File,
     io::{self, Write},
@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use prkdb_client::{ConsumedRecord, ErrorCode};
+use prkdb_client::{Confirmation, ConsumedRecord, ErrorCode};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::time::{Instant, sleep};
@@ -44,12 +44,19 @@ const BATCH_BYTES_MAX: u64 = 64 << 20;
 pub(super) struct Task {
     pub(super) first: ConsumedRecord,
     pub(super) count: u64,
-    /// The first offset in each partition.
-    pub(super) starts: BTreeMap<u32, u64>,
+    pub(super) partitions: BTreeSet<u32>,
+    /// The confirmations of the records after the first one.
+    others: Vec<Confirmation>,
     input: Bytes,
 }
 
 impl Task {
+    /// Confirms the records to their group.
+    pub(super) fn done(self) {
+        self.first.done();
+        self.others.into_iter().for_each(Confirmation::done);
+    }
+
     /// Describes the records for messages.
     pub(super) fn place(&self) -> String {
         let Self { first, count, .. } = self;
@@ -112,9 +119,14 @@ impl<'a> Runner<'a> {
         limit: u64,
         mut more: impl FnMut() -> Option<ConsumedRecord>,
     ) -> Result<Task> {
-        let starts = BTreeMap::from([(first.partition, first.offset)]);
-        let mut task =
-            Task { input: first.value.clone().unwrap_or_default(), first, count: 1, starts };
+        let partitions = BTreeSet::from([first.partition]);
+        let mut task = Task {
+            input: first.value.clone().unwrap_or_default(),
+            first,
+            count: 1,
+            partitions,
+            others: Vec::new(),
+        };
         let Input(Some(options)) = &self.input else { return Ok(task) };
         let buffer = Buffer::default();
         let mut output = Output::to(Box::new(buffer.clone()), options.clone());
@@ -126,8 +138,9 @@ impl<'a> Runner<'a> {
             && let Some(record) = more()
         {
             task.count += 1;
-            task.starts.entry(record.partition).or_insert(record.offset);
+            task.partitions.insert(record.partition);
             printer.record(&mut output, record.partition, &record.view())?;
+            task.others.extend(record.into_confirmation());
         }
         printer.end(&mut output, Stderr { is_quiet: true, ..Stderr::plain() })?;
         output.warn_of_formulas(self.session.stderr);

@@ -142,7 +142,7 @@ impl Store for Remote<'_> {
             }
             (None, Some(Condition::Version(version))) => {
                 let delete = Delete::new(self.name, key).if_version(version);
-                Box::pin(self.client.delete(delete)).await.map(|it| it.existed)
+                Box::pin(self.client.delete(delete)).await.map(|it| it.existed == Some(true))
             }
             (None, _) => Ok(false),
         };

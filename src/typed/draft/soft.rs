@@ -8,10 +8,32 @@ use prkdb_types::record::RecordHeader;
 use super::Draft;
 use crate::{
     db::DbError,
-    typed::{Collection, envelope, schema::Schema},
+    typed::{Collection, deleted, envelope, schema::Schema},
 };
 
 impl Draft {
+    /// Adds a record to the index of softly deleted records, or removes it.
+    pub(super) fn list_deleted<T: Collection>(
+        &mut self,
+        schema: &Schema<T>,
+        key: &[u8],
+        is_listed: bool,
+        expires_ms: Option<i64>,
+    ) -> Result<(), DbError> {
+        if let Some(entry) = deleted::entry(&self.indexes(schema)?.schema, key) {
+            if is_listed {
+                schema.deleted.expect_some();
+            }
+            self.set_entry(
+                Schema::<T>::INDEXES,
+                entry,
+                is_listed.then(Bytes::new),
+                expires_ms.filter(|_| is_listed),
+            );
+        }
+        Ok(())
+    }
+
     /// Sets or removes a record's mark of soft deletion. Returns whether the record exists.
     pub(in crate::typed) fn set_soft_deleted<T: Collection>(
         &mut self,
@@ -36,6 +58,7 @@ impl Draft {
         }
         let marked = envelope::with_header(&RecordHeader { is_soft_deleted, ..header }, fields);
         self.set(Schema::<T>::RECORDS, key.clone(), Some(marked), expires_ms);
+        self.list_deleted(schema, key, is_soft_deleted, expires_ms)?;
         if is_soft_deleted {
             self.notify_deleted::<T>(id.into());
         } else {

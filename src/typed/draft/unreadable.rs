@@ -45,6 +45,7 @@ impl Draft {
         for entry in &found {
             self.remove_entry(schema, entry, key);
         }
+        self.list_deleted(schema, key, false, None)?;
         // The next record may have one of them again.
         self.is_rewritten = true;
         Ok(())

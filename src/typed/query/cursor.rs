@@ -41,7 +41,7 @@ impl<T: Collection> Query<'_, T> {
             about.push(u8::from(key.is_descending));
         }
         about.extend(
-            [self.filters.len(), usize::from(self.is_active)]
+            [self.filters.len(), usize::from(self.with_deleted)]
                 .map(usize::to_le_bytes)
                 .as_flattened(),
         );

@@ -5,7 +5,10 @@ use std::{
     os::unix::fs::MetadataExt as _,
 };
 
-use prkdb_client::{ErrorCode, Isolation, Producer, ProducerOptions, Put, Record};
+use prkdb_client::{
+    Client, ClientOptions, Credentials, ErrorCode, Isolation, Producer, ProducerOptions, Put,
+    Record,
+};
 use prkdb_testkit::wait_until;
 
 use super::{ADMIN, NOBODY, WITH_KEY, holder};
@@ -17,7 +20,7 @@ async fn a_right_that_is_taken_away_ends_open_streams() {
     let token = cluster.user("shop", "writer:default,reader:team");
     let client = cluster.connect(Some(&token)).await;
     let producer = Producer::open(&client, "default", ProducerOptions::default()).await.unwrap();
-    let send = async || producer.send(Record::new(b"v").key(b"k")).await?.await;
+    let send = async || producer.send(Record::new(b"v").key(b"k")).await;
     send().await.unwrap();
     client.put(Put::new("default", "k", "v")).await.unwrap();
     for (reading, cause, token) in [
@@ -150,4 +153,15 @@ fn a_profile_keeps_the_token_and_the_comments_of_the_file() {
     cluster.ok(NOBODY, "profile delete prod.eu");
     assert_eq!(cluster.ok(NOBODY, "profile list --columns profile"), "open");
     assert!(!stored.exists() && cluster.read(file).starts_with("# mine\n"));
+}
+
+/// Replacing `servers` dropped the token, so the client wrote to another node without encryption.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_with_a_token_refuses_an_unsecured_node_after_its_servers_are_replaced() {
+    let (secured, other) = (Cluster::secured(1), crate::ranges::node(&[]));
+    let token = Credentials::token(&secured.user("shop", "admin")).unwrap();
+    let at = |cluster: &Cluster| ClientOptions::at(&cluster.addresses[0].to_string()).unwrap();
+    let with_token = ClientOptions { retries: 0, ..at(&secured).with_credentials(token) };
+    Client::connect(with_token.clone()).await.unwrap();
+    Client::connect(ClientOptions { servers: at(&other).servers, ..with_token }).await.unwrap_err();
 }

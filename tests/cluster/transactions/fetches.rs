@@ -187,7 +187,7 @@ async fn worker_that_commits_only_in_transactions_passes_aborted_records() {
     }
     let options = ClientOptions::at(&scene.cluster.addresses[0].to_string()).unwrap();
     let client = Client::connect(options).await.unwrap();
-    let member = Consumer::builder().group("g").topics(["t"]).manual_commit();
+    let member = Consumer::builder().group("g").topics(["t"]);
     let mut worker = member.commit_interval(Duration::from_millis(50)).join(&client).await.unwrap();
     let current = || scene.cluster.must(0, "consumer describe g --columns current --no-headers");
     for end in ["2", "3"] {

@@ -91,6 +91,19 @@ fn engine_equals_a_map() {
     seeds(8).try_for_each(|seed| run(&mut Engine(tempfile::tempdir().unwrap()), seed)).unwrap();
 }
 
+macro_rules! update {
+    ($store:ident, $type:ty, $id:ident, $change:ident, $in_transaction:ident) => {
+        if $in_transaction {
+            let mut transaction = $store.transaction();
+            let mut record: $type = transaction.get(&$id).unwrap().unwrap();
+            $change(&mut record);
+            transaction.put(&record).and_then(|()| transaction.commit().wait())
+        } else {
+            $store.update::<$type, _>(&$id, $change).await.map(drop)
+        }
+    };
+}
+
 mod with_nested_audit {
     use super::{Collection, Store, nested};
     nested::releases!(Collection, Store, [], [], is_flattened: false);
@@ -112,21 +125,32 @@ async fn nested_history(mut place: impl Place, seed: u64) -> Result<(), String> 
 }
 
 #[tokio::test]
-async fn engine_keeps_nested_and_flattened_fields_across_rollbacks() {
+async fn engine_refuses_an_update_or_keeps_the_values_of_the_other_release() {
     for seed in seeds(4) {
         nested_history(Engine(tempfile::tempdir().unwrap()), seed).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn adapter_keeps_nested_and_flattened_fields_unless_a_defect_is_planted() {
-    for seed in seeds(30) {
+async fn adapter_refuses_an_update_or_keeps_the_values_of_the_other_release() {
+    for seed in seeds(200) {
         nested_history(Arc::<Gated>::default(), seed).await.unwrap();
     }
-    let _planted = plant(Defect::NestedFieldsErased);
-    for seed in 0..2 {
-        let storage = Gated::with_defect(Defect::NestedFieldsErased);
-        nested_history(Arc::new(storage), seed).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn history_of_two_releases_detects_planted_defects() {
+    for defect in
+        [Defect::NestedFieldsErased, Defect::LossyChangeAllowed, Defect::UnknownFieldsErased]
+    {
+        let _planted = plant(defect);
+        let mut findings = 0;
+        for seed in 0..10 {
+            findings += usize::from(
+                nested_history(Arc::new(Gated::with_defect(defect)), seed).await.is_err(),
+            );
+        }
+        assert!(findings > 0, "{defect:?} is not found");
     }
 }
 

@@ -1,276 +1,202 @@
-//! Random histories of two releases whose nested and flattened structs differ. The tests of `edge/` run them on JSON columns.
+//! Random histories of two releases of one type, with updates by both. The tests of `edge/` run them on SQL tables.
 //!
-//! The older release updates the records of the newer release. A newer field is lost only if the older release stores another
-//! value in the top-level field that contains it: it changes the field, adds a default, or removes a field with `skip_serializing`.
+//! An update keeps every value that it does not change. It is refused exactly if it changes a field in which its release would
+//! lose a value, or if its release has `flatten` and the record has a field that the release does not know.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    mem::take,
-};
+use std::collections::HashSet;
 
 use prkdb_testkit::Rng;
 use serde::{Deserialize, Serialize};
 
-pub(crate) const RELEASES: usize = 6;
-const RECORDS: usize = 4;
-
-#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub(crate) struct OldPlace {
-    city: usize,
-    tags: HashSet<usize>,
-    #[serde(default, skip_serializing)]
-    credit: u64,
-    #[serde(default)]
-    level: usize,
+    pub(crate) city: usize,
+    pub(crate) tags: HashSet<usize>,
 }
 
-#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub(crate) struct Place {
-    city: usize,
-    tags: HashSet<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    credit: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    level: Option<usize>,
-    zip: Option<usize>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    floors: BTreeMap<String, usize>,
+    pub(crate) city: usize,
+    pub(crate) tags: HashSet<usize>,
+    pub(crate) zip: Option<usize>,
 }
 
-#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-pub(crate) struct OldAudit {
-    author: usize,
-    #[serde(default, skip_serializing)]
-    bonus: u64,
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq)]
+pub(crate) enum OldState {
+    Active,
+    #[serde(other)]
+    Unknown,
 }
 
-#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq)]
+pub(crate) enum State {
+    Active,
+    Banned,
+    Unknown,
+}
+
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub(crate) struct Audit {
-    author: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    bonus: Option<u64>,
-    reviewer: Option<usize>,
+    pub(crate) author: usize,
 }
 
-#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-pub(crate) struct OldNote {
-    #[serde(flatten)]
-    audit: OldAudit,
+/// The values that a release reads and writes back.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Knowledge {
+    pub(crate) zip: bool,
+    pub(crate) banned: bool,
+    pub(crate) precise_ratio: bool,
+    pub(crate) plan: bool,
 }
 
-#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-pub(crate) struct Note {
-    #[serde(flatten)]
-    audit: Audit,
-}
-
-/// A record as the newer release reads it.
-#[derive(Clone, Debug, Default, PartialEq)]
+/// A record with every value that some release knows.
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Expected {
     pub(crate) visits: u64,
     pub(crate) home: Place,
     pub(crate) stops: Vec<Place>,
-    pub(crate) note: Option<Note>,
+    pub(crate) state: State,
+    pub(crate) ratio: f64,
+    pub(crate) plan: Option<u32>,
     pub(crate) audit: Audit,
 }
 
-/// The fields of a record of the older release.
-pub(crate) type OldFields<'r> = (
-    &'r mut u64,
-    &'r mut OldPlace,
-    &'r mut Vec<OldPlace>,
-    &'r mut Option<OldNote>,
-    &'r mut OldAudit,
-);
-
-/// An update of the older release. Its number is often the present value.
+/// A change. Its number is often the present value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Edit {
     Visit,
-    TakeCredits,
     City(usize),
     Tag(usize),
     ReverseStops,
-    NoteAuthor(usize),
+    Activate,
+    ResetRatio,
+    Plan(Option<u32>),
     Author(usize),
 }
 
 impl Edit {
     pub(crate) fn random(random: &mut Rng) -> Self {
-        let number = random.below(3);
+        let (number, plan) = (random.below(3), random.pick(&[None, Some(1)]));
         random.pick(&[
             Self::Visit,
-            Self::Visit,
-            Self::TakeCredits,
             Self::City(number),
             Self::Tag(4 * number),
             Self::ReverseStops,
-            Self::NoteAuthor(number),
+            Self::Activate,
+            Self::ResetRatio,
+            Self::Plan(plan),
             Self::Author(number),
         ])
     }
+}
 
-    pub(crate) fn apply(self, (visits, home, stops, note, audit): OldFields<'_>) {
-        match self {
-            Self::Visit => *visits += 1,
-            Self::TakeCredits => *visits += take(&mut home.credit) + take(&mut audit.bonus),
-            Self::City(city) => home.city = city,
+/// Applies an edit to the fields that all releases have.
+macro_rules! edit {
+    ($edit:expr, $record:expr, $active:expr) => {
+        match $edit {
+            nested::Edit::Visit => $record.visits += 1,
+            nested::Edit::City(city) => $record.home.city = city,
             // Inserting a present value can grow the set, which changes its order.
-            Self::Tag(tag) if home.tags.contains(&tag) => {}
-            Self::Tag(tag) => drop(home.tags.insert(tag)),
-            Self::ReverseStops => stops.reverse(),
-            Self::NoteAuthor(author) => {
-                *note = Some(OldNote { audit: OldAudit { author, bonus: 0 } });
+            nested::Edit::Tag(tag) if !$record.home.tags.contains(&tag) => {
+                _ = $record.home.tags.insert(tag)
             }
-            Self::Author(author) => audit.author = author,
+            nested::Edit::ReverseStops => $record.stops.reverse(),
+            nested::Edit::Activate => $record.state = $active,
+            nested::Edit::ResetRatio => $record.ratio = 0.5,
+            nested::Edit::Author(author) => $record.audit.author = author,
+            nested::Edit::Tag(_) | nested::Edit::Plan(_) => {}
         }
-    }
-}
-
-pub(crate) fn random_id(random: &mut Rng) -> u64 {
-    random.below(RECORDS) as u64
-}
-
-fn optional(random: &mut Rng) -> Option<usize> {
-    random.pick(&[None, Some(0), Some(7), Some(70_000)])
-}
-
-fn credit(random: &mut Rng) -> Option<u64> {
-    (random.below(6) == 0).then_some(50)
-}
-
-impl Audit {
-    fn random(random: &mut Rng) -> Self {
-        Self { author: random.below(3), bonus: credit(random), reviewer: optional(random) }
-    }
+    };
 }
 
 impl Place {
     fn random(random: &mut Rng, city: usize) -> Self {
-        let floors =
-            optional(random).map(|number| ("top".to_owned(), number)).into_iter().collect();
-        let (tags, level) = ((0..random.below(9)).collect(), (random.below(6) > 0).then_some(3));
-        Self { city, tags, credit: credit(random), level, zip: optional(random), floors }
-    }
-
-    /// Applies what the older release stores in every update, and returns whether that differs from the stored value.
-    fn rewrite(&mut self) -> bool {
-        let differs = self.credit.is_some() || self.level.is_none();
-        (self.credit, self.level) = (None, self.level.or(Some(0)));
-        differs
-    }
-
-    fn lose_newer_fields(&mut self) {
-        (self.zip, self.floors) = (None, BTreeMap::new());
+        Self {
+            city,
+            tags: (0..random.below(9)).collect(),
+            zip: random.pick(&[None, Some(0), Some(70_000)]),
+        }
     }
 }
 
 impl Expected {
     pub(crate) fn random(random: &mut Rng) -> Self {
-        let [audit, of_note] = [(); 2].map(|()| Audit::random(random));
         Self {
             visits: 0,
             home: Place::random(random, 0),
             stops: (0..random.below(4)).map(|city| Place::random(random, city)).collect(),
-            note: optional(random).map(|_| Note { audit: of_note }),
-            audit,
+            state: random.pick(&[State::Active, State::Banned, State::Unknown]),
+            ratio: random.pick(&[0.1, 0.25]),
+            plan: random.pick(&[None, Some(0), Some(7)]),
+            audit: Audit { author: 0 },
         }
     }
 
-    /// Applies an update of the older release. If the record flattens `audit`, each field of it is a top-level field.
-    pub(crate) fn apply(&mut self, edit: Edit, is_flattened: bool) {
-        match edit {
-            Edit::Visit => self.visits += 1,
-            Edit::TakeCredits => {
-                self.visits += self.home.credit.unwrap_or(0) + self.audit.bonus.unwrap_or(0);
-            }
-            Edit::City(city) if city != self.home.city => {
-                self.home.city = city;
-                self.home.lose_newer_fields();
-            }
-            Edit::Tag(tag) if self.home.tags.insert(tag) => self.home.lose_newer_fields(),
-            Edit::ReverseStops if self.stops.len() > 1 => {
-                self.stops.reverse();
-                self.stops.iter_mut().for_each(Place::lose_newer_fields);
-            }
-            Edit::NoteAuthor(author)
-                if self.note.as_ref().is_none_or(|it| it.audit.author != author) =>
-            {
-                self.note = Some(Note { audit: Audit { author, ..Audit::default() } });
-            }
-            Edit::Author(author) if author != self.audit.author => {
-                let reviewer = self.audit.reviewer.filter(|_| is_flattened);
-                self.audit = Audit { author, bonus: None, reviewer };
-            }
-            _ => {}
+    /// Applies an update of a release, and returns whether it succeeds.
+    pub(crate) fn apply(&mut self, edit: Edit, knows: Knowledge, is_flattened: bool) -> bool {
+        use super::nested;
+        let mut new = self.clone();
+        edit!(edit, new, State::Active);
+        if let (Edit::Plan(plan), true) = (edit, knows.plan) {
+            new.plan = plan;
         }
-        if self.home.rewrite() {
-            self.home.lose_newer_fields();
+        let has_zip = |places: &[Place]| places.iter().any(|it| it.zip.is_some());
+        let is_lossy = match edit {
+            Edit::City(_) | Edit::Tag(_) => !knows.zip && self.home.zip.is_some(),
+            Edit::ReverseStops => !knows.zip && has_zip(&self.stops),
+            Edit::Activate => !knows.banned && self.state == State::Banned,
+            Edit::ResetRatio => !knows.precise_ratio && self.ratio < 0.2,
+            _ => false,
+        };
+        let is_refused =
+            is_lossy && new != *self || is_flattened && !knows.plan && self.plan.is_some();
+        if !is_refused {
+            *self = new;
         }
-        if self.stops.iter_mut().map(Place::rewrite).filter(|differs| *differs).count() > 0 {
-            self.stops.iter_mut().for_each(Place::lose_newer_fields);
-        }
-        if let Some(Note { audit }) = &mut self.note
-            && audit.bonus.take().is_some()
-        {
-            audit.reviewer = None;
-        }
-        if self.audit.bonus.take().is_some() && !is_flattened {
-            self.audit.reviewer = None;
-        }
+        !is_refused
     }
 }
 
-/// Defines the record types of both releases, and `run`, which returns the first difference in the history of a seed.
+/// Defines the record types of the releases, and `run`, which returns the first difference in the history of a seed.
+///
+/// The caller defines `update!(store, Type, id, closure, is_in_transaction)`.
 macro_rules! releases {
-    ($derive:path, $store:ty, [$(#[$nested:meta])?], [$(#[$audit:meta])?], is_flattened: $is_flattened:literal) => {
-        #[derive($derive, serde::Serialize, serde::Deserialize)]
-        #[collection(name = "customers")]
-        struct Older {
-            id: u64,
-            visits: u64,
-            $(#[$nested])? home: nested::OldPlace,
-            $(#[$nested])? stops: Vec<nested::OldPlace>,
-            $(#[$nested])? note: Option<nested::OldNote>,
-            $(#[$audit])? audit: nested::OldAudit,
-        }
-
-        #[derive($derive, serde::Serialize, serde::Deserialize)]
-        #[collection(name = "customers")]
-        pub(crate) struct Newer {
-            id: u64,
-            visits: u64,
-            $(#[$nested])? home: nested::Place,
-            $(#[$nested])? stops: Vec<nested::Place>,
-            $(#[$nested])? note: Option<nested::Note>,
-            $(#[$audit])? audit: nested::Audit,
-        }
+    ($derive:path, $store:ty, $json:tt, $audit:tt, is_flattened: $is_flattened:literal) => {
+        nested::releases!(@type $derive, $store, $json, $audit, First, OldPlace, OldState, f32, [false, false, false]);
+        nested::releases!(@type $derive, $store, $json, $audit, Second, Place, OldState, f64, [true, false, true]);
+        nested::releases!(@type $derive, $store, $json, $audit, Third, OldPlace, State, f32, [false, true, false], plan);
+        nested::releases!(@type $derive, $store, $json, $audit, Newer, Place, State, f64, [true, true, true], plan);
 
         pub(crate) async fn run(mut open: impl FnMut() -> $store, seed: u64) -> Result<(), String> {
-            let (mut random, mut model) = (prkdb_testkit::Rng::new(seed), std::collections::BTreeMap::new());
-            for release in 0..nested::RELEASES {
-                let store = open();
-                for _ in 0..3 {
-                    let (id, expected) = (nested::random_id(&mut random), nested::Expected::random(&mut random));
-                    let nested::Expected { visits, home, stops, note, audit } = expected.clone();
-                    store.put(&Newer { id, visits, home, stops, note, audit }).await.unwrap();
-                    model.insert(id, expected);
-                }
-                drop(store);
+            let mut random = prkdb_testkit::Rng::new(seed);
+            let first = random.below(4);
+            let pair = [first, (first + 1 + random.below(3)) % 4];
+            let mut model: Vec<_> = (0..4).map(|_| nested::Expected::random(&mut random)).collect();
+            let store = open();
+            for (id, nested::Expected { visits, home, stops, state, ratio, plan, audit }) in (0..).zip(model.clone()) {
+                store.put(&Newer { id, visits, home, stops, state, ratio, plan, audit }).await.unwrap();
+            }
+            drop(store);
+            for release in pair.into_iter().cycle().take(6) {
                 let store = open();
                 for _ in 0..=random.below(8) {
-                    let (id, edit) = (nested::random_id(&mut random), nested::Edit::random(&mut random));
-                    let change = move |it: &mut Older| {
-                        edit.apply((&mut it.visits, &mut it.home, &mut it.stops, &mut it.note, &mut it.audit));
+                    let (at, edit, in_transaction) = (random.below(4), nested::Edit::random(&mut random), random.below(3) == 0);
+                    let (outcome, knows) = match release {
+                        0 => First::edit(&store, at as u64, edit, in_transaction).await,
+                        1 => Second::edit(&store, at as u64, edit, in_transaction).await,
+                        2 => Third::edit(&store, at as u64, edit, in_transaction).await,
+                        _ => Newer::edit(&store, at as u64, edit, in_transaction).await,
                     };
-                    store.update::<Older, _>(&id, change).await.unwrap();
-                    model.entry(id).and_modify(|it| it.apply(edit, $is_flattened));
+                    let expected = model[at].apply(edit, knows, $is_flattened).then_some(()).ok_or("invalid_argument");
+                    if outcome != expected {
+                        return Err(format!("seed {seed}, release {release}: {edit:?} of {:?} ends with {outcome:?}", model[at]));
+                    }
                 }
                 drop(store);
                 let store = open();
-                for (id, expected) in &model {
-                    let Newer { visits, home, stops, note, audit, .. } = store.get::<Newer>(id).await.unwrap().unwrap();
-                    let found = nested::Expected { visits, home, stops, note, audit };
+                for (id, expected) in (0..).zip(&model) {
+                    let Newer { visits, home, stops, state, ratio, plan, audit, .. } = store.get::<Newer>(&id).await.unwrap().unwrap();
+                    let found = nested::Expected { visits, home, stops, state, ratio, plan, audit };
                     if found != *expected {
                         return Err(format!("seed {seed}, release {release}: {found:?}, expected {expected:?}"));
                     }
@@ -279,6 +205,34 @@ macro_rules! releases {
             Ok(())
         }
     };
+    (@type $derive:path, $store:ty, [$(#[$json:meta])?], [$(#[$audit:meta])?], $name:ident, $place:ident, $state:ident, $ratio:ty, $knows:expr $(, $plan:ident)?) => {
+        #[derive($derive, serde::Serialize, serde::Deserialize)]
+        #[collection(name = "customers")]
+        pub(crate) struct $name {
+            id: u64,
+            visits: u64,
+            $(#[$json])? home: nested::$place,
+            $(#[$json])? stops: Vec<nested::$place>,
+            $(#[$json])? state: nested::$state,
+            ratio: $ratio,
+            $($plan: Option<u32>,)?
+            $(#[$audit])? audit: nested::Audit,
+        }
+
+        impl $name {
+            async fn edit(store: &$store, id: u64, edit: nested::Edit, in_transaction: bool) -> (Result<(), &'static str>, nested::Knowledge) {
+                let change = move |record: &mut Self| {
+                    nested::edit!(edit, record, nested::$state::Active);
+                    $(if let nested::Edit::Plan(plan) = edit {
+                        record.$plan = plan;
+                    })?
+                };
+                let [zip, banned, precise_ratio] = $knows;
+                let knows = nested::Knowledge { zip, banned, precise_ratio, plan: stringify!($($plan)?) == "plan" };
+                (update!(store, Self, id, change, in_transaction).map_err(|error| error.code().name()), knows)
+            }
+        }
+    };
 }
 
-pub(crate) use releases;
+pub(crate) use {edit, releases};

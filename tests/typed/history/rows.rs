@@ -46,8 +46,9 @@ pub(crate) struct Kept {
     pub(crate) row: Row,
     pub(crate) is_hidden: bool,
     pub(crate) expires_ms: Option<i64>,
-    /// The stored field `note`, and the last change of it or of `remark`.
-    notes: [Option<i64>; 2],
+    note: Option<i64>,
+    /// The note is stored under the name `remark`.
+    pub(crate) is_renamed: bool,
     /// The record has version 2.
     pub(crate) is_upgraded: bool,
 }
@@ -75,22 +76,20 @@ impl Kept {
     pub(crate) fn note(&self, release: Release) -> Option<i64> {
         match release {
             Release::Plain | Release::Later => None,
-            Release::Unique => self.notes[0],
-            Release::Wide => self.notes[1],
+            Release::Unique | Release::Wide => self.note,
         }
     }
 
     fn updated(self, row: Row, release: Release) -> Self {
-        let notes = match release {
-            Release::Plain => self.notes,
-            Release::Unique if row.note() == self.notes[0] => self.notes,
-            Release::Unique => [row.note(); 2],
-            Release::Wide => [None, row.note()],
-            Release::Later => [None; 2],
+        let (note, is_renamed) = match release {
+            Release::Plain => (self.note, self.is_renamed),
+            Release::Unique => (row.note(), false),
+            Release::Wide => (row.note(), row.note().is_some()),
+            Release::Later => (None, false),
         };
         // Serde stores whole seconds.
         let row = Row { at_ms: row.at_ms / 1000 * 1000, ..row };
-        Self { row, notes, is_upgraded: release == Release::Later, ..self }
+        Self { row, note, is_renamed, is_upgraded: release == Release::Later, ..self }
     }
 }
 
@@ -160,8 +159,15 @@ impl Rows {
 
     fn apply_unchecked(&mut self, write: Write, release: Release) -> Result<usize, &'static str> {
         let new = |row, expires_ms| {
-            Kept { row, is_hidden: false, expires_ms, notes: [None; 2], is_upgraded: false }
-                .updated(row, release)
+            Kept {
+                row,
+                is_hidden: false,
+                expires_ms,
+                note: None,
+                is_renamed: false,
+                is_upgraded: false,
+            }
+            .updated(row, release)
         };
         let kept = &mut self.kept;
         let count = kept.len();
@@ -174,6 +180,7 @@ impl Rows {
             Write::Update(row) => {
                 return Ok(kept
                     .get_mut(&row.id)
+                    .filter(|it| !it.is_hidden)
                     .map(|it| *it = it.updated(row, release))
                     .iter()
                     .count());

@@ -140,14 +140,20 @@ impl History<'_> {
         let [read, deleted, other] = [(); 3].map(|()| random_id(&mut self.random));
         let mut transaction = store.transaction();
         let found = transaction.get::<T>(&T::key(read)).unwrap().map(|it| it.row());
-        same("the read of a transaction", &found, &self.rows.kept.get(&read).map(|it| it.row))?;
+        same(
+            "the read of a transaction",
+            &found,
+            &self.rows.kept.get(&read).filter(|it| !it.is_hidden).map(|it| it.row),
+        )?;
+        let is_absent = !self.rows.kept.contains_key(&read);
         let write = Write::random(&mut self.random, other);
-        let written = matches!(write, Write::Put(row) | Write::Insert(row) if row.id != read || found.is_none());
+        let written =
+            matches!(write, Write::Put(row) | Write::Insert(row) if row.id != read || is_absent);
         if written {
             drop(call::<T>(store, write));
             let _refused = self.rows.apply(write, T::RELEASE);
         }
-        let conflicts = found.is_none() && self.rows.kept.contains_key(&read);
+        let conflicts = is_absent && self.rows.kept.contains_key(&read);
         transaction.delete_key::<T>(&T::key(deleted)).unwrap();
         let outcome = transaction.commit().wait().map_err(|error| error.is_conflict());
         if !conflicts {
@@ -166,7 +172,17 @@ impl History<'_> {
         let rows = |records: Vec<T>| records.iter().map(T::row).collect::<Vec<_>>();
         let all = self.rows.kept.values().map(|it| it.row).collect();
         same("all records", &rows(store.snapshot().wait().unwrap()), &all)?;
+        let active = self.rows.kept.values().filter(|it| !it.is_hidden).count();
+        same("the count", &store.count::<T>().wait().unwrap(), &active)?;
         for (id, kept) in &self.rows.kept {
+            same(
+                ("the existence of", id),
+                &store.exists::<T>(&T::key(*id)).wait().unwrap(),
+                &!kept.is_hidden,
+            )?;
+            if kept.is_hidden {
+                continue;
+            }
             let note = store.get::<T>(&T::key(*id)).wait().unwrap().and_then(|it| it.note());
             same(("the note of", id), &note, &kept.note(T::RELEASE))?;
             let left = kept
@@ -240,6 +256,9 @@ impl History<'_> {
         let opened = store.open_collection::<T>().wait().map_err(|error| error.code().name());
         if T::RELEASE != Release::Later && self.rows.kept.values().any(|it| it.is_upgraded) {
             return same("the opening", &opened, &Err("future_version"));
+        }
+        if T::RELEASE == Release::Unique && self.rows.kept.values().any(|it| it.is_renamed) {
+            return same("the opening after a rename", &opened, &Err("future_version"));
         }
         if T::RELEASE.has_unique_label() && self.rows.has_duplicate_labels() {
             same("the opening", &opened, &Err("unique_violation"))?;

@@ -107,8 +107,8 @@ macro_rules! shape {
                 if let Some(ratio) = question.ratio_above {
                     query = query.where_ratio_gt(ratio);
                 }
-                if question.is_active {
-                    query = query.active();
+                if !question.is_active {
+                    query = query.with_deleted();
                 }
                 query = match question.sorting {
                     Sorting::Key => query,

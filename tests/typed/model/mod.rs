@@ -38,7 +38,10 @@ fn write<T: Model>(store: &Store, rows: &mut Vec<Row>, random: &mut Rng) -> Resu
         _ => {
             let new = row.clone();
             let change = move |record: &mut T| *record = T::of(&new);
-            (store.update(&row.id, change).wait().is_err(), is_refused && known.is_some())
+            (
+                store.update(&row.id, change).wait().is_err(),
+                is_refused && known.is_some_and(|at| !rows[at].is_hidden),
+            )
         }
     };
     if refused != expected {
@@ -51,7 +54,7 @@ fn write<T: Model>(store: &Store, rows: &mut Vec<Row>, random: &mut Rng) -> Resu
         (2 | 3, None) if !is_refused => rows.push(row),
         (4, Some(at)) => drop(rows.remove(at)),
         (5 | 6, Some(at)) => rows[at].is_hidden = action == 5,
-        (7, Some(at)) if !is_refused => rows[at] = Row { is_hidden: rows[at].is_hidden, ..row },
+        (7, Some(at)) if !is_refused && !rows[at].is_hidden => rows[at] = row,
         _ => {}
     }
     Ok(())

@@ -59,7 +59,7 @@ pub(super) enum Part {
     TextIn(Vec<&'static str>),
     Ratio(Comparison, f64),
     Level(Comparison, Level),
-    Active,
+    WithDeleted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -113,7 +113,7 @@ impl Part {
             6 => Self::TextIn((0..few).map(|_| random.pick(TEXTS)).collect()),
             7 => Self::Ratio(comparison, random.pick(RATIOS)),
             8 => Self::Level(comparison, random.pick(LEVELS)),
-            _ => Self::Active,
+            _ => Self::WithDeleted,
         }
     }
 
@@ -136,7 +136,7 @@ impl Part {
             Self::Level(comparison, value) => {
                 comparison.holds(row.level.partial_cmp(value).unwrap())
             }
-            Self::Active => !row.is_hidden,
+            Self::WithDeleted => true,
         }
     }
 }
@@ -177,7 +177,10 @@ impl Question {
 
     /// Returns the keys of the results, after a look at every row.
     pub(super) fn answer(&self, rows: &[Row]) -> Vec<(String, u8)> {
-        let passes = |row: &&Row| self.parts.iter().all(|part| part.passes(row));
+        let with_deleted = self.parts.iter().any(|part| matches!(part, Part::WithDeleted));
+        let passes = |row: &&Row| {
+            (with_deleted || !row.is_hidden) && self.parts.iter().all(|part| part.passes(row))
+        };
         let mut found: Vec<&Row> = rows.iter().filter(passes).collect();
         found.sort_by(|a, b| {
             let order = match self.sorting {

@@ -79,7 +79,7 @@ macro_rules! schema {
                         Comparison::Less => query.where_level_lt(*value),
                         Comparison::AtMost => query.where_level_lte(*value),
                     },
-                    Part::Active => query.active(),
+                    Part::WithDeleted => query.with_deleted(),
                 });
                 let query = match question.sorting {
                     Sorting::Keys => query,

@@ -36,8 +36,9 @@ pub(super) async fn member(run: &Run, group: &Group, commits: Commits) {
             .group(group.name)
             .topics([COLLECTION])
             .instance_id(instance)
-            .manual_commit()
             .batch_records(3)
+            // A failed read drops the earlier batches of `process`.
+            .expect_drops()
             .commit_interval(Duration::from_millis(100))
             .session_timeout(SESSION)
             .processing_timeout(SESSION);
@@ -75,7 +76,9 @@ async fn process(
             if chance::one_in(5) { seek(run, group, member, &batch) } else { batch.next_offset() };
         if matches!(commits, Commits::Plain) {
             // The member's next commit covers this position.
+            group.note(batch.partition, Step::Commit(batch.next_offset()), now());
             group.note(batch.partition, Step::Commit(position), now());
+            batch.done();
         }
         batches.push(batch);
         sleep(chance::millis(50..300)).await;
@@ -219,7 +222,8 @@ pub(super) async fn assert_can_continue(client: &Client, group: &Group) {
     client.reset_consumer_offset(request).await.unwrap();
     let mut member = groups::join(client, group.name, COLLECTION).await;
     for _ in 0..PARTITIONS {
-        let offset = member.next().await.unwrap().unwrap().offset;
-        assert_eq!(offset, RECORDS - 1, "a commit has undone a reset");
+        let record = member.next().await.unwrap().unwrap();
+        record.done();
+        assert_eq!(record.offset, RECORDS - 1, "a commit has undone a reset");
     }
 }

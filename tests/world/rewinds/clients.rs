@@ -77,7 +77,7 @@ impl<'a> Clients<'a> {
         let mut producer = open().await;
         for (partition, _) in (0..).zip(streams::ends(client, name).await) {
             let delivery = loop {
-                match producer.send(Record::new(b"1").partition(partition)).await {
+                match producer.enqueue(Record::new(b"1").partition(partition)).await {
                     // The node that misses the last writes answers with the metadata that it has.
                     Err(error) if error.code() == ErrorCode::PartitionNotFound => {
                         producer = open().await;

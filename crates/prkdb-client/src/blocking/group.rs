@@ -41,7 +41,7 @@ impl GroupConsumer {
         self.thread.wait(self.consumer.next_batch())
     }
 
-    /// Commits all records that were returned so far, and waits until that is done.
+    /// Commits each partition up to its first unconfirmed record, and waits until that is done.
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::commit`].
@@ -49,12 +49,7 @@ impl GroupConsumer {
         self.thread.wait(self.consumer.commit())
     }
 
-    /// Marks all records that were returned so far as processed. They are committed soon.
-    pub fn mark_done(&mut self) {
-        self.consumer.mark_done();
-    }
-
-    /// Commits processed records and leaves the group.
+    /// Commits the confirmed records and leaves the group.
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::leave`].

@@ -35,9 +35,8 @@ pub struct ConsumerBuilder {
     pub(super) partitions_at_join: BTreeMap<String, u32>,
     pub(super) commit_interval: Duration,
     pub(super) batch_records: Option<usize>,
-    pub(super) is_manual: bool,
-    /// The program may commit batches in transactions.
-    pub(super) may_transact: bool,
+    /// A read fails after the program has dropped a record that it has not confirmed.
+    pub(super) reports_drops: bool,
     pub(super) skips_trimmed: bool,
     pub(super) on_assigned: Option<OnPartitions>,
     pub(super) on_revoked: Option<OnPartitions>,
@@ -65,6 +64,7 @@ impl Consumer {
     /// while let Some(record) = consumer.next().await {
     ///     let record = record?;
     ///     println!("{}/{}: {:?}", record.partition, record.offset, record.value);
+    ///     record.done();
     /// }
     /// # Ok(())
     /// # }
@@ -81,8 +81,7 @@ impl Consumer {
             partitions_at_join: BTreeMap::new(),
             commit_interval: COMMIT_INTERVAL,
             batch_records: None,
-            is_manual: false,
-            may_transact: false,
+            reports_drops: true,
             skips_trimmed: false,
             on_assigned: None,
             on_revoked: None,
@@ -123,18 +122,10 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Counts records as processed only when you call [`GroupConsumer::commit`] or [`GroupConsumer::mark_done`].
-    /// Default: a record counts as processed when you ask for the next one.
-    pub fn manual_commit(mut self) -> Self {
-        self.is_manual = true;
-        self.may_transact = true;
-        self
-    }
-
-    /// As [`Self::manual_commit`], for a program that does not commit batches in transactions. It is not part of the stable API.
+    /// Repeats dropped records without an error, for a program that stops within a batch. It is not part of the stable API.
     #[doc(hidden)]
-    pub fn manual_commit_without_transactions(mut self) -> Self {
-        self.is_manual = true;
+    pub fn expect_drops(mut self) -> Self {
+        self.reports_drops = false;
         self
     }
 

@@ -336,19 +336,6 @@ impl Asker {
         (done, Ok(()))
     }
 
-    /// Commits the end of each range if the group is still at its start. A failure loses no progress, because the ranges have no records.
-    pub(super) async fn commit_vacant(
-        self,
-        ranges: Vec<(CollectionPartition, u32, std::ops::Range<u64>)>,
-    ) -> (Commits, Result<(), ClientError>) {
-        for (CollectionPartition { collection, partition }, id, range) in ranges {
-            let offset =
-                v1::CommittedOffset { partition, offset: range.end, continues: Some(range.start) };
-            let _refused = self.commit_in(&collection, id, vec![offset]).await;
-        }
-        (Commits::new(), Ok(()))
-    }
-
     async fn commit_in(
         &self,
         collection: &str,

@@ -1,7 +1,8 @@
 //! The position of a group member in one partition: a pure state machine.
 //!
 //! Its inputs are the calls of the program, the outcomes of transactions, and the responses of the node. Its outputs are the offset
-//! to read, the offset to commit, and whether a transaction may commit a set of batches.
+//! to read, the offset to commit, and whether a transaction may commit a set of batches. The offset to commit never passes a record that
+//! the program has received and not confirmed.
 //!
 //! ```text
 //! Rewinding <- a transaction has failed - Reading - seek -> Seeking - below the group's offset -> Storing
@@ -12,9 +13,14 @@
 #[cfg(test)]
 mod model;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use tokio::time::Instant;
+
+use super::ranges::Ranges;
 
 /// Identifies a batch that was returned to the program. IDs increase, and a member never reuses an ID.
 pub(super) type BatchId = u64;
@@ -35,6 +41,8 @@ pub(super) enum Phase {
 struct Batch {
     from: u64,
     next: u64,
+    /// The records from this offset on are returned again as part of another batch. At most `next`.
+    end: u64,
     /// The number of rewinds before the batch was read.
     pass: u64,
 }
@@ -46,8 +54,12 @@ pub(super) struct Position {
     next: u64,
     /// The end of the returned records. After a forward seek, it is below `next`.
     returned: u64,
-    /// The program has marked or committed the records before this offset.
+    /// The program has confirmed the records before this offset.
     done: u64,
+    /// The later offsets that are confirmed, or have no records.
+    confirmed: Ranges,
+    /// The offsets that the program has dropped without a confirmation.
+    dropped: Ranges,
     /// `done` has still to be committed.
     is_dirty: bool,
     /// The number of rewinds.
@@ -58,10 +70,10 @@ pub(super) struct Position {
     open: BTreeMap<BatchId, Batch>,
     /// The batches whose last transaction did not commit.
     failed: BTreeMap<BatchId, Batch>,
-    /// The starts and ends of the uncommitted ranges that seeks have skipped, so that a rewind does not undo a seek.
-    skipped: BTreeMap<u64, u64>,
-    /// Uncommitted batches were dropped together with an abandoned transaction.
-    is_abandoned: bool,
+    /// The batches whose transaction was sent, and may move the group's offset at any time.
+    sent: BTreeSet<BatchId>,
+    /// The uncommitted offsets that seeks have skipped. They are committed with a later record, and a rewind does not undo them.
+    skipped: Ranges,
     pub(super) is_paused: bool,
     /// Since when another member has been waiting for the partition.
     pub(super) revoked: Option<Instant>,
@@ -88,17 +100,20 @@ impl Position {
 
     /// Returns the offset to commit, if there is one.
     pub(super) fn to_commit(&self) -> Option<u64> {
-        let is_withdrawn =
-            matches!(self.phase, Phase::Seeking { offset, .. } if offset < self.done);
+        let is_withdrawn = match self.phase {
+            Phase::Storing => false,
+            Phase::Rewinding => true,
+            Phase::Seeking { offset, .. } if offset < self.done => true,
+            // A commit that arrives after a transaction would move the group back.
+            Phase::Seeking { .. } | Phase::Reading => !self.sent.is_empty(),
+        };
         (self.is_dirty && !is_withdrawn).then_some(self.done)
     }
 
-    /// Returns whether [`Self::mark_done`] would change something.
-    pub(super) fn has_unmarked(&self) -> bool {
-        match self.phase {
-            Phase::Seeking { is_marked, .. } => !is_marked,
-            _ => self.done < self.next,
-        }
+    /// Returns whether [`Self::confirm_seeks`] would change something.
+    pub(super) fn has_unconfirmed_seek(&self) -> bool {
+        self.skipped.first().is_some()
+            || matches!(self.phase, Phase::Seeking { is_marked: false, .. })
     }
 
     pub(super) fn has_unprocessed(&self) -> bool {
@@ -108,8 +123,33 @@ impl Position {
     /// Returns whether the partition must start again at the group's offset. The program can still retry the failed batch of a
     /// paused partition.
     pub(super) fn must_rewind(&self) -> bool {
-        let has_failed = self.is_abandoned || self.is_current(&self.failed);
-        has_failed && self.phase == Phase::Reading && !self.is_paused
+        self.is_current(&self.failed) && self.phase == Phase::Reading && !self.is_paused
+    }
+
+    /// Returns the first offset that the program has dropped, from which the partition must be read again.
+    pub(super) fn to_repeat(&self) -> Option<u64> {
+        self.dropped.first().filter(|_| self.phase == Phase::Reading)
+    }
+
+    /// Continues at the offset of [`Self::to_repeat`]. The later records that the program holds become obsolete.
+    pub(super) fn repeat(&mut self) {
+        if let Some(offset) = self.to_repeat() {
+            self.discard_from(offset);
+            self.next = self.next.min(offset);
+        }
+    }
+
+    fn discard_from(&mut self, offset: u64) {
+        for batches in [&mut self.held, &mut self.open, &mut self.failed] {
+            batches.retain(|_, batch| {
+                batch.end = batch.end.min(offset);
+                batch.from < offset
+            });
+        }
+        for ranges in [&mut self.confirmed, &mut self.dropped, &mut self.skipped] {
+            ranges.truncate(offset);
+        }
+        self.returned = self.returned.min(offset);
     }
 
     /// Returns whether some of the batches were read after the last rewind.
@@ -126,13 +166,11 @@ impl Position {
     /// Starts at the group's offset, after an assignment or a rewind.
     pub(super) fn begin(&mut self, offset: u64) {
         (self.next, self.returned, self.done) = (offset, offset, offset);
-        for (start, end) in std::mem::take(&mut self.skipped) {
-            if (start..end).contains(&self.next) {
-                self.skip_to(end);
-            }
-        }
-        self.phase = Phase::Reading;
-        self.is_abandoned = false;
+        let end = std::mem::take(&mut self.skipped).pass(offset);
+        self.skip_to(end);
+        (self.phase, self.is_dirty) = (Phase::Reading, false);
+        (self.confirmed, self.dropped) = (Ranges::default(), Ranges::default());
+        self.sent.clear();
         self.pass += 1;
         // A failed batch blocks the later batches of its pass, as long as the program holds any.
         let passes: BTreeSet<u64> = self.held.values().map(|batch| batch.pass).collect();
@@ -140,9 +178,7 @@ impl Position {
     }
 
     fn skip_to(&mut self, offset: u64) {
-        if self.next < offset {
-            self.skipped.insert(self.next, offset);
-        }
+        self.skipped.insert(self.next..offset);
         self.next = offset;
     }
 
@@ -152,48 +188,98 @@ impl Position {
         (self.next, self.returned) = (next, next);
     }
 
-    /// Marks the offsets up to the reader's cursor as processed, if all earlier records are. They have no readable records.
+    /// Confirms the offsets up to the reader's cursor, if all earlier records are confirmed. They have no readable records.
     pub(super) fn pass_vacant(&mut self, cursor: u64) {
         if self.phase == Phase::Reading && self.done == self.next && self.next < cursor {
+            self.mark(self.next..cursor);
             self.advance(cursor);
-            self.mark_done();
         }
     }
 
-    /// As [`Self::pass_vacant`], if the earlier records are committed too. Returns the group's offset, from which the caller commits
-    /// `cursor` conditionally.
-    pub(super) fn pass_vacant_alone(&mut self, cursor: u64) -> Option<u64> {
-        let stored = (!self.is_dirty).then_some(self.done)?;
-        self.pass_vacant(cursor);
-        std::mem::take(&mut self.is_dirty).then_some(stored)
-    }
-
-    /// Records that the program has received a batch that a transaction can commit.
+    /// Records that the program is about to receive a batch, as a whole or record by record.
     pub(super) fn hold(&mut self, id: BatchId, from: u64, next: u64) {
-        self.held.insert(id, Batch { from, next, pass: self.pass });
+        // The offsets before the batch have no records.
+        self.mark(self.next..from);
+        self.held.insert(id, Batch { from, next, end: next, pass: self.pass });
     }
 
-    /// Records that the program has dropped a batch.
+    /// Records that the program will not receive the records of a batch from `next` on.
+    pub(super) fn shorten(&mut self, id: BatchId, next: u64) {
+        if let Some(batch) = self.held.get_mut(&id) {
+            batch.end = batch.end.min(next);
+        }
+    }
+
+    /// Records that the program has processed these offsets of a batch. Returns whether the offset to commit has moved.
+    pub(super) fn confirm(&mut self, id: BatchId, offsets: Range<u64>) -> bool {
+        let Some(batch) = self.held.get(&id).copied() else { return false };
+        let before = self.done;
+        self.mark(offsets.start.max(batch.from)..offsets.end.min(batch.end));
+        if self.failed.contains_key(&id) && self.is_confirmed(batch) {
+            // The program skips a batch whose transaction has failed.
+            self.failed.remove(&id);
+            self.sent.remove(&id);
+        }
+        self.done > before
+    }
+
+    fn mark(&mut self, offsets: Range<u64>) {
+        self.confirmed.insert(offsets);
+        let mut at = self.done;
+        loop {
+            let confirmed = self.confirmed.pass(at);
+            if confirmed > at {
+                (self.done, self.is_dirty) = (confirmed, true);
+            }
+            at = self.skipped.pass(confirmed);
+            if at == confirmed {
+                break;
+            }
+        }
+        self.confirmed.forget_before(self.done);
+        self.skipped.forget_before(self.done);
+    }
+
+    /// Returns the first offset from `offset` on that is neither confirmed nor skipped.
+    fn unconfirmed_from(&self, offset: u64) -> u64 {
+        let mut at = offset.max(self.done);
+        loop {
+            let next = self.skipped.pass(self.confirmed.pass(at));
+            if next == at {
+                return at;
+            }
+            at = next;
+        }
+    }
+
+    fn is_confirmed(&self, batch: Batch) -> bool {
+        self.confirmed.pass(batch.from.max(self.done)) >= batch.end
+    }
+
+    /// Records that the program no longer has these offsets of a batch. Those that it has not confirmed are read again.
+    pub(super) fn release(&mut self, id: BatchId, offsets: Range<u64>) {
+        // A rewind repeats a failed batch, and has repeated the batches of earlier passes.
+        let is_live = |batch: &&Batch| batch.pass == self.pass && !self.failed.contains_key(&id);
+        if let Some(batch) = self.held.get(&id).filter(is_live) {
+            let first = self.unconfirmed_from(offsets.start.max(batch.from));
+            self.dropped.insert(first..offsets.end.min(batch.end));
+        }
+    }
+
+    /// Records that the program has dropped all of a batch.
     pub(super) fn forget(&mut self, id: BatchId) {
+        self.release(id, 0..u64::MAX);
         self.held.remove(&id);
     }
 
-    /// Marks the position as processed.
-    pub(super) fn mark_done(&mut self) {
-        match &mut self.phase {
-            Phase::Seeking { is_marked, .. } => *is_marked = true,
-            _ => _ = self.mark_done_before(self.next),
+    /// Confirms the offsets that seeks have skipped.
+    pub(super) fn confirm_seeks(&mut self) {
+        if let Phase::Seeking { is_marked, .. } = &mut self.phase {
+            *is_marked = true;
+        } else {
+            self.confirmed.append(&mut self.skipped);
+            self.mark(0..0);
         }
-    }
-
-    /// Marks the records before an offset as processed. Returns whether that changes anything.
-    pub(super) fn mark_done_before(&mut self, offset: u64) -> bool {
-        let is_progress = self.done < offset && offset <= self.next;
-        if is_progress {
-            (self.done, self.is_dirty) = (offset, true);
-            self.skipped.retain(|_, end| *end > offset);
-        }
-        is_progress
     }
 
     /// Records that the node has stored an offset from [`Self::to_commit`]. Returns whether the partition has waited for that.
@@ -219,9 +305,11 @@ impl Position {
         for (id, batch) in self.failed.extract_if(.., |_, batch| batch.pass == pass) {
             self.held.remove(&id);
             self.open.remove(&id);
-            self.skipped.insert(batch.from, batch.next);
+            self.skipped.insert(batch.from..batch.next);
         }
-        self.is_abandoned = false;
+        if offset >= self.next {
+            self.skipped.append(&mut self.dropped);
+        }
         self.phase = Phase::Seeking { offset, is_marked: false };
         true
     }
@@ -231,21 +319,16 @@ impl Position {
     pub(super) fn accept(&mut self, offset: u64, stored: u64) {
         let Phase::Seeking { is_marked, .. } = self.phase else { return };
         // Only now, because the batches stay valid if the seek is refused or replaced.
-        for batches in [&mut self.held, &mut self.open, &mut self.failed] {
-            batches.retain(|_, batch| batch.from < offset);
-        }
-        self.skipped.retain(|start, end| {
-            *end = offset.min(*end);
-            start < end
-        });
-        self.returned = self.returned.min(offset);
+        self.discard_from(offset);
+        self.sent.clear();
         self.skip_to(offset);
         self.phase = Phase::Reading;
         if offset < self.done.max(stored) {
             (self.done, self.is_dirty) = (offset, true);
+            self.dropped = Ranges::default();
             self.phase = Phase::Storing;
         } else if is_marked {
-            self.mark_done();
+            self.confirm_seeks();
         }
     }
 
@@ -254,22 +337,29 @@ impl Position {
         self.open.extend(self.held.get(&id).map(|batch| (id, *batch)));
     }
 
-    /// Checks that a transaction with these batches neither repeats records, nor skips the batch of another transaction.
+    /// Checks that a transaction with these batches neither repeats records, nor passes a record that is not confirmed.
     ///
     /// # Errors
     /// The reason.
     pub(super) fn check_order(&self, ids: &BTreeSet<BatchId>) -> Result<(), String> {
         let is_kept = |batch: &&Batch| !matches!(self.phase, Phase::Seeking { offset, .. } if offset <= batch.from);
         let mut last: Option<(BatchId, Batch)> = None;
+        let mut unconfirmed = self.unconfirmed_from(0);
         for id in ids {
             let batch = self
                 .held
                 .get(id)
                 .filter(is_kept)
-                .ok_or("a batch was read before a seek or a rebalance")?;
+                .ok_or("a batch was read before a seek, a rewind or a rebalance")?;
             if last.is_some_and(|(_, last)| last.pass != batch.pass || last.next > batch.from) {
                 return Err("the partition was rewound between two batches".to_owned());
             }
+            if unconfirmed < batch.from {
+                return Err(format!(
+                    "the earlier record at offset {unconfirmed} is not confirmed; commit the batches of a partition in their order, or call done() to skip one"
+                ));
+            }
+            unconfirmed = self.unconfirmed_from(unconfirmed.max(batch.next));
             last = Some((*id, *batch));
         }
         let Some((last, Batch { pass, .. })) = last else { return Ok(()) };
@@ -282,24 +372,28 @@ impl Position {
         }
     }
 
+    /// Records that the transaction of these batches is about to be sent.
+    pub(super) fn send(&mut self, ids: &BTreeSet<BatchId>) {
+        self.sent.extend(ids);
+    }
+
     /// Records the end of a batch's transaction. An unknown outcome counts as not committed.
     pub(super) fn close(&mut self, id: BatchId, is_committed: bool) {
         self.open.remove(&id);
-        let Some(batch) = self.held.get(&id).copied() else { return };
-        if !is_committed {
+        let batch = self.held.get(&id).copied();
+        if let Some(batch) = batch.filter(|batch| !is_committed && !self.is_confirmed(*batch)) {
             self.failed.insert(id, batch);
+            if batch.pass != self.pass {
+                // No rewind follows, which would end the doubt.
+                self.sent.remove(&id);
+            }
             return;
         }
+        self.sent.remove(&id);
         self.failed.remove(&id);
-        if self.mark_done_before(batch.next) {
-            self.is_dirty = false;
+        if let Some(batch) = batch.filter(|batch| is_committed && self.done < batch.next) {
+            self.mark(self.done..batch.next);
+            self.is_dirty = self.done > batch.next || self.phase == Phase::Storing;
         }
-    }
-
-    /// Records that a transaction of the member was dropped before its commit. The program may have failed before it added the
-    /// batches of this partition, so they are repeated unless it still holds some.
-    pub(super) fn abandon(&mut self) {
-        self.is_abandoned |=
-            self.phase == Phase::Reading && self.has_unprocessed() && !self.is_current(&self.held);
     }
 }

@@ -2,7 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Waker,
     time::Duration,
 };
 
@@ -18,30 +22,71 @@ const UNDONE: Duration = Duration::from_secs(10);
 
 /// The progress of a member, which its batches and their transactions also update.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedProgress(Arc<Mutex<Progress>>);
+pub(super) struct SharedProgress(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    progress: Mutex<Progress>,
+    /// A partition must be read again or released, so the member must not wait for the end of its batch.
+    has_news: AtomicBool,
+}
 
 impl SharedProgress {
     /// Do not drop a batch or call the program while you hold the guard.
     pub(super) fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies an event of a record or a transaction, and wakes the member if it has work as a result.
+    pub(super) fn report(&self, of: &CollectionPartition, event: impl FnOnce(&mut Position)) {
+        let mut progress = self.lock();
+        progress.update(of, event);
+        if progress.unsettled.contains(of) {
+            self.0.has_news.store(true, Ordering::Relaxed);
+            let waiting = progress.waiting.take();
+            drop(progress);
+            if let Some(waker) = waiting {
+                waker.wake();
+            }
+        }
+    }
+
+    pub(super) fn has_news(&self) -> bool {
+        self.0.has_news.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn clear_news(&self) {
+        self.0.has_news.store(false, Ordering::Relaxed);
+    }
+
+    /// Wakes the member at the next news.
+    pub(super) fn wait(&self, waker: &Waker) {
+        self.lock().waiting = Some(waker.clone());
+        if self.has_news() {
+            waker.wake_by_ref();
+        }
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     positions: BTreeMap<CollectionPartition, Position>,
-    /// Partitions whose position is not marked as processed.
-    unmarked: BTreeSet<CollectionPartition>,
+    /// Partitions with a forward seek that is not confirmed.
+    sought: BTreeSet<CollectionPartition>,
     /// Partitions with an offset to commit.
     uncommitted: BTreeSet<CollectionPartition>,
     /// Partitions with a pending seek, rewind or release.
     unsettled: BTreeSet<CollectionPartition>,
     /// Partitions that were lost before their processed records were committed, and were not assigned again.
     lost: BTreeSet<CollectionPartition>,
-    /// A transaction was dropped before its commit, since the last read.
-    pub(super) has_abandoned: bool,
+    /// A transaction has failed since the last read, which explains the batches that the program drops.
+    pub(super) has_failed_transaction: bool,
+    /// The sequence number of the member's last request. The node ignores a commit that is not newer than a stored commit.
+    pub(super) sequence: u64,
+    /// The task that waits for records.
+    waiting: Option<Waker>,
     /// When the caller last processed a part of the returned records.
-    progressed: Option<Instant>,
+    pub(super) progressed: Option<Instant>,
 }
 
 /// Offsets to commit, by collection.
@@ -69,9 +114,10 @@ impl Progress {
         let result = event(position);
         let is_unsettled = position.phase() != Phase::Reading
             || position.must_rewind()
+            || position.to_repeat().is_some()
             || position.revoked.is_some();
         for (index, is_listed) in [
-            (&mut self.unmarked, position.has_unmarked()),
+            (&mut self.sought, position.has_unconfirmed_seek()),
             (&mut self.uncommitted, position.to_commit().is_some()),
             (&mut self.unsettled, is_unsettled),
         ] {
@@ -87,7 +133,7 @@ impl Progress {
 
     pub(super) fn remove(&mut self, of: &CollectionPartition) {
         self.positions.remove(of);
-        self.unmarked.remove(of);
+        self.sought.remove(of);
         self.unsettled.remove(of);
         self.lost.extend(self.uncommitted.take(of));
     }
@@ -102,18 +148,10 @@ impl Progress {
         self.unsettled().any(|(_, it)| it.phase() != Phase::Reading && is_wanted(it.phase()))
     }
 
-    /// Marks all positions as processed.
-    pub(super) fn mark_done(&mut self) {
-        while let Some(of) = self.unmarked.pop_first() {
-            self.update(&of, Position::mark_done);
-        }
-    }
-
-    /// Marks the returned records of a partition before `offset` as processed. A caller that makes progress gets more time
-    /// before any partition is released, because its records may wait behind those of others.
-    pub(super) fn mark_done_before(&mut self, of: &CollectionPartition, offset: u64, now: Instant) {
-        if self.update(of, |position| position.mark_done_before(offset)) == Some(true) {
-            self.progressed = Some(now);
+    /// Confirms the offsets that seeks have skipped.
+    pub(super) fn confirm_seeks(&mut self) {
+        for of in self.sought.clone() {
+            self.update(&of, Position::confirm_seeks);
         }
     }
 
@@ -138,13 +176,13 @@ impl Progress {
     }
 
     /// Returns the partitions that must start again at the group's offset.
-    pub(super) fn take_failed(&mut self) -> Vec<CollectionPartition> {
-        if std::mem::take(&mut self.has_abandoned) {
-            for of in self.unmarked.clone() {
-                self.update(&of, Position::abandon);
-            }
-        }
+    pub(super) fn failed(&self) -> Vec<CollectionPartition> {
         self.unsettled().filter(|(_, it)| it.must_rewind()).map(|(of, _)| of.clone()).collect()
+    }
+
+    /// Returns the partitions with a dropped record, and its offset.
+    pub(super) fn dropped(&self) -> Vec<(CollectionPartition, u64)> {
+        self.unsettled().filter_map(|(of, it)| Some((of.clone(), it.to_repeat()?))).collect()
     }
 
     /// Returns the revoked partitions that can be released.
@@ -174,6 +212,7 @@ mod tests {
         let mut progress = Progress::default();
         for of in [partition(0), partition(1)] {
             progress.begin(&of, 5);
+            progress.update(&of, |it| it.hold(1, 5, 9));
             progress.update(&of, |it| it.advance(9));
         }
         progress.update(&partition(0), |it| it.revoked = Some(now));
@@ -185,7 +224,9 @@ mod tests {
         let now = Instant::now();
         let mut progress = revoked(now);
         assert!(progress.commits().is_empty() && progress.finished(now).is_empty());
-        progress.mark_done();
+        for number in 0..2 {
+            progress.update(&partition(number), |it| it.confirm(1, 5..9));
+        }
         assert_eq!(progress.commits()["events"], [(0, 9), (1, 9)]);
         assert!(progress.finished(now + UNDONE).is_empty());
         progress.update(&partition(0), |it| it.committed(9));
@@ -201,7 +242,7 @@ mod tests {
         let now = Instant::now();
         let mut progress = revoked(now);
         assert_eq!(progress.finished(now + UNDONE), [partition(0)]);
-        progress.mark_done_before(&partition(1), 6, now + UNDONE);
+        progress.progressed = Some(now + UNDONE);
         assert!(progress.finished(now + UNDONE).is_empty());
         assert_eq!(progress.finished(now + 2 * UNDONE), [partition(0)]);
     }

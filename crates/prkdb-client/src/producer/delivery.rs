@@ -29,6 +29,7 @@ pub struct Delivered {
 ///
 /// Cancel safety: it may be dropped and polled at will; once the batch is answered, every poll returns the same result.
 #[derive(Debug)]
+#[must_use = "the record is not stored yet: await its delivery, or `flush` or `close` the producer"]
 pub struct Delivery {
     fate: Arc<Fate>,
     ordinal: u32,

@@ -14,7 +14,7 @@ use crate::{
     clock::Clock,
     error::ClientError,
     producer::{
-        Delivery, ProducerOptions, Record,
+        Delivered, Delivery, ProducerOptions, Record,
         outbox::{Added, Outbox, Turn, as_final, is_unknown},
         queue::Filling,
         settings::Settings,
@@ -37,7 +37,8 @@ use crate::{
 ///
 /// If an outage lasts longer than the timeout of the client, the unanswered batches fail, and halt their partitions in the same way.
 ///
-/// Call [`Self::close`] at the end: dropping the last clone abandons the unacknowledged records, and their deliveries
+/// [`Self::send`] waits until its record is stored. For many records, use [`Self::enqueue`], and call [`Self::close`] at the end:
+/// dropping the last clone abandons the unacknowledged records, and their deliveries
 /// report that.
 ///
 /// ```no_run
@@ -46,9 +47,11 @@ use crate::{
 /// # async fn example() -> Result<(), prkdb_client::ClientError> {
 /// let client = Client::connect(ClientOptions::default()).await?;
 /// let producer = Producer::open(&client, "events", ProducerOptions::default()).await?;
-/// let delivery = producer.send(Record::new(b"clicked").key(b"user:1")).await?;
-/// producer.send(Record::new(b"closed").key(b"user:1")).await?;
-/// println!("at offset {}", delivery.await?.offset);
+/// let stored = producer.send(Record::new(b"signed in").key(b"user:1")).await?;
+/// println!("at offset {}", stored.offset);
+/// for click in ["home", "cart"] {
+///     let _delivery = producer.enqueue(Record::new(click.as_bytes()).key(b"user:1")).await?;
+/// }
 /// producer.close().await?;
 /// # Ok(())
 /// # }
@@ -131,6 +134,23 @@ impl Producer {
         Ok(Self { handle: Arc::new(Handle { core, _tasks: tasks }) })
     }
 
+    /// Sends a record, and returns once it is durable and applied. Concurrent calls share batches, but a loop of calls waits for
+    /// each record: use [`Self::enqueue`] there. The record does not wait for [`ProducerOptions::linger`].
+    ///
+    /// Cancel safety: if the future is dropped, the record may still be stored.
+    ///
+    /// # Errors
+    /// As [`Self::enqueue`], or the error of the record's batch. [`ClientError::outcome`] says whether the record may be stored.
+    pub async fn send(&self, record: Record<'_>) -> Result<Delivered, ClientError> {
+        let delivery = self.enqueue(record).await?;
+        let core = &self.handle.core;
+        if !core.settings.linger.is_zero() {
+            core.with(Outbox::urge);
+            core.work.notify_one();
+        }
+        delivery.await
+    }
+
     /// Puts a record into the batch of its partition, and waits for room if too many bytes are unanswered. The delivery
     /// returns the record's outcome.
     ///
@@ -142,27 +162,27 @@ impl Producer {
     /// # Errors
     /// `Invalid` or `NotFound` for a record that the server would refuse; [`ClientError::Halted`] if its partition
     /// stopped after a failure; else the error that ended the producer. The record is not sent then.
-    pub async fn send(&self, record: Record<'_>) -> Result<Delivery, ClientError> {
+    pub async fn enqueue(&self, record: Record<'_>) -> Result<Delivery, ClientError> {
         loop {
-            if let Some(delivery) = self.try_send(&record)? {
+            if let Some(delivery) = self.try_enqueue(&record)? {
                 return Ok(delivery);
             }
             let core = &self.handle.core;
             let mut room = std::pin::pin!(core.room.notified());
             // Register for notifications before checking, so that no change is missed.
             room.as_mut().enable();
-            if let Some(delivery) = self.try_send(&record)? {
+            if let Some(delivery) = self.try_enqueue(&record)? {
                 return Ok(delivery);
             }
             room.await;
         }
     }
 
-    /// Like [`Self::send`], but returns `None` if there is no room.
+    /// Like [`Self::enqueue`], but returns `None` if there is no room.
     ///
     /// # Errors
-    /// As [`Self::send`].
-    pub fn try_send(&self, record: &Record<'_>) -> Result<Option<Delivery>, ClientError> {
+    /// As [`Self::enqueue`].
+    pub fn try_enqueue(&self, record: &Record<'_>) -> Result<Option<Delivery>, ClientError> {
         let core = &self.handle.core;
         let bytes_max = core.settings.check(record)?;
         let timestamp_ms = record.timestamp_ms.unwrap_or_else(|| core.clock.now_ms());

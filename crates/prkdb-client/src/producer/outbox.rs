@@ -366,7 +366,7 @@ impl Outbox {
     }
 
     /// Stops batches from waiting for more records.
-    fn urge(&mut self) {
+    pub(super) fn urge(&mut self) {
         for partition in self.queues.keys().copied().collect::<Vec<u32>>() {
             if let Some(filling) = self.filling_mut(partition) {
                 filling.due = None;

@@ -68,7 +68,7 @@ impl Attached {
             let Origin { of, from, next, .. } = &**origin;
             request.group.clone_from(&origin.group);
             request.member.clone_from(&origin.member);
-            request.member_sequence = request.member_sequence.max(origin.sequence);
+            request.member_sequence = origin.sequence();
             let consumed = joined.entry(of).or_insert_with(|| Consumed {
                 collection: of.collection.as_ref().to_owned(),
                 collection_id: origin.collection_id,
@@ -144,19 +144,19 @@ impl Transaction {
     }
 
     /// Commits the offset after a batch for its consumer group, together with the transaction's writes. The commit
-    /// fails with `NotOwner` if another member has the partition, or has processed the batch.
+    /// fails with `NotOwner` if another member has the partition, or has processed the batch, or if an earlier record of the
+    /// partition is not confirmed.
     ///
     /// If the transaction does not commit, the consumer continues that partition at the group's committed offset.
     /// Later batches that were read before that fail with `NotOwner`, unless this batch is committed first.
     ///
     /// # Errors
-    /// `InvalidArgument` unless the batch is from a group member with
-    /// [`manual_commit`](crate::ConsumerBuilder::manual_commit), and of the same group as the other batches.
+    /// `InvalidArgument` unless the batch is from a group member, and of the same group as the other batches.
     /// `NotOwner` if the member has joined anew between two batches.
     pub fn consumed(&mut self, batch: &FetchedBatch) -> Result<(), ClientError> {
         let Some(origin) = batch.origin.as_ref() else {
             return Err(invalid(
-                "a transaction can commit a batch only if its group member uses manual_commit()",
+                "a transaction can commit a batch only if a member of a consumer group has read it",
             ));
         };
         let first = self.attached.receipts.first().map_or(origin, |first| &first.origin);

@@ -38,7 +38,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How a transaction is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionOptions {
-    /// The isolation level. Default [`Isolation::Snapshot`].
+    /// The isolation level. Default [`Isolation::Serializable`].
     pub isolation: Isolation,
     /// Most bytes that its writes may take in memory. Default 64 MiB. The server's own limit is checked at the commit.
     pub bytes_max: usize,
@@ -46,7 +46,7 @@ pub struct TransactionOptions {
 
 impl Default for TransactionOptions {
     fn default() -> Self {
-        Self { isolation: Isolation::Snapshot, bytes_max: WRITE_BYTES_MAX }
+        Self { isolation: Isolation::default(), bytes_max: WRITE_BYTES_MAX }
     }
 }
 
@@ -328,9 +328,6 @@ impl Transaction {
             // A read-only transaction read one snapshot, so it cannot conflict.
             self.rollback().await?;
             return Ok(Committed { revision, append_time_ms: 0, duplicate: false });
-        }
-        for receipt in &mut self.attached.receipts {
-            receipt.is_submitted = true;
         }
         check_order(&self.attached.receipts).map_err(|reason| ClientError::Request {
             code: ErrorCode::NotOwner,

@@ -31,7 +31,7 @@ async fn keys_are_written_and_read() {
         let written = client.put(Put::new("default", "a", "1")).unwrap();
         let read = client.get(Get::new("default", "a")).unwrap().value.unwrap();
         assert_eq!((read.value.as_ref(), read.version), (&b"1"[..], written.offset));
-        assert!(client.delete(Delete::new("default", "a")).unwrap().existed);
+        assert_eq!(client.delete(Delete::new("default", "a")).unwrap().existed, Some(true));
         assert!(client.get(Get::new("default", "a")).unwrap().value.is_none());
         assert_eq!(client.partitions("default").unwrap().count(), 3);
     })
@@ -46,9 +46,9 @@ async fn what_is_produced_is_consumed() {
         // Small enough that the sender has to wait for room.
         let options = ProducerOptions { buffer_bytes: 1_000, ..ProducerOptions::default() };
         let producer = blocking::Producer::open(&client, "events", options).unwrap();
-        let first = producer.send(Record::new(&0_u32.to_be_bytes())).unwrap();
+        let first = producer.enqueue(Record::new(&0_u32.to_be_bytes())).unwrap();
         for number in 1_u32..1_000 {
-            producer.send(Record::new(&number.to_be_bytes())).unwrap();
+            let _delivery = producer.enqueue(Record::new(&number.to_be_bytes())).unwrap();
         }
         assert_eq!(producer.wait(first).unwrap().offset, 0);
         producer.flush().unwrap();
@@ -91,8 +91,8 @@ async fn a_runtime_is_not_blocked_and_nothing_panics_in_it() {
     assert!(refused(consumer.next().unwrap().unwrap_err()));
     fake.hold_acks();
     // Calls that need no waiting succeed.
-    let delivery = producer.send(Record::new(b"1")).unwrap();
-    assert!(refused(producer.send(Record::new(b"2")).unwrap_err()));
+    let delivery = producer.enqueue(Record::new(b"1")).unwrap();
+    assert!(refused(producer.enqueue(Record::new(b"2")).unwrap_err()));
     drop((client, producer, consumer));
     assert!(delivery.await.is_err());
 }

@@ -62,7 +62,7 @@ async fn every_record_is_applied_once_and_learns_where() {
         if number % 3 == 0 {
             record = record.key(&key);
         }
-        sent.push((number, producer.send(record).await.unwrap()));
+        sent.push((number, producer.enqueue(record).await.unwrap()));
         if number % 100 == 0 {
             tokio::task::yield_now().await;
         }
@@ -94,7 +94,7 @@ async fn keys_go_where_the_server_looks_for_them() {
         let producer = open(&fake, full(100)).await;
         for number in 0_u32..500 {
             let key = number.to_be_bytes();
-            producer.send(Record::new(&key).key(&key)).await.unwrap();
+            let _delivery = producer.enqueue(Record::new(&key).key(&key)).await.unwrap();
         }
         producer.close().await.unwrap();
         let table = PartitionTable::shared(own, 7);
@@ -116,7 +116,8 @@ async fn what_waits_while_the_window_is_full_makes_the_next_batch() {
     let options = ProducerOptions { in_flight: 2, ..ProducerOptions::default() };
     let producer = open(&fake, options).await;
     for number in 0_u32..40 {
-        producer.send(Record::new(&number.to_be_bytes()).partition(1)).await.unwrap();
+        let _delivery =
+            producer.enqueue(Record::new(&number.to_be_bytes()).partition(1)).await.unwrap();
         if number < 2 {
             fake.received(usize::try_from(number).unwrap() + 1).await;
         }
@@ -133,14 +134,15 @@ async fn a_small_batch_waits_while_two_are_under_way_and_a_large_one_does_not() 
     fake.hold_acks();
     let producer = open(&fake, ProducerOptions::default()).await;
     for number in 0_u32..5 {
-        producer.send(Record::new(&number.to_be_bytes()).partition(1)).await.unwrap();
+        let _delivery =
+            producer.enqueue(Record::new(&number.to_be_bytes()).partition(1)).await.unwrap();
         if number < 2 {
             fake.received(usize::try_from(number).unwrap() + 1).await;
         }
     }
     let large = vec![0; 70_000];
     for batch in 3..5 {
-        producer.send(Record::new(&large).partition(1)).await.unwrap();
+        let _delivery = producer.enqueue(Record::new(&large).partition(1)).await.unwrap();
         fake.received(batch).await;
     }
     assert_eq!(batches(&fake), [(1, 1), (1, 1), (1, 4), (1, 1)]);
@@ -154,7 +156,7 @@ async fn records_without_a_key_fill_the_batch_of_one_partition_after_the_other()
     let options = ProducerOptions { producer_id: Some(2), ..full(10) };
     let producer = open(&fake, options).await;
     for number in 0_u32..65 {
-        producer.send(Record::new(&number.to_be_bytes())).await.unwrap();
+        let _delivery = producer.enqueue(Record::new(&number.to_be_bytes())).await.unwrap();
     }
     assert_eq!(producer.producer_id(), 2);
     producer.close().await.unwrap();
@@ -168,9 +170,9 @@ async fn a_batch_that_is_not_full_goes_out_after_its_linger() {
     let linger = Duration::from_millis(30);
     let producer = open(&fake, ProducerOptions { linger, ..ProducerOptions::default() }).await;
     for round in 0_u32..2 {
-        let first = producer.send(Record::new(&[0; 4]).partition(0)).await.unwrap();
+        let first = producer.enqueue(Record::new(&[0; 4]).partition(0)).await.unwrap();
         for _ in 0..9 {
-            producer.send(Record::new(&[0; 4]).partition(0)).await.unwrap();
+            let _delivery = producer.enqueue(Record::new(&[0; 4]).partition(0)).await.unwrap();
         }
         assert_eq!(first.await.unwrap().offset, u64::from(round) * 10);
     }
@@ -187,7 +189,7 @@ async fn batches_are_cut_by_their_bytes_and_never_above_the_servers_limit() {
     let value = [7; 1_000];
     for producer in [&small, &large] {
         for _ in 0..2_000 {
-            producer.send(Record::new(&value).partition(0)).await.unwrap();
+            let _delivery = producer.enqueue(Record::new(&value).partition(0)).await.unwrap();
         }
         producer.close().await.unwrap();
     }
@@ -209,16 +211,16 @@ async fn who_sends_more_than_the_buffer_takes_waits() {
     let send = async |number: u32| {
         let value = number.to_be_bytes();
         let record = Record::new(&value).partition(0);
-        timeout(Duration::from_millis(20), producer.send(record)).await.is_ok()
+        timeout(Duration::from_millis(20), producer.enqueue(record)).await.is_ok()
     };
     while send(sent).await {
         sent += 1;
     }
     assert!((200..500).contains(&sent), "{sent} records of about 12 bytes");
-    assert!(producer.try_send(&Record::new(b"")).unwrap().is_none());
+    assert!(producer.try_enqueue(&Record::new(b"")).unwrap().is_none());
     fake.release_acks();
     // The one that was given up was not sent; the next takes its number.
-    producer.send(Record::new(&sent.to_be_bytes()).partition(0)).await.unwrap();
+    let _delivery = producer.enqueue(Record::new(&sent.to_be_bytes()).partition(0)).await.unwrap();
     producer.close().await.unwrap();
     assert_eq!(numbers(&fake, 0), (0..=sent).collect::<Vec<_>>());
 }
@@ -231,7 +233,7 @@ async fn an_answer_that_was_lost_is_given_by_the_repeat() {
     let mut deliveries = Vec::new();
     for number in 0_u32..50 {
         let value = number.to_be_bytes();
-        deliveries.push(producer.send(Record::new(&value).partition(0)).await.unwrap());
+        deliveries.push(producer.enqueue(Record::new(&value).partition(0)).await.unwrap());
     }
     producer.flush().await.unwrap();
     for (offset, delivery) in (0..).zip(deliveries) {
@@ -253,7 +255,7 @@ async fn a_failure_halts_its_partition_until_the_caller_resumes_it() {
     let mut deliveries = Vec::new();
     for number in 0_u32..6 {
         let value = number.to_be_bytes();
-        deliveries.push(producer.send(Record::new(&value).partition(0)).await.unwrap());
+        deliveries.push(producer.enqueue(Record::new(&value).partition(0)).await.unwrap());
     }
     fake.received(3).await;
     fake.release_acks();
@@ -268,18 +270,19 @@ async fn a_failure_halts_its_partition_until_the_caller_resumes_it() {
     assert_eq!(told[..2], [Ok(0), Err((not_applied, ErrorCode::BatchInvalid))]);
     assert_eq!(told[2..], [Err((not_applied, ErrorCode::Halted)); 4]);
     assert_eq!(producer.failure(0).unwrap().code(), ErrorCode::BatchInvalid);
-    let refused = producer.send(Record::new(b"1234").partition(0)).await.unwrap_err();
+    let refused = producer.enqueue(Record::new(b"1234").partition(0)).await.unwrap_err();
     assert!(matches!(refused, ClientError::Halted { partition: 0 }), "{refused}");
     assert!(refused.to_string().contains("call `resume`"), "{refused}");
     assert_eq!(producer.flush().await.unwrap_err().code(), ErrorCode::BatchInvalid);
     // Records without a key go elsewhere meanwhile.
     for _ in 0..6 {
-        assert_ne!(producer.send(Record::new(b"else")).await.unwrap().await.unwrap().partition, 0);
+        assert_ne!(producer.send(Record::new(b"else")).await.unwrap().partition, 0);
     }
     producer.resume(0).await.unwrap();
     assert!(producer.failure(0).is_none());
     for number in 1_u32..6 {
-        producer.send(Record::new(&number.to_be_bytes()).partition(0)).await.unwrap();
+        let _delivery =
+            producer.enqueue(Record::new(&number.to_be_bytes()).partition(0)).await.unwrap();
     }
     producer.close().await.unwrap();
     assert_eq!(numbers(&fake, 0), (0..6).collect::<Vec<_>>());
@@ -293,15 +296,15 @@ async fn retries_run_out_with_an_unknown_outcome_for_what_was_sent_and_none_for_
     let options = ProducerOptions { in_flight: 1, ..ProducerOptions::default() };
     let producer = Producer::open(&client, "events", options).await.unwrap();
     fake.script([Step::Cut, Step::Cut]);
-    let sent = producer.send(Record::new(b"1234").partition(0)).await.unwrap();
+    let sent = producer.enqueue(Record::new(b"1234").partition(0)).await.unwrap();
     fake.received(1).await;
-    let waiting = producer.send(Record::new(b"1234").partition(0)).await.unwrap();
+    let waiting = producer.enqueue(Record::new(b"1234").partition(0)).await.unwrap();
     assert_eq!(sent.await.unwrap_err().outcome(), Some(Outcome::Unknown));
     assert_eq!(waiting.await.unwrap_err().outcome(), Some(Outcome::NotApplied));
     assert_eq!(producer.flush().await.unwrap_err().outcome(), Some(Outcome::Unknown));
-    let refused = producer.send(Record::new(b"1234").partition(0)).await.unwrap_err();
+    let refused = producer.enqueue(Record::new(b"1234").partition(0)).await.unwrap_err();
     assert!(!refused.is_retryable(), "{refused}");
-    producer.send(Record::new(b"1234").partition(1)).await.unwrap().await.unwrap();
+    producer.send(Record::new(b"1234").partition(1)).await.unwrap();
     assert_eq!(producer.close().await.unwrap_err().outcome(), Some(Outcome::Unknown));
 }
 
@@ -309,11 +312,11 @@ async fn retries_run_out_with_an_unknown_outcome_for_what_was_sent_and_none_for_
 async fn a_closed_producer_has_delivered_everything_and_takes_no_more() {
     let fake = Fake::start().await;
     let producer = open(&fake, full(1_000)).await;
-    let delivery = producer.send(Record::new(b"1234")).await.unwrap();
+    let delivery = producer.enqueue(Record::new(b"1234")).await.unwrap();
     let other = producer.clone();
     other.close().await.unwrap();
     assert_eq!(delivery.outcome().unwrap().unwrap().offset, 0);
-    let refused = producer.send(Record::new(b"1234")).await.unwrap_err();
+    let refused = producer.enqueue(Record::new(b"1234")).await.unwrap_err();
     assert!(matches!(refused, ClientError::Closed));
     producer.flush().await.unwrap();
     producer.close().await.unwrap();
@@ -324,9 +327,9 @@ async fn a_dropped_producer_tells_what_is_not_known() {
     let fake = Fake::start().await;
     fake.hold_acks();
     let producer = open(&fake, ProducerOptions { in_flight: 1, ..full(1) }).await;
-    let sent = producer.send(Record::new(b"1234").partition(0)).await.unwrap();
+    let sent = producer.enqueue(Record::new(b"1234").partition(0)).await.unwrap();
     fake.received(1).await;
-    let waiting = producer.send(Record::new(b"1234").partition(0)).await.unwrap();
+    let waiting = producer.enqueue(Record::new(b"1234").partition(0)).await.unwrap();
     drop(producer);
     assert_eq!(sent.await.unwrap_err().outcome(), Some(Outcome::Unknown));
     assert!(matches!(waiting.await.unwrap_err(), ClientError::Closed));
@@ -348,9 +351,10 @@ async fn what_the_server_would_refuse_is_refused_alone() {
         (Record::new(b"v").key(b"key").partition(elsewhere), ErrorCode::WrongPartition),
     ];
     for (record, code) in cases {
-        assert_eq!(producer.send(record).await.unwrap_err().code(), code);
+        assert_eq!(producer.enqueue(record).await.unwrap_err().code(), code);
     }
-    producer.send(Record::tombstone(b"key").headers(&[("h", b"x")])).await.unwrap();
+    let _delivery =
+        producer.enqueue(Record::tombstone(b"key").headers(&[("h", b"x")])).await.unwrap();
     producer.close().await.unwrap();
     let mut expected = counts(1, 1);
     expected.bytes = 75;
@@ -374,7 +378,7 @@ async fn keyed_batches_have_no_more_records_than_the_server_takes() {
     let producer = open(&fake, full(10_000)).await;
     for number in 0_u32..5_000 {
         let key = number.to_be_bytes();
-        producer.send(Record::new(&key).key(&key)).await.unwrap();
+        let _delivery = producer.enqueue(Record::new(&key).key(&key)).await.unwrap();
     }
     producer.close().await.unwrap();
     assert_eq!(batches(&fake), [(0, 4096), (0, 904)]);
@@ -387,7 +391,8 @@ async fn batches_are_compressed_as_asked() {
         let fake = Fake::start().await;
         let producer = open(&fake, ProducerOptions { compression, ..full(1_000) }).await;
         for number in 0_u32..1_000 {
-            producer.send(Record::new(&number.to_be_bytes()).partition(0)).await.unwrap();
+            let _delivery =
+                producer.enqueue(Record::new(&number.to_be_bytes()).partition(0)).await.unwrap();
         }
         producer.close().await.unwrap();
         assert_eq!(numbers(&fake, 0), (0..1_000).collect::<Vec<_>>());
@@ -403,7 +408,7 @@ fn producer_fails_after_its_runtime_has_ended() {
     let producer = runtime().block_on(async {
         let options = ProducerOptions { linger: Duration::MAX, ..ProducerOptions::default() };
         let producer = open(&Fake::start().await, options).await;
-        producer.send(Record::new(b"1234")).await.unwrap();
+        let _delivery = producer.enqueue(Record::new(b"1234")).await.unwrap();
         producer
     });
     runtime().block_on(producer.close()).unwrap_err();

@@ -39,7 +39,7 @@ async fn concurrent_puts_form_a_run_only_if_the_cluster_accepts_runs() {
     for accepts in [false, true] {
         let (fake, client) = connected(accepts).await;
         let results = burst(&client).await.map(Result::unwrap);
-        assert_eq!(results.map(|it| (it.offset, it.existed)), [(2, false), (3, true)]);
+        assert_eq!(results.map(|it| (it.offset, it.existed)), [(2, Some(false)), (3, Some(true))]);
         assert_eq!(runs(&fake).len(), usize::from(accepts));
     }
 }

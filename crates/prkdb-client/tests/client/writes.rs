@@ -77,9 +77,9 @@ async fn the_sequence_moves_on_after_an_applied_write_only() {
 async fn a_delete_that_found_nothing_leaves_the_sequence() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    assert!(!client.delete(Delete::new("default", "k")).await.unwrap().existed);
+    assert_eq!(client.delete(Delete::new("default", "k")).await.unwrap().existed, Some(false));
     client.put(put("k")).await.unwrap();
-    assert!(client.delete(Delete::new("default", "k")).await.unwrap().existed);
+    assert_eq!(client.delete(Delete::new("default", "k")).await.unwrap().existed, Some(true));
     client.put(put("k")).await.unwrap();
     let sequences: Vec<u32> = fake.producers().iter().map(|producer| producer.sequence).collect();
     assert_eq!(sequences, [0, 0, 1, 2]);

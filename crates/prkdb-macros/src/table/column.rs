@@ -141,6 +141,7 @@ impl<'a> SqlColumn<'a> {
             let value = self.encode(row, &quote!(&#default));
             quote!(|| #value)
         }));
+        let aliases = self.field.aliases();
         let ty = self.value_type();
         let references = optional(self.references.as_ref().map(
             |other| quote_spanned!(other.span()=> ::prkdb_orm::derive::table_with_key::<#other, #ty>),
@@ -148,6 +149,7 @@ impl<'a> SqlColumn<'a> {
         quote! {
             ::prkdb_orm::derive::ColumnInfo {
                 name: #name,
+                aliases: &[#(#aliases),*],
                 kind: #row::#constant.kind(),
                 is_nullable: #is_nullable,
                 is_auto: #is_auto,

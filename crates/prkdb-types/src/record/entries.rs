@@ -1,343 +1,237 @@
-//! Compares the serialised form of a value with its re-encoding, to find the entries that the value's type does not read.
+//! Decides whether a serialised value round-trips: its re-encoding has every entry that is not null, with an equal value.
 //!
-//! The comparison ignores the order of maps and lists, because sets are written as lists. An entry that is missing from the
-//! re-encoding may still be read, through an alias or into a field with `skip_serializing`. Serde does not list the names that
-//! nested types read, but it refuses a duplicate of such a name. So an entry is unknown only if the type accepts it twice.
+//! The comparison ignores the order of lists, because sets are written as lists. It also ignores the width of numbers, and whether
+//! bytes are stored as a list.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    ptr,
-    sync::{Mutex, PoisonError},
-};
-
-/// A form that is nested more deeply is not compared.
-const DEPTH_MAX: usize = 128;
-/// Items of a re-encoded set that are searched for the counterpart of a stored item.
-const SEARCHED_ITEMS_MAX: usize = 1024;
-/// Paths that are tested one by one, if the type reads some of the missing entries. It is assumed to read the other paths.
-const PROBED_PATHS_MAX: usize = 256;
-/// Warnings that a process remembers. It does not log further warnings.
-const WARNINGS_MAX: usize = 1024;
+/// `rmp-serde` does not read a value that is nested more deeply.
+const DEPTH_MAX: usize = 1024;
 
 /// A serialised value.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Form {
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Form<'b> {
     /// Null or nil.
     Null,
-    /// Any other value without parts, as it is encoded.
-    Scalar(Vec<u8>),
+    /// A boolean.
+    Bool(bool),
+    /// A whole number, also if it is stored as a float.
+    Int(i128),
+    /// The bits of any other number, as an `f64`.
+    Float(u64),
+    /// A string.
+    Text(&'b [u8]),
+    /// Bytes, or an extension of `MessagePack`.
+    Bytes(&'b [u8]),
     /// A list, a set or a tuple.
-    List(Vec<Form>),
-    /// A map or a struct, sorted by [`Form::map`].
-    Map(Vec<Entry>),
+    List(Vec<Self>),
+    /// The keys and values of a map or a struct, sorted by [`Form::map`].
+    Map(Vec<(Self, Self)>),
 }
 
-/// An entry of a map.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Entry {
-    /// The encoded key.
-    pub key: Vec<u8>,
-    /// The key for messages.
-    pub name: String,
-    /// The value.
-    pub value: Form,
-}
-
-/// The encoding of the scalars and keys of a form.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syntax {
-    /// Typed records.
-    MessagePack,
-    /// JSON columns and published records.
-    Json,
-}
-
-/// How a part of a form differs in its re-encoding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// The entry is missing, and the type ignores it.
-    Unknown,
-    /// The entry is missing, but the type may read it.
-    Unwritten,
-    /// The value is replaced with another value, such as a variant with `#[serde(other)]`.
-    Altered,
-    /// The entry is new, such as a default, or its value has another structure.
-    Added,
-}
-
-/// A difference between a form and its re-encoding.
-#[derive(Debug)]
-pub struct Difference<'f> {
-    /// The names that lead to the value, such as `address.zip`.
-    pub path: String,
-    /// The first of these names.
-    pub field: &'f str,
-    /// What differs.
-    pub change: Change,
-    /// Whether one form has null where the other does not have an entry.
-    pub is_null: bool,
-    /// For a missing entry: the map of the re-encoding that does not have it, and its key.
-    missing: Option<(&'f Form, &'f [u8])>,
-}
-
-impl Difference<'_> {
-    /// Returns whether a value that the type has written itself is not read back.
-    pub fn is_unread(&self) -> bool {
-        self.change != Change::Added && !self.is_null
-    }
-
-    /// Returns whether the re-encoding erases a value that the type does not know.
-    pub fn is_erased(&self) -> bool {
-        self.change == Change::Unknown && !self.is_null
-    }
-}
-
-/// Returns whether an update must keep a stored value that its closure did not change. It does so only if the value is its
-/// re-encoding plus unknown entries, so that the fields of the type are always stored as the type writes them. Null counts as a
-/// missing entry.
-pub fn must_keep<'d>(differences: impl IntoIterator<Item = &'d Difference<'d>>) -> bool {
-    let (unknown, others): (Vec<&Difference<'_>>, Vec<_>) =
-        differences.into_iter().partition(|it| it.change == Change::Unknown);
-    !unknown.is_empty() && others.iter().all(|it| it.is_null)
-}
-
-/// The keys to add to maps, by the address of each map.
-type Probes<'f> = BTreeMap<*const Form, Vec<&'f [u8]>>;
-
-impl Form {
+impl<'b> Form<'b> {
     /// Returns a map.
-    pub fn map(mut entries: Vec<Entry>) -> Self {
-        entries.sort_by(|one, other| one.key.cmp(&other.key));
+    pub fn map(mut entries: Vec<(Self, Self)>) -> Self {
+        entries.sort_by(|one, other| one.0.cmp(&other.0));
         Self::Map(entries)
     }
 
+    /// Returns a number.
+    #[expect(clippy::cast_possible_truncation, reason = "the number is whole and in range")]
+    pub fn number(value: f64) -> Self {
+        if value.fract() == 0.0 && value.abs() < 1e38 {
+            return Self::Int(value as i128);
+        }
+        Self::Float(if value.is_nan() { f64::NAN } else { value }.to_bits())
+    }
+
     /// Reads a value in `MessagePack`; `None` if it is invalid.
-    pub fn of_message_pack(mut bytes: &[u8]) -> Option<Self> {
+    pub fn of_message_pack(mut bytes: &'b [u8]) -> Option<Self> {
         Self::read(&mut bytes, 0)
     }
 
-    fn read(rest: &mut &[u8], depth: usize) -> Option<Self> {
-        if depth > DEPTH_MAX {
-            return None;
-        }
-        let whole = *rest;
-        Some(match next_token(rest)? {
-            Token::Nil => Self::Null,
-            Token::Text(_) | Token::Other => Self::Scalar(consumed(whole, rest)?),
-            Token::List(count) => {
-                Self::List((0..count).map(|_| Self::read(rest, depth + 1)).collect::<Option<_>>()?)
+    fn read(rest: &mut &'b [u8], depth: usize) -> Option<Self> {
+        let marker = *rest.split_off_first().filter(|_| depth <= DEPTH_MAX)?;
+        // A number follows the marker in 1, 2, 4 or 8 bytes.
+        let mut number = |exponent: u8| {
+            let bytes = rest.split_off(..1_usize << exponent)?;
+            Some(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+        };
+        let len = match marker {
+            0x00..=0x7f | 0xe0..=0xff => return Some(Self::Int(marker.cast_signed().into())),
+            0xc0 => return Some(Self::Null),
+            0xc1 => return None,
+            0xc2 | 0xc3 => return Some(Self::Bool(marker == 0xc3)),
+            0xca => return Some(Self::number(f32::from_bits(number(2)?.try_into().ok()?).into())),
+            0xcb => return Some(Self::number(f64::from_bits(number(3)?))),
+            0xcc..=0xcf => return Some(Self::Int(number(marker - 0xcc)?.into())),
+            0xd0..=0xd3 => {
+                let unused = 64 - (8 << (marker - 0xd0));
+                return Some(Self::Int(
+                    ((number(marker - 0xd0)? << unused).cast_signed() >> unused).into(),
+                ));
             }
-            Token::Map(count) => {
-                Self::map((0..count).map(|_| Entry::read(rest, depth + 1)).collect::<Option<_>>()?)
+            0x80..=0x9f => u64::from(marker & 0x0f),
+            0xa0..=0xbf => u64::from(marker & 0x1f),
+            0xc4..=0xc6 => number(marker - 0xc4)?,
+            0xc7..=0xc9 => number(marker - 0xc7)? + 1,
+            0xd4..=0xd8 => 1 + (1 << (marker - 0xd4)),
+            0xd9..=0xdb => number(marker - 0xd9)?,
+            0xdc..=0xdd => number(marker - 0xdb)?,
+            0xde..=0xdf => number(marker - 0xdd)?,
+        };
+        let len = usize::try_from(len).ok().filter(|len| *len <= rest.len())?;
+        // Loops keep the frames of the recursion small.
+        Some(match marker {
+            0x90..=0x9f | 0xdc..=0xdd => {
+                let mut items = Vec::new();
+                for _ in 0..len {
+                    items.push(Self::read(rest, depth + 1)?);
+                }
+                Self::List(items)
             }
+            0x80..=0x8f | 0xde..=0xdf => {
+                let mut entries = Vec::new();
+                for _ in 0..len {
+                    entries.push((Self::read(rest, depth + 1)?, Self::read(rest, depth + 1)?));
+                }
+                Self::map(entries)
+            }
+            0xa0..=0xbf | 0xd9..=0xdb => Self::Text(rest.split_off(..len)?),
+            _ => Self::Bytes(rest.split_off(..len)?),
         })
     }
 
-    /// Returns the differences to `again`, the re-encoding of this form. Each missing entry is [`Change::Unwritten`].
-    pub fn differences<'f>(&'f self, again: &'f Self) -> Vec<Difference<'f>> {
-        let mut walk = Walk::default();
-        walk.compare(self, again);
-        walk.found
+    /// Returns whether the value is null, false, zero or empty.
+    pub fn is_empty(&self) -> bool {
+        match self {
+            Self::Null | Self::Bool(false) | Self::Int(0) | Self::Text([]) | Self::Bytes([]) => {
+                true
+            }
+            Self::List(items) => items.is_empty(),
+            Self::Map(entries) => entries.is_empty(),
+            _ => false,
+        }
     }
 
-    /// As [`Self::differences`], but finds the entries that are [`Change::Unknown`]. `reencode` reads a value as the type and
-    /// writes it again; it returns `None` if the type refuses the value.
-    pub fn probed_differences<'f>(
-        &'f self,
-        again: &'f Self,
-        syntax: Syntax,
-        reencode: &dyn Fn(&[u8]) -> Option<Self>,
-    ) -> Vec<Difference<'f>> {
-        let mark_if_ignored = |group: &mut [&mut Difference<'f>]| {
-            let (mut probes, mut encoded) = (Probes::new(), Vec::new());
-            for (map, key) in group.iter().filter_map(|it| it.missing) {
-                probes.entry(ptr::from_ref(map)).or_default().extend([key, key]);
-            }
-            again.write(syntax, &probes, &mut encoded);
-            // After an error, serde reads a flattened `Option` as `None`, and tries the next variant of an untagged enum.
-            let is_ignored = reencode(&encoded)
-                .is_some_and(|read| again.differences(&read).iter().all(|it| it.missing.is_none()));
-            if is_ignored {
-                group.iter_mut().for_each(|it| it.change = Change::Unknown);
-            }
-            is_ignored
-        };
-        let mut differences = self.differences(again);
-        let mut missing: Vec<_> =
-            differences.iter_mut().filter(|it| it.missing.is_some()).collect();
-        if !missing.is_empty() && !mark_if_ignored(&mut missing) {
-            missing.sort_by(|one, other| one.path.cmp(&other.path));
-            for group in
-                missing.chunk_by_mut(|one, other| one.path == other.path).take(PROBED_PATHS_MAX)
-            {
-                mark_if_ignored(group);
-            }
+    /// Removes the top-level entries whose names are [listed](is_listed).
+    #[must_use]
+    pub fn without(mut self, names: &[&str]) -> Self {
+        if let Self::Map(entries) = &mut self {
+            entries.retain(|(key, _)| names.is_empty() || !is_listed(names, &key.name()));
         }
-        differences
+        self
     }
 
-    /// Encodes the form with additional keys. Their value is one that a map which collects unknown entries is unlikely to accept.
-    fn write(&self, syntax: Syntax, probes: &Probes<'_>, out: &mut Vec<u8>) {
-        let (null, unusual, colon): (&[u8], &[u8], &[u8]) = match syntax {
-            Syntax::MessagePack => (b"\xc0", b"\x81\x00\xc0", b""),
-            Syntax::Json => (b"null", b"[[{}]]", b":"),
-        };
-        let parts: Vec<(Option<&[u8]>, Option<&Self>)> = match self {
-            Self::Null => return out.extend_from_slice(null),
-            Self::Scalar(bytes) => return out.extend_from_slice(bytes),
-            Self::List(items) => items.iter().map(|item| (None, Some(item))).collect(),
-            Self::Map(entries) => {
-                let added = probes.get(&ptr::from_ref(self)).into_iter().flatten();
-                let entries = entries.iter().map(|it| (Some(&*it.key), Some(&it.value)));
-                entries.chain(added.map(|key| (Some(*key), None))).collect()
-            }
-        };
-        let (marker, open, close) =
-            if matches!(self, Self::Map(_)) { (0xdf, b'{', b'}') } else { (0xdd, b'[', b']') };
-        let is_json = syntax == Syntax::Json;
-        if is_json {
-            out.push(open);
-        } else {
-            out.push(marker);
-            out.extend(u32::try_from(parts.len()).unwrap_or(u32::MAX).to_be_bytes());
-        }
-        for (at, (key, value)) in parts.into_iter().enumerate() {
-            out.extend((is_json && at > 0).then_some(b','));
-            if let Some(key) = key {
-                out.extend(key.iter().chain(colon));
-            }
-            match value {
-                Some(value) => value.write(syntax, probes, out),
-                None => out.extend_from_slice(unusual),
-            }
-        }
-        out.extend(is_json.then_some(close));
+    /// Returns the path of a value that is missing or different in `again`, such as `address.zip`. The path of the whole value is
+    /// empty. Returns `None` if the value round-trips.
+    pub fn lost_in(&self, again: &Self) -> Option<String> {
+        self.find_loss(again, true).map(|keys| path(&keys))
     }
 
-    /// Returns whether this form has every value of another.
-    fn contains(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Map(entries), Self::Map(others)) => others.iter().all(|other| {
-                let own = find(entries, &other.key).unwrap_or(&Self::Null);
-                own.contains(&other.value)
-            }),
+    /// As [`Self::lost_in`], but returns only entries that are missing, and ignores the values that differ.
+    pub fn missing_in(&self, again: &Self) -> Option<String> {
+        self.find_loss(again, false).map(|keys| path(&keys))
+    }
+
+    fn name(&self) -> String {
+        match self {
+            Self::Text(name) => String::from_utf8_lossy(name).into_owned(),
+            Self::Int(number) => number.to_string(),
+            _ => "*".to_owned(),
+        }
+    }
+
+    /// Returns the keys that lead to a lost value, the innermost first.
+    fn find_loss(&self, again: &Self, compares_values: bool) -> Option<Vec<&Self>> {
+        match (self, again) {
+            (Self::Null, _) => None,
+            (Self::Map(entries), Self::Map(others)) => {
+                for (key, value) in entries.iter().filter(|(_, value)| *value != Self::Null) {
+                    let from = others.partition_point(|(other, _)| other < key);
+                    // A flattened map collects an unread entry, and writes its name a second time.
+                    let mut found =
+                        others.iter().skip(from).take_while(|it| it.0 == *key).peekable();
+                    let loss = match found.peek() {
+                        None => Some(Vec::new()),
+                        Some(_) => found.find_map(|it| value.find_loss(&it.1, compares_values)),
+                    };
+                    if let Some(mut keys) = loss {
+                        keys.push(key);
+                        return Some(keys);
+                    }
+                }
+                None
+            }
             (Self::List(items), Self::List(others)) => {
-                items.len() == others.len() && pairs(items, others).all(|pair| pair.is_match)
+                find_lost_item(items, others, compares_values)
             }
-            _ => self == other,
-        }
-    }
-}
-
-impl Entry {
-    fn read(rest: &mut &[u8], depth: usize) -> Option<Self> {
-        let whole = *rest;
-        let name = if let Token::Text(name) = next_token(&mut &*whole)? { name } else { b"*" };
-        Form::read(rest, depth)?;
-        let (key, name) = (consumed(whole, rest)?, String::from_utf8_lossy(name).into_owned());
-        Some(Self { key, name, value: Form::read(rest, depth)? })
-    }
-}
-
-fn consumed(whole: &[u8], rest: &[u8]) -> Option<Vec<u8>> {
-    whole.get(..whole.len() - rest.len()).map(<[u8]>::to_vec)
-}
-
-fn find<'f>(entries: &'f [Entry], key: &[u8]) -> Option<&'f Form> {
-    let entry = entries.get(entries.partition_point(|it| it.key.as_slice() < key))?;
-    (entry.key == key).then_some(&entry.value)
-}
-
-/// An item of a list, and its counterpart in the re-encoding.
-struct Pair<'f> {
-    item: &'f Form,
-    again: Option<&'f Form>,
-    /// Whether the item contains its counterpart.
-    is_match: bool,
-}
-
-/// Pairs the items that the re-encoding does not have as they are: each with an item that it contains, or else with the next item.
-fn pairs<'f>(items: &'f [Form], again: &'f [Form]) -> impl Iterator<Item = Pair<'f>> {
-    let without = |all: &'f [Form], removed: &'f [Form]| {
-        let mut counts = BTreeMap::<_, usize>::new();
-        removed.iter().for_each(|item| *counts.entry(item).or_default() += 1);
-        all.iter().filter(move |item| match counts.get_mut(item) {
-            Some(count @ 1..) => {
-                *count -= 1;
-                false
+            _ if !compares_values || self == again => None,
+            // `rmp-serde` writes an integer of 128 bits as bytes.
+            (Self::Int(number), Self::Bytes(bytes)) | (Self::Bytes(bytes), Self::Int(number)) => {
+                (number.to_be_bytes() != **bytes).then(Vec::new)
             }
-            _ => true,
-        })
-    };
-    let mut unpaired: VecDeque<_> = without(again, items).collect();
-    without(items, again).map(move |item| {
-        let found = unpaired.iter().take(SEARCHED_ITEMS_MAX).position(|it| item.contains(it));
-        Pair { item, again: unpaired.remove(found.unwrap_or(0)), is_match: found.is_some() }
-    })
-}
-
-/// The state of a comparison.
-#[derive(Default)]
-struct Walk<'f> {
-    names: Vec<&'f str>,
-    found: Vec<Difference<'f>>,
-}
-
-impl<'f> Walk<'f> {
-    fn compare(&mut self, form: &'f Form, again: &'f Form) {
-        match (form, again) {
-            (Form::Map(entries), Form::Map(others)) => {
-                for Entry { key, name, value } in entries {
-                    self.names.push(name);
-                    match find(others, key) {
-                        Some(other) => self.compare(value, other),
-                        None => {
-                            self.add(Change::Unwritten, *value == Form::Null, Some((again, key)));
-                        }
-                    }
-                    self.names.pop();
-                }
-                for other in others.iter().filter(|it| find(entries, &it.key).is_none()) {
-                    self.names.push(&other.name);
-                    self.add(Change::Added, other.value == Form::Null, None);
-                    self.names.pop();
-                }
+            _ => {
+                let counts = self.byte_counts().zip(again.byte_counts());
+                let is_kept = counts.is_some_and(|(own, other)| {
+                    own.iter().zip(other).all(|(own, other)| *own <= other)
+                });
+                (!is_kept).then(Vec::new)
             }
-            (Form::List(items), Form::List(others)) => {
-                for pair in pairs(items, others) {
-                    match pair.again {
-                        Some(other) => self.compare(pair.item, other),
-                        None => self.add(Change::Altered, false, None),
-                    }
-                }
-                if others.len() > items.len() {
-                    self.add(Change::Added, false, None);
-                }
-            }
-            _ if form == again => {}
-            (Form::Scalar(_), Form::Scalar(_)) | (_, Form::Null) => {
-                self.add(Change::Altered, false, None);
-            }
-            _ => self.add(Change::Added, false, None),
         }
     }
 
-    fn add(&mut self, change: Change, is_null: bool, missing: Option<(&'f Form, &'f [u8])>) {
-        let (path, field) = (self.names.join("."), self.names.first().copied().unwrap_or_default());
-        self.found.push(Difference { path, field, change, is_null, missing });
+    /// Returns how often each byte occurs in bytes, or in a list of bytes.
+    fn byte_counts(&self) -> Option<Vec<usize>> {
+        let mut counts = vec![0; 256];
+        let mut count = |byte: usize| counts.get_mut(byte).map(|count| *count += 1);
+        match self {
+            Self::Bytes(bytes) => bytes.iter().try_for_each(|byte| count((*byte).into()))?,
+            Self::List(items) => items.iter().try_for_each(|item| match item {
+                Self::Int(number) => count(usize::try_from(*number).ok()?),
+                _ => None,
+            })?,
+            _ => return None,
+        }
+        Some(counts)
     }
 }
 
-/// Returns whether two encodings have the same length and the same sums of bytes, as they do if only the order of a map or a set
-/// differs. This is much cheaper than a comparison of their forms.
-pub fn is_reordering(one: &[u8], other: &[u8]) -> bool {
-    let sums = |bytes: &[u8]| {
-        let numbers = bytes.iter().map(|byte| u32::from(*byte));
-        numbers.fold((0_u32, 0_u32), |(sum, squares), it| {
-            (sum.wrapping_add(it), squares.wrapping_add(it * it))
-        })
+fn path(keys: &[&Form<'_>]) -> String {
+    keys.iter().rev().map(|key| key.name()).collect::<Vec<_>>().join(".")
+}
+
+/// Finds a loss in an item that does not have a counterpart of its own in `others`.
+fn find_lost_item<'f, 'b>(
+    items: &'f [Form<'b>],
+    others: &[Form<'b>],
+    compares_values: bool,
+) -> Option<Vec<&'f Form<'b>>> {
+    let loss = |item: &'f Form<'b>, other: &Form<'b>| item.find_loss(other, compares_values);
+    let first = match items.iter().zip(others).find_map(|(item, other)| loss(item, other)) {
+        None if items.len() <= others.len() => return None,
+        // A single item has no other order, and comparing it again would double the time at each level.
+        Some(first) if others.len() == 1 => return Some(first),
+        first => first.unwrap_or_default(),
     };
-    one.len() == other.len() && sums(one) == sums(other)
+    let mut items: Vec<_> = items.iter().collect();
+    let mut others: Vec<_> = others.iter().collect();
+    items.sort();
+    others.sort();
+    // Equal items are paired first, so that an item with fewer entries does not take their counterpart.
+    let mut sorted = others.into_iter().peekable();
+    let mut unpaired = std::collections::VecDeque::new();
+    items.retain(|item| {
+        unpaired.extend(std::iter::from_fn(|| sorted.next_if(|other| other < item)));
+        sorted.next_if_eq(item).is_none()
+    });
+    unpaired.extend(sorted);
+    for item in items {
+        match unpaired.iter().position(|other| loss(item, other).is_none()) {
+            Some(at) => _ = unpaired.remove(at),
+            None if !compares_values && unpaired.is_empty() => {}
+            None => return Some(first),
+        }
+    }
+    None
 }
 
 /// Returns whether a written name is in a list from the derive. `rename_all` changes only the case and the separators.
@@ -348,132 +242,53 @@ pub fn is_listed(names: &[&str], written: &str) -> bool {
     names.iter().any(|name| letters(name).eq(letters(written)))
 }
 
-/// The warnings that were logged, so that each is logged once.
-#[derive(Debug, Default)]
-pub struct Logged(Mutex<BTreeSet<String>>);
-
-impl Logged {
-    /// Returns an empty set.
-    pub const fn new() -> Self {
-        Self(Mutex::new(BTreeSet::new()))
-    }
-
-    /// Adds a warning, and returns whether it must be logged.
-    ///
-    /// A warning has the path of its field in backticks. Only the last name of that path counts, because a field in the values
-    /// of a map has another path for each key.
-    pub fn is_new(&self, warning: &str) -> bool {
-        let mut parts = warning.splitn(3, '`');
-        let [before, path, after] = [(); 3].map(|()| parts.next().unwrap_or_default());
-        let key = [before, path.rsplit('.').next().unwrap_or_default(), after].join("`");
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        logged.len() < WARNINGS_MAX && logged.insert(key)
-    }
-}
-
-enum Token<'b> {
-    Nil,
-    Text(&'b [u8]),
-    /// Any other scalar.
-    Other,
-    List(usize),
-    Map(usize),
-}
-
-/// Reads a scalar of `MessagePack`, or the head of a list or a map.
-fn next_token<'b>(rest: &mut &'b [u8]) -> Option<Token<'b>> {
-    let marker = *rest.split_off_first()?;
-    // The length follows the marker in 1, 2 or 4 bytes.
-    let mut length = |exponent: u8| {
-        let bytes = rest.split_off(..1_usize << exponent)?;
-        Some(bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)))
-    };
-    let size = match marker {
-        0xc0 => return Some(Token::Nil),
-        0x80..=0x8f => return Some(Token::Map((marker - 0x80).into())),
-        0x90..=0x9f => return Some(Token::List((marker - 0x90).into())),
-        0xdc..=0xdd => return length(marker - 0xdb).map(Token::List),
-        0xde..=0xdf => return length(marker - 0xdd).map(Token::Map),
-        0xa0..=0xbf => (marker - 0xa0).into(),
-        0xd9..=0xdb => length(marker - 0xd9)?,
-        0xc4..=0xc6 => length(marker - 0xc4)?,
-        0xc7..=0xc9 => length(marker - 0xc7)?.checked_add(1)?,
-        0xca..=0xcb => 4 << (marker - 0xca),
-        0xcc..=0xd3 => 1 << ((marker - 0xcc) % 4),
-        0xd4..=0xd8 => 1 + (1 << (marker - 0xd4)),
-        _ => 0,
-    };
-    let content = rest.split_off(..size)?;
-    Some(match marker {
-        0xa0..=0xbf | 0xd9..=0xdb => Token::Text(content),
-        _ => Token::Other,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn lost(stored: &[u8], again: &[u8]) -> Option<String> {
+        Form::of_message_pack(stored).unwrap().lost_in(&Form::of_message_pack(again).unwrap())
+    }
+
     #[test]
-    fn message_pack_is_written_as_it_was_read_and_refused_if_truncated_or_too_deep() {
+    fn message_pack_is_refused_if_truncated_or_too_deep() {
         let bytes =
             b"\x83\xa1a\x92\xcd\x01\x00\xc0\xd9\x01b\xde\x00\x01\x07\xc4\x01x\xa1c\xca\0\0\0\0";
-        let (read, mut written) = (Form::of_message_pack(bytes).unwrap(), Vec::new());
-        read.write(Syntax::MessagePack, &Probes::new(), &mut written);
-        assert_eq!(Form::of_message_pack(&written), Some(read));
+        assert!(Form::of_message_pack(bytes).is_some());
         for end in 0..bytes.len() {
             assert!(Form::of_message_pack(&bytes[..end]).is_none(), "{end}");
         }
         assert!(Form::of_message_pack(&vec![0x91; 100_000]).is_none());
     }
 
-    fn number(digit: u8) -> Form {
-        Form::Scalar(vec![b'0' + digit])
-    }
-
-    fn object<const N: usize>(entries: [(&str, Form); N]) -> Form {
-        let entry = |(name, value): (&str, Form)| Entry {
-            key: format!("\"{name}\"").into_bytes(),
-            name: name.to_owned(),
-            value,
-        };
-        Form::map(entries.map(entry).into())
+    #[test]
+    fn order_widths_nulls_and_added_entries_do_not_matter() {
+        for (stored, again) in [
+            (&b"\x92\x01\x02"[..], &b"\x92\x02\x01"[..]),
+            (b"\x92\x01\x02", b"\xc4\x02\x02\x01"),
+            (b"\xff", b"\xd1\xff\xff"),
+            (b"\x02", b"\xca\x40\0\0\0"),
+            (b"\xca\x3f\0\0\0", b"\xcb\x3f\xe0\0\0\0\0\0\0"),
+            (b"\x05", b"\xc4\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x05"),
+            (b"\x81\xa1a\xc0", b"\x81\xa1b\x01"),
+            (b"\x92\x80\x81\xa1a\x01", b"\x92\x81\xa1a\x01\x81\xa1b\x01"),
+        ] {
+            assert_eq!(lost(stored, again), None, "{}", stored.escape_ascii());
+        }
     }
 
     #[test]
-    fn json_is_written_with_the_probed_keys() {
-        let form = object([("a", Form::List(vec![number(1), Form::Null])), ("b", object([]))]);
-        let probes = Probes::from([(ptr::from_ref(&form), vec![&b"\"c\""[..]])]);
-        let mut written = Vec::new();
-        form.write(Syntax::Json, &probes, &mut written);
-        assert_eq!(written, br#"{"a":[1,null],"b":{},"c":[[{}]]}"#);
-    }
-
-    #[test]
-    fn value_is_unread_if_it_is_missing_or_altered_but_not_if_it_is_null_or_added() {
-        let form = object([("altered", number(1)), ("missing", number(1)), ("null", Form::Null)]);
-        let again = object([("altered", number(2)), ("added", number(1))]);
-        let differences = form.differences(&again);
-        let unread = differences.iter().filter(|it| it.is_unread()).map(|it| it.field);
-        assert_eq!(unread.collect::<Vec<_>>(), ["altered", "missing"]);
-    }
-
-    #[test]
-    fn item_of_a_reordered_set_is_compared_with_the_item_that_has_all_its_values() {
-        let stored = |y| object([("x", number(1)), ("y", number(y)), ("z", number(0))]);
-        let read = |y| object([("x", number(1)), ("y", number(y))]);
-        let form = Form::List([1, 2].map(stored).into());
-        let again = Form::List([2, 1].map(read).into());
-        let changes: Vec<_> = form.differences(&again).iter().map(|it| it.change).collect();
-        assert_eq!(changes, [Change::Unwritten; 2]);
-    }
-
-    #[test]
-    fn warning_is_logged_once_for_each_type_and_name() {
-        let logged = Logged::new();
-        assert_eq!(
-            ["A: `ann.zip`", "A: `bob.zip`", "B: `zip`"].map(|it| logged.is_new(it)),
-            [true, false, true]
-        );
+    fn missing_and_altered_values_are_reported_with_their_path() {
+        for (stored, again, path) in [
+            (&b"\x81\xa1a\x81\xa1b\x00"[..], &b"\x81\xa1a\x80"[..], "a.b"),
+            (b"\x81\xa1a\x01", b"\x81\xa1a\xc0", "a"),
+            (b"\x81\xa1a\x01", b"\x82\xa1a\x01\xa1a\xc0", "a"),
+            (b"\x92\x01\x01", b"\x91\x01", ""),
+            (b"\xc4\x02\x01\x01", b"\xc4\x02\x01\x02", ""),
+            (b"\x92\x81\xa1a\x01\x80", b"\x92\x80\x80", "a"),
+            (b"\xcb\x3f\xb9\x99\x99\x99\x99\x99\x9a", b"\xca\x3d\xcc\xcc\xcd", ""),
+        ] {
+            assert_eq!(lost(stored, again).as_deref(), Some(path), "{}", stored.escape_ascii());
+        }
     }
 }

@@ -115,10 +115,13 @@ fn schemas_have_these_bytes() {
         version: 1,
         key_fields: vec!["k".to_owned()],
         is_reviewed: true,
+        aliases: vec![StoredAlias { alias: "a".to_owned(), name: "n".to_owned() }],
+        deleted_number: 3,
     };
     let stored = schema.to_bytes();
     let expected = "08 01 12 03 69 6e 74 1a 21 08 01 12 02 61 74 1a 01 61 1a 01 74 22 0b \
-                    28 69 6e 74 2c 20 74 65 78 74 29 28 01 30 01 38 01 40 05 20 02 28 01 32 01 6b 38 01";
+                    28 69 6e 74 2c 20 74 65 78 74 29 28 01 30 01 38 01 40 05 20 02 28 01 32 01 6b 38 01 \
+                    42 06 0a 01 61 12 01 6e 48 03";
     assert_eq!(hex(&stored), expected);
     assert_eq!(StoredSchema::from_bytes(&stored), Ok(schema.clone()));
     let newer = StoredSchema { format: SCHEMA_FORMAT + 1, ..schema };

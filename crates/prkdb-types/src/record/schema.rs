@@ -35,6 +35,23 @@ pub struct StoredSchema {
     /// Whether all records were compared with the indexes. It is set only for types that serde may read back with other values.
     #[prost(bool, tag = "7")]
     pub is_reviewed: bool,
+    /// The renames of top-level fields that releases have declared with `#[serde(alias)]`.
+    #[prost(message, repeated, tag = "8")]
+    pub aliases: Vec<StoredAlias>,
+    /// The number of the built-in index of softly deleted records; 0 without that index.
+    #[prost(uint32, tag = "9")]
+    pub deleted_number: u32,
+}
+
+/// An earlier name of a field.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct StoredAlias {
+    /// The earlier name.
+    #[prost(string, tag = "1")]
+    pub alias: String,
+    /// The name under which the field is written.
+    #[prost(string, tag = "2")]
+    pub name: String,
 }
 
 /// An index of a typed collection.

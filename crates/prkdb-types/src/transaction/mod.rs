@@ -19,10 +19,10 @@ pub use self::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Isolation {
     /// The transaction reads one snapshot. Of two transactions that write a key, the first to commit wins.
-    #[default]
     Snapshot,
     /// In addition, its reads must be unchanged at the commit: single keys, ranges, and absent keys. The result is as
     /// if it had run alone at the moment of its commit.
+    #[default]
     Serializable,
 }
 

@@ -1,7 +1,6 @@
 //! Calls that write rows. Each stores all of its rows or none.
 
 use std::{
-    any::type_name,
     collections::HashSet,
     hash::Hash,
     slice,
@@ -16,11 +15,11 @@ use crate::{
     driver::Mode,
     error::{Result, SqlError},
     model::{Row, Value},
+    round_trip::{describe, lost_path},
     sql::{
         Dialect,
         rows::{self, IfTaken},
     },
-    warning::{Losses, READ_AS_ANOTHER, warn_once},
 };
 
 /// How many taken keys `insert_new` passes over.
@@ -109,9 +108,9 @@ impl Session {
         .await
     }
 
-    /// Locks the row with a key, changes it and returns it; `None` if there is none. `change` runs again after a
-    /// deadlock. Fails with `key_changed` if it changes the key. A JSON column that is otherwise unchanged keeps the members
-    /// that its type does not have.
+    /// Locks the row with a key, changes it and returns it as it is stored; `None` if there is none. `change` runs again after a
+    /// deadlock. Fails with `key_changed` if it changes the key. An unchanged column keeps its stored value. Fails with
+    /// `invalid_argument` if a changed column has a value that the type would lose, such as an unknown member of its JSON.
     pub async fn update<T: Table, F: FnMut(&mut T)>(
         &self,
         key: &(impl Like<T::Key, T::KeyShape> + ?Sized),
@@ -133,10 +132,14 @@ impl Session {
                 );
                 return Err(SqlError::new(ErrorCode::KeyChanged, message));
             }
-            let kept = kept_columns::<T>(&stored, &before, &values);
+            let kept = kept_columns::<T>(&stored, &before, &values)?;
+            let result = stored.into_iter().zip(&values).enumerate();
+            let result = result
+                .map(|(at, (old, new))| if kept.contains(&at) { old } else { new.clone() })
+                .collect();
             let update = rows::update(self.dialect(), table, &kept, values)?;
             session.execute(Vec::from_iter(update)).await?;
-            Ok(Some(row))
+            T::decode_row(result).map(Some)
         })
         .await
     }
@@ -174,51 +177,38 @@ impl Session {
     }
 }
 
-/// Returns the positions of the JSON columns that an update keeps, because they have members of another release or program. Logs
-/// the stored values that are lost in the other columns. `before` is the row as the type encodes it before the closure runs.
-fn kept_columns<T: Table>(stored: &[Value], before: &[Value], after: &[Value]) -> Vec<usize> {
-    let (table, of_type, mut kept) = (T::table_info(), type_name::<T>(), Vec::new());
-    for (at, (old, (before, after))) in stored.iter().zip(before.iter().zip(after)).enumerate() {
-        let column = table.column(at);
-        let warn = |problem: String| {
-            warn_once(&format!(
-                "{table}, {column}: an update has {problem}; another release or program may need it"
-            ));
-        };
-        let reencode = |json: &str| {
-            let mut row = stored.to_vec();
-            *row.get_mut(at)? = Value::Json(json.to_owned());
-            T::decode_row(row).ok()?.encode_row().ok()?.into_iter().nth(at)?.into_text().ok()
-        };
-        let is_altered = match (old, before) {
-            (_, Value::Json(again)) => {
-                let json = old.clone().into_text().unwrap_or_default();
-                let losses = Losses::find(&json, again, &[], &reencode);
-                if losses.must_keep && before == after {
-                    kept.push(at);
-                    continue;
-                }
-                for path in &losses.erased {
-                    warn(format!(
-                        "erased the stored field `{path}`, which the type {of_type} does not have"
-                    ));
-                }
-                !losses.altered.is_empty()
-            }
+/// Returns the positions of the columns that an update does not change, and refuses to change a column whose stored value does not
+/// round-trip. `before` is the row as the type encodes it before the closure runs.
+fn kept_columns<T: Table>(
+    stored: &[Value],
+    before: &[Value],
+    after: &[Value],
+) -> Result<Vec<usize>> {
+    let (table, mut kept) = (T::table_info(), Vec::new());
+    for (at, (old, (before, new))) in stored.iter().zip(before.iter().zip(after)).enumerate() {
+        if before == new {
+            kept.push(at);
+            continue;
+        }
+        let text = || old.clone().into_text().ok();
+        let lost = match (old, before) {
+            (_, Value::Json(again)) => text().and_then(|json| lost_path(&json, again, &[])),
             (Value::Text(_) | Value::Bytes(_), Value::Text(again)) => {
-                old.clone().into_text().is_ok_and(|text| text != *again)
+                text().filter(|text| text != again).map(|_| String::new())
             }
-            (Value::Float(_), Value::Float(_)) => old != before,
-            _ => false,
+            (Value::Float(_), Value::Float(_)) => (old != before).then(String::new),
+            _ => None,
         };
-        if is_altered {
-            let name = column.name;
-            warn(format!(
-                "replaced a stored value in `{name}` that the type {of_type} {READ_AS_ANOTHER}"
-            ));
+        if let Some(path) = lost {
+            return Err(SqlError::invalid(format!(
+                "{}, {}: the update would lose {}, which the type does not read and write back unchanged. Use the release that wrote the row, or replace the row with `put`",
+                table.describe(after),
+                table.column(at),
+                describe(&path)
+            )));
         }
     }
-    kept
+    Ok(kept)
 }
 
 /// Removes each pair whose key comes again later.

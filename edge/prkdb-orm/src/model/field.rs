@@ -1,6 +1,6 @@
 //! A field of a table as a value, which knows how the field is stored.
 
-use std::{any::type_name, marker::PhantomData};
+use std::marker::PhantomData;
 
 use serde::{
     Serialize,
@@ -10,7 +10,7 @@ use serde::{
 use super::{Column, ColumnInfo, Kind, Table, Value};
 use crate::{
     error::{Result, SqlError},
-    warning::{unread_paths, warn_once},
+    round_trip::{describe, lost_path},
 };
 
 /// A field of the table `T` with values of type `V`, such as `Order::TOTAL`. For an `Option`, `V` is the type inside.
@@ -66,7 +66,7 @@ pub const fn json_field<T, V: Serialize + DeserializeOwned>(position: usize) -> 
     Field { position, kind: Kind::Json, encode, decode, table: PhantomData }
 }
 
-/// Writes a value as JSON, unless it would not be read back. Warns of fields that are lost, except for those in `computed`.
+/// Writes a value as JSON, unless it would not be read back. The top-level fields in `computed` are exempt.
 pub(crate) fn to_json<V: Serialize + DeserializeOwned>(
     value: &V,
     computed: &[&str],
@@ -82,10 +82,10 @@ pub(crate) fn to_json<V: Serialize + DeserializeOwned>(
         );
     }
     let again = serde_json::to_string(&read).unwrap_or_else(|_| json.clone());
-    for path in unread_paths(&json, &again, computed) {
-        warn_once(&format!(
-            "type {}: serde writes the field `{path}`, but does not read its value back; if the field is renamed only for `serialize`, rename it in both directions",
-            type_name::<V>()
+    if let Some(path) = lost_path(&json, &again, computed) {
+        return Err(format!(
+            "serde does not read {} back. Rename a field in both directions, replace a nested `skip_deserializing` with `skip`, and normalise a value before you write it",
+            describe(&path)
         ));
     }
     Ok(json)

@@ -53,6 +53,8 @@ pub struct TableInfo {
 #[derive(Debug)]
 pub struct ColumnInfo {
     pub name: &'static str,
+    /// The aliases of the field in serde.
+    pub aliases: &'static [&'static str],
     pub kind: Kind,
     pub is_nullable: bool,
     pub is_auto: bool,

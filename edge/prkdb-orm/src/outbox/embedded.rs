@@ -3,15 +3,12 @@
 //! The records are committed together with a receipt that names their rows. Each step first deletes the rows of the last
 //! receipt. Of two outboxes that read the same receipt, only one can commit.
 
-use std::{
-    any::type_name,
-    collections::{HashMap, HashSet},
-};
+use std::collections::{HashMap, HashSet};
 
 use prkdb::{Collection, Key as _, PrkDb, db::Reply, typed::RecordTransaction};
 use prkdb_types::{ErrorCode, adapter::BoxFuture};
-use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
+use serde::de::{DeserializeOwned, Error as _};
+use serde_json::{Value as Json, value::RawValue};
 
 use super::{
     Outbox,
@@ -22,7 +19,7 @@ use crate::{
     OutboxTable, SqlDb,
     db::Published,
     error::{Result, SqlError},
-    warning::{Losses, READ_AS_ANOTHER, warn_once},
+    round_trip::form_of,
 };
 
 impl Outbox<PrkDb> {
@@ -62,7 +59,7 @@ fn decode<T: Collection<Id: DeserializeOwned>>(change: &Published) -> serde_json
     let name = T::DESCRIPTOR.name;
     if let Some(json) = &change.put {
         let record: T = serde_json::from_str(json.get())?;
-        warn_of_dropped(json.get(), &record);
+        check_members(json.get(), &record)?;
         return Ok(Write {
             record: (name, record.id().record_key()),
             add: Box::new(move |it| it.put(&record)),
@@ -75,26 +72,36 @@ fn decode<T: Collection<Id: DeserializeOwned>>(change: &Published) -> serde_json
     })
 }
 
-/// Logs the published values that `record` does not have.
-fn warn_of_dropped<T: Collection>(json: &str, record: &T) {
-    let Ok(again) = serde_json::to_string(record) else { return };
-    let reencode = |json: &str| serde_json::to_string(&serde_json::from_str::<T>(json).ok()?).ok();
-    let losses = Losses::find(json, &again, T::COMPUTED_FIELDS.unwrap_or_default(), &reencode);
-    let (collection, of_type) = (T::DESCRIPTOR.name, type_name::<T>());
-    let erased = losses.erased.iter().map(|path| {
-        format!("drops the published field `{path}`, which the type {of_type} does not read")
-    });
-    let altered = losses.altered.iter().map(|field| {
-        format!("replaces a published value in `{field}` that the type {of_type} {READ_AS_ANOTHER}")
-    });
-    for problem in erased.chain(altered) {
-        warn_once(&format!(
-            "collection '{collection}': the outbox {problem}; drain the outbox before you change a published type"
-        ));
+/// Refuses a published member that `record` does not have. Values are not compared, because other languages format times differently.
+fn check_members<T: Collection>(json: &str, record: &T) -> serde_json::Result<()> {
+    let again = serde_json::to_string(record)?;
+    if json == again {
+        return Ok(());
+    }
+    let (mut published, again): (Json, Json) = (json.parse()?, again.parse()?);
+    if let Some(members) = published.as_object_mut() {
+        // `skip_serializing_if` omits an empty value that the type has read.
+        members.retain(|name, value| {
+            !(T::READ_NAMES.contains(&name.as_str()) && form_of(value).is_empty())
+        });
+        for (alias, name) in T::ALIASES {
+            let value = members.remove(*alias);
+            members.extend(value.map(|value| ((*name).to_owned(), value)));
+        }
+    }
+    match form_of(&published).without(T::COMPUTED_FIELDS).missing_in(&form_of(&again)) {
+        None => Ok(()),
+        Some(path) => Err(serde_json::Error::custom(format!(
+            "the type would drop the published member `{path}`; add that field to the type, or remove the member from the row"
+        ))),
     }
 }
 
 impl Courier for Embedded {
+    fn target(&self) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async { Ok(self.db.id()) })
+    }
+
     fn step<'a>(
         &'a self,
         sql: &'a SqlDb,

@@ -12,16 +12,19 @@ mod target;
 
 use std::time::Duration;
 
+use prkdb_types::ErrorCode;
+
 use self::target::{Courier, OutboxState, Target};
 use crate::{
     OutboxTable, SqlDb, SqlQuery as _,
-    error::Result,
+    error::{Result, SqlError},
     retry::{Outage, POLL_INTERVAL, RECONNECT_TIMEOUT, random_id},
 };
 
 /// Moves the rows of [`OutboxTable`] into the collections of a `PrkDb` or a `Client`.
 ///
-/// Several outboxes may run for one SQL database, all with the same target. Their calls may be cancelled at any time.
+/// Several outboxes may run for one SQL database, all with the same target: another target fails with `identity_mismatch`.
+/// Their calls may be cancelled at any time.
 /// A row that cannot be delivered stops the outbox, and the error names it.
 #[must_use = "an outbox does nothing before `run` or `drain`"]
 pub struct Outbox<T: Target> {
@@ -88,7 +91,21 @@ impl<T: Target> Outbox<T> {
             identity: random_id(),
             sending: None,
             settled: None,
+            target: None,
         };
-        Ok(*self.identity.insert(self.sql.get_or_insert(new).await?.identity))
+        let target = self.courier.target().await?;
+        self.sql.get_or_insert(new).await?;
+        let (transaction, mut state) = OutboxState::lock(&self.sql).await?;
+        let first = state.target.get_or_insert_with(|| target.clone());
+        if *first != target {
+            let message = format!(
+                "the rows of prkdb_outbox go to database {first}, but this outbox writes to database {target}, so each would get only some of them. If this database replaces the other, as after a restore, stop all outboxes, and run: UPDATE prkdb_outbox_state SET target = NULL"
+            );
+            transaction.rollback().await?;
+            return Err(SqlError::new(ErrorCode::IdentityMismatch, message));
+        }
+        transaction.put(&state).await?;
+        transaction.commit().await?;
+        Ok(*self.identity.insert(state.identity))
     }
 }

@@ -168,6 +168,10 @@ fn records(row: &OutboxTable) -> Result<Vec<Record>> {
 }
 
 impl Courier for Node {
+    fn target(&self) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async { Ok(hex::encode(self.0.metadata(&[]).await?.cluster_id)) })
+    }
+
     fn step<'a>(
         &'a self,
         sql: &'a SqlDb,

@@ -23,6 +23,9 @@ pub trait Target {
 }
 
 pub trait Courier: Send + Sync {
+    /// Returns the ID of the database or cluster.
+    fn target(&self) -> BoxFuture<'_, Result<String>>;
+
     /// Delivers a group of the rows up to the id `last`. Returns how many it delivered; `None` if no row is left.
     fn step<'a>(
         &'a self,
@@ -42,6 +45,8 @@ pub(super) struct OutboxState {
     pub(super) sending: Option<String>,
     /// The number of the last receipt of an embedded database whose rows were deleted.
     pub(super) settled: Option<i64>,
+    /// The ID of the only database or cluster that gets the rows.
+    pub(super) target: Option<String>,
 }
 
 impl OutboxState {

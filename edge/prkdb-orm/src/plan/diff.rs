@@ -55,8 +55,7 @@ impl Diff<'_> {
             steps.foreign_keys.extend(self.add_foreign_key(column)?);
         }
         steps.drops.extend(self.drops());
-        steps.warnings.extend(self.warnings().await?);
-        Ok(())
+        self.check_losses().await
     }
 
     fn dialect(&self) -> Dialect {
@@ -69,7 +68,7 @@ impl Diff<'_> {
         sql
     }
 
-    fn mismatch(&self, column: &ColumnInfo, reason: &str) -> SqlError {
+    pub(super) fn mismatch(&self, column: &ColumnInfo, reason: &str) -> SqlError {
         SqlError::mismatch(reason).about(column).about(self.table)
     }
 

@@ -16,6 +16,8 @@ pub(super) struct LiveColumn {
     pub(super) is_nullable: bool,
     /// The name of the foreign key that the column is in.
     pub(super) foreign_key: Option<String>,
+    /// Whether the server computes it from other columns.
+    pub(super) is_generated: bool,
 }
 
 pub(super) struct LiveIndex {
@@ -28,13 +30,14 @@ fn columns_query(dialect: Dialect) -> &'static str {
     match dialect {
         Dialect::Sqlite => {
             "SELECT c.name, c.type, NOT c.`notnull`,
-                (SELECT f.`table` FROM pragma_foreign_key_list(?) f WHERE f.`from` = c.name)
+                (SELECT f.`table` FROM pragma_foreign_key_list(?) f WHERE f.`from` = c.name), c.hidden IN (2, 3)
             FROM pragma_table_xinfo(?) c"
         }
         Dialect::Postgres => {
             "SELECT attname, format_type(atttypid, atttypmod), NOT attnotnull,
                 (SELECT min(conname::text) FROM pg_constraint
-                WHERE conrelid = to_regclass(quote_ident(?)) AND contype = 'f' AND attnum = ANY(conkey))
+                WHERE conrelid = to_regclass(quote_ident(?)) AND contype = 'f' AND attnum = ANY(conkey)),
+                attgenerated <> ''
             FROM pg_attribute WHERE attrelid = to_regclass(quote_ident(?)) AND attnum > 0 AND NOT attisdropped
             ORDER BY attnum"
         }
@@ -42,7 +45,8 @@ fn columns_query(dialect: Dialect) -> &'static str {
             "SELECT c.column_name, c.column_type, c.is_nullable = 'YES',
                 (SELECT min(k.constraint_name) FROM information_schema.key_column_usage k
                 WHERE k.table_schema = DATABASE() AND k.table_name = ? AND k.column_name = c.column_name
-                    AND k.referenced_table_name IS NOT NULL)
+                    AND k.referenced_table_name IS NOT NULL),
+                coalesce(c.generation_expression, '') <> ''
             FROM information_schema.columns c WHERE c.table_schema = DATABASE() AND c.table_name = ?
             ORDER BY c.ordinal_position"
         }
@@ -84,11 +88,17 @@ impl LiveTable {
             table.all_names().find(same).map_or(name, str::to_owned)
         };
         let columns = session.raw(columns_query(dialect)).bind(table.name).bind(table.name);
-        for (name, sql_type, is_nullable, foreign_key) in
-            columns.fetch::<(_, String, _, _)>().await?
+        for (name, sql_type, is_nullable, foreign_key, is_generated) in
+            columns.fetch::<(_, String, _, _, _)>().await?
         {
             let (name, sql_type) = (as_declared(name), sql_type.to_lowercase());
-            live.columns.push(LiveColumn { name, sql_type, is_nullable, foreign_key });
+            live.columns.push(LiveColumn {
+                name,
+                sql_type,
+                is_nullable,
+                foreign_key,
+                is_generated,
+            });
         }
         let indexes = session.raw(indexes_query(dialect)).bind(table.name);
         for (name, is_unique, column, _) in

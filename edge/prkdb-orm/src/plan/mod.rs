@@ -2,8 +2,8 @@
 
 mod diff;
 mod live;
+mod losses;
 mod types;
-mod warnings;
 
 use std::fmt;
 
@@ -18,7 +18,6 @@ use crate::{
     model::TableInfo,
     retry::Conflicts,
     sql::{Dialect, Statement},
-    warning::warn_once,
 };
 
 /// One table, or a tuple of up to 12. Tuples may be nested.
@@ -47,7 +46,7 @@ macro_rules! tuples {
 
 tuples!(A B C D E F G H I J K L);
 
-/// The statements that make tables fit their structs. It prints as SQL, with its warnings as comments.
+/// The statements that make tables fit their structs. It prints as SQL.
 #[derive(Clone, Debug)]
 #[must_use = "a plan changes nothing until it is applied"]
 pub struct Plan {
@@ -64,7 +63,6 @@ struct Steps {
     tables: Vec<Statement>,
     foreign_keys: Vec<Statement>,
     drops: Vec<Statement>,
-    warnings: Vec<String>,
 }
 
 impl Plan {
@@ -102,7 +100,6 @@ impl Plan {
                 }
             }
         }
-        plan.steps.warnings.iter().for_each(|warning| warn_once(warning));
         Ok(plan)
     }
 
@@ -139,10 +136,6 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for warning in &self.steps.warnings {
-            // A line break in a name would end the comment.
-            writeln!(f, "-- warning: {}", warning.replace(char::is_control, " "))?;
-        }
         self.statements().iter().try_for_each(|statement| writeln!(f, "{};", statement.text()))
     }
 }
@@ -150,6 +143,14 @@ impl fmt::Display for Plan {
 /// Returns whether the database has a table.
 pub(crate) async fn exists(session: &Session, table: &TableInfo) -> Result<bool> {
     Ok(!LiveTable::read(session, table).await?.columns.is_empty())
+}
+
+/// Returns a column that the struct does not have, and that the server does not compute from other columns.
+pub(crate) async fn extra_column(session: &Session, table: &TableInfo) -> Result<Option<String>> {
+    let mut columns = LiveTable::read(session, table).await?.columns.into_iter();
+    Ok(columns
+        .find(|it| !it.is_generated && table.all_names().all(|name| name != it.name))
+        .map(|it| it.name))
 }
 
 /// Returns the collation with which MySQL or MariaDB compares bytes. `utf8mb4_bin` ignores trailing spaces.
@@ -213,7 +214,7 @@ impl Migration {
 
 impl SqlDb {
     /// Compares structs with their tables, and changes nothing. Fails with `table_mismatch` if no safe statement makes
-    /// them fit, and with `unique_violation` if a new unique index meets equal values.
+    /// them fit or if values would be lost or misread, and with `unique_violation` if a new unique index meets equal values.
     pub async fn plan<T: Tables>(&self) -> Result<Plan> {
         Plan::make(self, &T::tables(), true).await
     }

@@ -57,6 +57,8 @@ pub(super) struct Writes {
     written: Vec<Row>,
     /// Inserts all of `written`.
     inserts: Vec<Statement>,
+    /// A stored row must not change.
+    only_inserts: bool,
 }
 
 impl Writes {
@@ -74,6 +76,7 @@ impl Writes {
             deleted: Vec::new(),
             written,
             inserts,
+            only_inserts: false,
         })
     }
 
@@ -102,6 +105,21 @@ impl Writes {
         })
     }
 
+    /// As [`Self::of`], for changes whose order is not known. It refuses deletions, and a second row for a key.
+    pub(super) fn of_unordered(
+        dialect: Dialect,
+        table: &'static TableInfo,
+        normal_key: NormalKey,
+        changes: Vec<Change>,
+    ) -> Result<Self> {
+        let mut seen = HashSet::new();
+        if let Some((key, _)) = changes.iter().find(|(key, row)| row.is_none() || !seen.insert(key))
+        {
+            return Err(unordered(table, key));
+        }
+        Ok(Self { only_inserts: true, ..Self::of(dialect, table, normal_key, changes)? })
+    }
+
     /// Returns the number of changed keys.
     pub(super) fn len(&self) -> usize {
         self.deleted.len() + self.written.len()
@@ -116,6 +134,12 @@ impl Writes {
             for key in sql.run(select, Mode::Read).await?.rows {
                 stored.insert((self.normal_key)(key)?);
             }
+        }
+        if self.only_inserts
+            && let Some(key) =
+                self.written.iter().map(|row| table.key_of(row)).find(|key| stored.contains(key))
+        {
+            return Err(unordered(table, &key));
         }
         let mut inserts = std::mem::take(&mut self.inserts);
         let mut growth = self.written.len().cast_signed();
@@ -146,6 +170,14 @@ impl Writes {
             done => done.map(drop),
         }
     }
+}
+
+fn unordered(table: &TableInfo, key: &Row) -> SqlError {
+    let key: Vec<_> = key.iter().map(ToString::to_string).collect();
+    SqlError::mismatch(format!(
+        "{table}: a record replaces or deletes row '{:.100}', but keys can move between the partitions of its collection, so the sink cannot tell which record is the latest. Use a collection with a key index and the server's partitioner, or call keys_stay_in_their_partitions() on the sink if all records of a row are always in one partition",
+        key.join("/").escape_debug().to_string()
+    ))
 }
 
 /// Overwrites stored rows. It deletes and inserts them if they exchange unique values, which no order of updates can do, or if

@@ -40,7 +40,7 @@ const COPY_AGAIN: &str = "to replace all rows of its tables with a new copy, del
 
 /// Keeps tables equal to the collections of a `PrkDb`, or fills them from the collections of a `Client`.
 ///
-/// The tables belong to the sink: it creates them without foreign keys, and its first run deletes their rows. Its calls
+/// The tables belong to the sink: it creates them without foreign keys, and refuses a table with rows or columns of another origin. Its calls
 /// may be cancelled at any time.
 #[must_use = "a sink does nothing before `run` or `catch_up`"]
 pub struct Sink<S: Source> {
@@ -309,7 +309,18 @@ impl<S: Source> Sink<S> {
         let mut owned = BTreeMap::new();
         for table in &tables {
             let one = OwnedTable::resolve(sql, table).await?;
-            Self::check_owner(&one, &one.owner(sql, &self.name, false).await?, &position)?;
+            // The rows come first, because a sink commits its first rows together with its claim.
+            let has_rows = crate::plan::exists(sql, table).await? && !one.is_empty(sql).await?;
+            let owner = one.owner(sql, &self.name, false).await?;
+            Self::check_owner(&one, &owner, &position)?;
+            if has_rows
+                && owner == Owner::Unknown
+                && tables::without_table(&position, table.name).is_none()
+            {
+                return Err(SqlError::mismatch(format!(
+                    "{table} has rows that no sink has written, and the sink would delete them; empty the table, or give the type another table with #[table(name = \"..\")]"
+                )));
+            }
             owned.insert(table.name, one);
         }
         let plan = Plan::make(sql, &tables, false).await?;

@@ -60,19 +60,35 @@ impl Sink<Client> {
         }
         self
     }
+
+    /// States that all records of a row are always in one partition, so that the sink may replace and delete rows.
+    ///
+    /// Without this call, the sink only inserts the rows of a collection in which keys can move: a collection with several
+    /// partitions, and either without a key index or with the client partitioner. Adding partitions moves the keys there.
+    pub fn keys_stay_in_their_partitions(mut self) -> Self {
+        self.follower.do_keys_stay = true;
+        self
+    }
 }
 
 impl Source for Client {
     type Follower = Node;
 
     fn follower(&self) -> Node {
-        Node { client: self.clone(), routes: Vec::new(), step_factor: 1, is_step_partial: false }
+        Node {
+            client: self.clone(),
+            routes: Vec::new(),
+            do_keys_stay: false,
+            step_factor: 1,
+            is_step_partial: false,
+        }
     }
 }
 
 pub struct Node {
     client: Client,
     routes: Vec<Route>,
+    do_keys_stay: bool,
     /// Multiplies the limits of the next step.
     step_factor: usize,
     /// Whether the last step read its records without an error, and ended before the goal.
@@ -126,10 +142,19 @@ fn with_row_remedy(error: SqlError) -> SqlError {
 }
 
 /// Stores the changes of one step, and returns the number of changed rows.
-async fn write(sql: &SqlTransaction, read: Vec<(&Route, Vec<Change>)>) -> Result<usize> {
+async fn write(
+    sql: &SqlTransaction,
+    read: Vec<(&Route, Vec<Change>)>,
+    do_keys_stay: bool,
+) -> Result<usize> {
     let mut rows = 0;
     for (route, changes) in read {
-        let writes = Writes::of(sql.dialect(), route.table, route.normal_key, changes)?;
+        let of = if route.goal.can_keys_move && !do_keys_stay {
+            Writes::of_unordered
+        } else {
+            Writes::of
+        };
+        let writes = of(sql.dialect(), route.table, route.normal_key, changes)?;
         rows += writes.len();
         writes.run_or_name_row(sql).await?;
     }
@@ -223,7 +248,7 @@ impl Follower for Node {
                 is_partial |= !offsets.has_reached(&route.goal);
             }
             self.is_step_partial = is_partial;
-            let rows = write(sql, read).await.map_err(with_row_remedy)?;
+            let rows = write(sql, read, self.do_keys_stay).await.map_err(with_row_remedy)?;
             self.step_factor = 1;
             Ok(Step { position: serde_json::json!(position).to_string(), rows })
         })
@@ -256,13 +281,10 @@ async fn read_goal(client: &Client, route: &Route, recovery: u64) -> Result<Goal
     let name = route.collection.as_str();
     let state = client.describe_collection(name).await?;
     let collection = state.collection.unwrap_or_default();
-    let count = state.partitions.len();
-    if collection.client_partitioner && count > 1 && count != route.goal.partitions.len() {
-        tracing::warn!(
-            collection = name,
-            "producers choose the partitions of this collection; if a key has records in two partitions, the sink may store an older one"
-        );
-    }
+    let has_no_index =
+        collection.settings.is_some_and(|it| it.key_index == i32::from(wire::KeyIndex::Off));
+    let can_keys_move =
+        state.partitions.len() > 1 && (has_no_index || collection.client_partitioner);
     let is_splitting = state
         .partitions
         .iter()
@@ -294,6 +316,7 @@ async fn read_goal(client: &Client, route: &Route, recovery: u64) -> Result<Goal
         time_ms: state.log_time_ms,
         tombstone_retention_ms: is_compacted
             .then_some(retention_ms.unwrap_or(DEFAULT_TOMBSTONE_RETENTION_MS)),
+        can_keys_move,
         partitions,
     })
 }

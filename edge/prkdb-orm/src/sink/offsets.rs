@@ -30,6 +30,8 @@ pub(super) struct Goal {
     pub(super) time_ms: Option<i64>,
     /// `None` unless the collection is compacted.
     pub(super) tombstone_retention_ms: Option<u64>,
+    /// Whether the records of a key may be in several partitions, which have no common order.
+    pub(super) can_keys_move: bool,
     pub(super) partitions: BTreeMap<u32, Bounds>,
 }
 

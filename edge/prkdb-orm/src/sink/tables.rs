@@ -85,8 +85,14 @@ pub(crate) async fn refill(sql: &SqlTransaction, tables: &[&str]) -> Result<()> 
     Ok(())
 }
 
-/// Refuses a table whose deletions change other rows, because a sink sometimes deletes rows only to insert them again.
+/// Refuses a table whose deletions change other rows or erase columns that the type does not have,
+/// because a sink sometimes deletes rows only to insert them again.
 pub(super) async fn check_references(sql: &Session, table: &TableInfo) -> Result<()> {
+    if let Some(column) = plan::extra_column(sql, table).await? {
+        return Err(SqlError::mismatch(format!(
+            "{table} has the column '{column}', which the sink's type does not have, and whose values the sink would erase when it copies the table; drop the column, or move it to another table"
+        )));
+    }
     let query = match sql.dialect() {
         Dialect::Sqlite => {
             "SELECT m.name FROM sqlite_master m, pragma_foreign_key_list(m.name) f

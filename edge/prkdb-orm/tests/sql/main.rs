@@ -11,5 +11,3 @@ mod in_step;
 mod rows;
 mod servers;
 mod shop;
-#[path = "../../../../tests/typed/warnings.rs"]
-mod warnings;

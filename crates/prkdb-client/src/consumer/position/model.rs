@@ -1,7 +1,7 @@
 //! Runs a [`Position`] between a random program and a model of the node.
 //!
-//! The group's offset may move forward only to an offset that the program has committed, and only across records that the program
-//! has received or skipped. A transaction never passes a failed batch. Once the faults end, the program reaches the end.
+//! The program confirms, holds and drops records and batches in any order. The group's offset may pass only the records that the
+//! program has confirmed or skipped. A transaction never passes a failed batch. Once the faults end, the program reaches the end.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,6 +32,8 @@ struct Model {
     stored: u64,
     /// A commit that was sent, and has not arrived yet.
     committing: Option<u64>,
+    /// A later transaction has fenced that commit.
+    is_fenced: bool,
     /// The group's offset in the response to a lookup, which has not arrived yet.
     looked_up: Option<u64>,
     /// The offsets of every batch, by its ID.
@@ -42,10 +44,10 @@ struct Model {
     expected: u64,
     /// The batches that a seek has skipped after their failure, or repeats.
     obsolete: BTreeSet<BatchId>,
-    /// The program has requested commits up to this offset.
-    requested: u64,
-    /// The offsets that the program has received or skipped.
+    /// The offsets that the program has confirmed or skipped.
     covered: BTreeSet<u64>,
+    /// The records that the program has dropped one by one.
+    released: BTreeSet<u64>,
     /// The offsets that a seek has passed.
     sought_past: BTreeSet<u64>,
     /// The batches since the last start whose transaction has failed, unless a seek has followed.
@@ -65,13 +67,8 @@ impl Model {
             (LOG.start..=LOG.end).contains(&offset),
             "the invalid offset {offset} is committed"
         );
-        assert!(
-            offset <= self.requested,
-            "{offset} is committed, but the program has committed {}",
-            self.requested
-        );
         let unread = (self.stored..offset).find(|it| !self.covered.contains(it));
-        assert_eq!(unread, None, "a commit passes a record that the program has not received");
+        assert_eq!(unread, None, "a commit passes a record that the program has not confirmed");
         self.stored = offset;
     }
 
@@ -94,7 +91,7 @@ impl Model {
     fn rebalance(&mut self, offset: u64) {
         self.position = Position::default();
         (self.committing, self.looked_up) = (None, None);
-        (self.stored, self.requested) = (offset, offset);
+        self.stored = offset;
         self.covered.clear();
         self.sought_past.clear();
         self.begin(offset);
@@ -106,6 +103,7 @@ impl Model {
             self.position.rewind();
             self.count("rewind");
         }
+        self.repeat();
         match (self.position.phase(), self.looked_up.take()) {
             (Phase::Rewinding, None) if self.committing.is_some() => {}
             (Phase::Rewinding | Phase::Seeking { .. }, None) => self.looked_up = Some(self.stored),
@@ -126,12 +124,37 @@ impl Model {
             (Phase::Seeking { .. }, Some(_)) => self.count("refused seek"),
             (Phase::Reading | Phase::Storing, _) => {}
         }
+        self.repeat();
+        self.is_fenced &= self.committing.is_some();
         self.committing = self.committing.or(self.position.to_commit());
+    }
+
+    fn repeat(&mut self) {
+        if let Some(offset) = self.position.to_repeat() {
+            self.position.repeat();
+            self.expected = self.expected.min(offset);
+            self.failed.retain(|id| self.batches[id].start < offset);
+            self.count("repeated drop");
+        }
+    }
+
+    /// Returns one record of a batch, or all of them.
+    fn part(&self, rng: &mut Rng, id: BatchId) -> Range<u64> {
+        let all = self.batches[&id].clone();
+        let one = all.start + rng.next_u64() % (all.end - all.start);
+        if rng.below(2) == 0 { all } else { one..one + 1 }
+    }
+
+    fn confirm(&mut self, id: BatchId, offsets: Range<u64>) {
+        self.position.confirm(id, offsets.clone());
+        self.covered.extend(offsets);
+        self.failed.retain(|id| self.position.failed.contains_key(id));
+        self.count("confirmation");
     }
 
     fn deliver_commit(&mut self, delivery: Delivery) {
         let Some(offset) = self.committing.take() else { return };
-        if delivery != Delivery::RequestLost {
+        if delivery != Delivery::RequestLost && !self.is_fenced {
             self.store(offset);
         }
         match delivery {
@@ -148,14 +171,15 @@ impl Model {
         assert_eq!(from, self.expected, "a batch does not continue the last batch or seek");
         let id = self.batches.len() as u64 + 1;
         self.expected = LOG.end.min(from + records);
-        self.position.advance(self.expected);
         self.position.hold(id, from, self.expected);
+        self.position.advance(self.expected);
         self.batches.insert(id, from..self.expected);
-        self.covered.extend(from..self.expected);
         self.held.push(id);
     }
 
     fn seek(&mut self, offset: u64) {
+        // After a rewind, the records that the program holds count as unread.
+        let unread = self.position.next;
         if !self.position.seek(offset) {
             assert!(
                 self.failed.iter().any(|id| self.batches[id].start == offset),
@@ -164,7 +188,17 @@ impl Model {
             return self.count("seek to a failed batch");
         }
         self.looked_up = None;
-        self.covered.extend(0..offset);
+        // A seek skips unread, dropped and failed records, but not those that the program still has to process.
+        let is_held = |at: &u64| {
+            let live = self.held.iter().filter(|id| !self.failed.contains(id));
+            live.filter_map(|id| self.position.held.get(id)).any(|it| {
+                it.pass == self.position.pass
+                    && (it.from..it.end).contains(at)
+                    && !self.released.contains(at)
+            })
+        };
+        let skipped: Vec<u64> = (0..offset).filter(|at| *at >= unread || !is_held(at)).collect();
+        self.covered.extend(skipped);
         self.sought_past = (0..offset).collect();
         self.obsolete.append(&mut self.failed);
         self.expected = offset;
@@ -180,6 +214,9 @@ impl Model {
     /// Commits a transaction, or drops it if there is no delivery.
     fn close(&mut self, ids: &BTreeSet<BatchId>, delivery: Option<Delivery>) {
         let is_sent = delivery.is_some() && self.position.check_order(ids).is_ok();
+        if is_sent {
+            self.position.send(ids);
+        }
         let offsets: Vec<u64> = ids.iter().flat_map(|id| self.batches[id].clone()).collect();
         let is_applied =
             is_sent && delivery != Some(Delivery::RequestLost) && self.stored <= offsets[0];
@@ -196,7 +233,8 @@ impl Model {
                 self.failed.range(..ids.last().unwrap()).filter(|id| !ids.contains(id));
             assert_eq!(passed.next(), None, "a transaction passes a failed batch");
             let next = offsets.last().unwrap() + 1;
-            self.requested = self.requested.max(next);
+            self.covered.extend(&offsets);
+            self.is_fenced = true;
             self.store(next);
         }
         let is_committed = is_applied && delivery == Some(Delivery::Intact);
@@ -211,7 +249,7 @@ impl Model {
             self.position.close(*id, is_committed);
             if is_committed {
                 self.failed.remove(id);
-            } else if *id > self.last_before_start && !self.obsolete.contains(id) {
+            } else if *id > self.last_before_start && self.position.failed.contains_key(id) {
                 self.failed.insert(*id);
             }
             self.forget_if_unused(*id);
@@ -231,7 +269,7 @@ impl Model {
             _ => Delivery::Intact,
         };
         let index = rng.below(1000);
-        match rng.below(40) {
+        match rng.below(48) {
             0..=8 => self.fetch(1 + rng.next_u64() % 3),
             9..=13 if !self.held.is_empty() => {
                 let id = self.held.remove(index % self.held.len());
@@ -244,14 +282,21 @@ impl Model {
                 self.close(&ids, (rng.below(6) > 0).then_some(delivery));
             }
             24..=25 => self.seek((self.expected + rng.next_u64() % 13).saturating_sub(6)),
-            26..=27 if marks => {
-                self.position.mark_done();
-                self.requested = self.requested.max(self.expected);
+            26 if marks => self.position.confirm_seeks(),
+            27 | 40..=47 if marks && !self.held.is_empty() => {
+                let id = self.held[index % self.held.len()];
+                let offsets = self.part(rng, id);
+                self.confirm(id, offsets);
             }
             28..=31 => self.deliver_commit(delivery),
             32..=33 => self.position.is_paused = rng.below(4) == 0,
             34..=35 => self.position.revoked = (rng.below(6) == 0).then(Instant::now),
-            36 => self.position.abandon(),
+            36 if !self.held.is_empty() => {
+                let id = self.held[index % self.held.len()];
+                let offsets = self.part(rng, id);
+                self.released.extend(offsets.clone());
+                self.position.release(id, offsets);
+            }
             37 if rng.below(3) == 0 => {
                 self.rebalance(LOG.start + rng.next_u64() % (LOG.end - LOG.start));
                 self.count("rebalance");
@@ -290,7 +335,7 @@ impl Model {
 }
 
 #[test]
-fn group_offset_moves_only_as_far_as_the_program_has_committed() {
+fn group_offset_never_passes_an_unconfirmed_record() {
     let mut counts = Counts::new();
     for seed in 0..3000 {
         let run = std::panic::catch_unwind(move || {
@@ -306,7 +351,7 @@ fn group_offset_moves_only_as_far_as_the_program_has_committed() {
         counts = run.unwrap_or_else(|_| panic!("seed {seed} has failed"));
     }
     assert!(
-        counts.len() == 15 && counts.values().all(|count| *count >= 20),
+        counts.len() == 17 && counts.values().all(|count| *count >= 20),
         "a situation is rare: {counts:?}"
     );
 }

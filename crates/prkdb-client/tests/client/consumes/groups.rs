@@ -16,8 +16,10 @@ async fn a_regained_partition_starts_after_the_pending_commit() {
     let client = fake.client().await;
     fake.assign("events", &[0]);
     let builder = Consumer::builder().group("g").topics(["events"]).start(StartAt::Earliest);
-    let mut member = builder.manual_commit().join(&client).await.unwrap();
-    assert_eq!(member.next_batch().await.unwrap().unwrap().next_offset(), 5);
+    let mut member = builder.join(&client).await.unwrap();
+    let first = member.next_batch().await.unwrap().unwrap();
+    assert_eq!(first.next_offset(), 5);
+    first.done();
     fake.hold_acks();
     timeout(Duration::ZERO, member.commit()).await.unwrap_err();
 

@@ -112,7 +112,7 @@ impl Program {
             Err(error) => {
                 ensure!(is_lost, "no history was lost: {error}");
                 ensure!(error.to_string().contains("delete the sink's row"), "no remedy: {error}");
-                self.place.run("DELETE FROM prkdb_sinks").await?;
+                self.place.run("DELETE FROM prkdb_sinks WHERE name = 'items'").await?;
                 self.sink = None;
                 self.catch_up(node, collection).await?;
             }

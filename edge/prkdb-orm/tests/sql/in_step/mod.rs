@@ -6,6 +6,7 @@ mod kills;
 mod node;
 mod outbox;
 mod outbox_outage;
+mod refusals;
 mod repairs;
 mod reshaped;
 mod shared_tables;

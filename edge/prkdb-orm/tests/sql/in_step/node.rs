@@ -103,7 +103,7 @@ async fn sink_continues_when_a_rejected_row_is_corrected_many_records_later() ->
         let key = badge.id.to_string();
         let mut last = None;
         for _ in 0..times {
-            last = Some(producer.send(Record::new(&value).key(key.as_bytes())).await?);
+            last = Some(producer.enqueue(Record::new(&value).key(key.as_bytes())).await?);
         }
         last.unwrap().await?;
         anyhow::Ok(())

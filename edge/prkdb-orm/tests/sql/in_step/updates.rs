@@ -137,7 +137,10 @@ async fn column_of_a_newer_release_is_current_after_a_rollback_and_an_upgrade() 
     client.put(Put::new(&name, "key", "first")).await?;
     newer().catch_up().await?;
     client.put(Put::new(&name, "key", "second")).await?;
-    sink().rows(&name, |_| Ok(RowChange::Put(ItemV1 { id: 1 }))).catch_up().await?;
+    let older = || sink().rows(&name, |_| Ok(RowChange::Put(ItemV1 { id: 1 })));
+    assert!(older().catch_up().await.unwrap_err().to_string().contains("drop the column"));
+    place.run("ALTER TABLE items DROP COLUMN stock").await?;
+    older().catch_up().await?;
     newer().catch_up().await?;
     assert_eq!(sql.snapshot::<Item>().await?, [item(1)]);
     Ok(())

@@ -14,7 +14,7 @@ mod nested;
 mod nested_values;
 mod other_releases;
 mod pages;
-mod plan_warnings;
+mod plan_refusals;
 mod plans;
 mod put_and_upsert;
 mod queries;

@@ -1,4 +1,4 @@
-//! Rows that another release or program has written keep their values, or cause a warning.
+//! Rows that another release or program has written keep their values, or the write is refused.
 
 use prkdb::Collection;
 use prkdb_orm::prelude::*;
@@ -7,12 +7,21 @@ use serde_json::Value as Json;
 
 use super::{
     nested,
-    nested_values::{LOSSES, Nested, Session, UPDATES, Wallet, last_names},
+    nested_values::{Nested, STORED, Wallet},
 };
-use crate::{
-    shop::{collections, fresh},
-    warnings,
-};
+use crate::shop::{collections, fresh};
+
+macro_rules! update {
+    ($sql:ident, $type:ty, $id:ident, $change:ident, $in_transaction:ident) => {
+        if $in_transaction {
+            let transaction = $sql.begin().await.unwrap();
+            let outcome = transaction.update::<$type, _>(&$id, $change).await.map(drop);
+            transaction.commit().await.and(outcome)
+        } else {
+            $sql.update::<$type, _>(&$id, $change).await.map(drop)
+        }
+    };
+}
 
 nested::releases!(Table, SqlDb, [#[column(json)]], [#[column(json)]], is_flattened: false);
 
@@ -24,7 +33,7 @@ async fn history_keeps_the_newer_fields_of_json_columns_across_rollbacks() -> an
     sql.migrate::<Newer>().await?;
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("PRKDB_SEED", 0);
-    for seed in first..first + number("PRKDB_SEEDS", 8) {
+    for seed in first..first + number("PRKDB_SEEDS", 20) {
         sql.query::<Newer>().delete().await?;
         run(|| sql.clone(), seed).await.map_err(anyhow::Error::msg)?;
     }
@@ -32,8 +41,8 @@ async fn history_keeps_the_newer_fields_of_json_columns_across_rollbacks() -> an
 }
 
 #[tokio::test]
-async fn update_warns_only_if_it_replaces_a_json_column_with_unknown_fields() -> anyhow::Result<()>
-{
+async fn update_is_refused_only_if_it_changes_a_json_column_with_unknown_fields()
+-> anyhow::Result<()> {
     #[derive(Serialize, Deserialize)]
     struct Address {
         city: String,
@@ -46,7 +55,6 @@ async fn update_warns_only_if_it_replaces_a_json_column_with_unknown_fields() ->
         #[column(json)]
         address: Address,
     }
-    warnings::collect();
     let place = fresh().await?;
     let sql = SqlDb::connect(&place.url).await?;
     sql.migrate::<Person>().await?;
@@ -56,16 +64,22 @@ async fn update_warns_only_if_it_replaces_a_json_column_with_unknown_fields() ->
         place.run(count).await?;
     }
     sql.update::<Person, _>(&1, |it| it.visits += 1).await?;
-    assert!(warnings::fields_of::<Person>().is_empty());
     assert!(!place.is_sqlite() || place.number("SELECT COUNT(*) FROM fired").await? == 1);
-    sql.update::<Person, _>(&1, |it| it.address.city = "Bergen".into()).await?;
-    assert_eq!(warnings::fields_of::<Person>(), ["zip"]);
+    let error = sql
+        .update::<Person, _>(&1, |it| it.address.city = "Bergen".into())
+        .await
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(
+        ["row '1'", "column 'address'", "`zip`"].iter().all(|it| error.contains(it)),
+        "{error}"
+    );
     Ok(())
 }
 
 #[tokio::test]
-async fn update_keeps_a_json_column_only_for_the_members_that_the_type_ignores()
--> anyhow::Result<()> {
+async fn json_column_is_kept_and_can_be_changed_only_if_it_round_trips() -> anyhow::Result<()> {
     #[derive(Table)]
     #[table(name = "records")]
     struct Any {
@@ -80,54 +94,44 @@ async fn update_keeps_a_json_column_only_for_the_members_that_the_type_ignores()
         #[column(json)]
         value: Nested,
     }
-    warnings::collect();
     let place = fresh().await?;
     let sql = SqlDb::connect(&place.url).await?;
     sql.migrate::<Any>().await?;
-    let updated = async |stored: &str| {
+    for (stored, lost) in STORED {
         sql.put(&Any { id: 1, value: stored.parse()? }).await?;
         sql.update::<Record, _>(&1, |_| {}).await?;
-        anyhow::Ok(sql.get::<Any>(&1).await?.unwrap().value)
-    };
-    for (stored, expected) in UPDATES {
-        assert_eq!(updated(stored).await?, expected.unwrap_or(stored).parse::<Json>()?);
-        assert!(warnings::fields_of::<Record>().is_empty(), "{stored}");
+        assert_eq!(sql.get::<Any>(&1).await?.unwrap().value, stored.parse::<Json>()?);
+        let error = sql.update::<Record, _>(&1, |it| it.value = Nested::Replaced).await.err();
+        assert_eq!(
+            error.map(|it| lost.is_some_and(|path| it.to_string().contains(path))),
+            lost.map(|_| true),
+            "{stored}"
+        );
     }
-    for (stored, expected, name) in LOSSES {
-        assert!(!last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
-        assert_eq!(updated(stored).await?, expected.parse::<Json>()?);
-        assert!(last_names(&warnings::fields_of::<Record>()).contains(name), "{stored}");
-    }
-    assert_eq!(warnings::fields_of::<Record>().len(), LOSSES.len());
     Ok(())
 }
 
-/// Neither a default nor a field with `skip_serializing` changes the encoding, so these columns seemed to need no write.
+/// A change of a field with `skip_serializing` does not change the encoding.
 #[tokio::test]
-async fn update_stores_a_generated_default_and_pays_a_credit_once() -> anyhow::Result<()> {
+async fn update_returns_the_row_as_it_is_stored() -> anyhow::Result<()> {
     #[derive(Table)]
     #[table(name = "users")]
     struct User {
         id: u64,
-        paid: u32,
-        #[column(json)]
-        session: Session,
         #[column(json)]
         wallet: Wallet,
     }
     let place = fresh().await?;
     let sql = SqlDb::connect(&place.url).await?;
     sql.migrate::<User>().await?;
-    place.run(r#"INSERT INTO users VALUES (1, 0, '{}', '{"credit": 50}')"#).await?;
-    let pay = |it: &mut User| it.paid += std::mem::take(&mut it.wallet.credit);
-    let first = sql.update::<User, _>(&1, pay).await?.unwrap();
-    let second = sql.update::<User, _>(&1, pay).await?.unwrap();
-    assert_eq!((second.paid, second.session.token), (50, first.session.token));
+    place.run(r#"INSERT INTO users VALUES (1, '{"credit": 50}')"#).await?;
+    let returned = sql.update::<User, _>(&1, |it| it.wallet.credit = 0).await?.unwrap();
+    assert_eq!(returned.wallet.credit, sql.get::<User>(&1).await?.unwrap().wallet.credit);
     Ok(())
 }
 
 #[tokio::test]
-async fn update_warns_of_a_variant_or_a_number_that_it_replaces() -> anyhow::Result<()> {
+async fn update_neither_replaces_an_unknown_variant_nor_rounds_a_number() -> anyhow::Result<()> {
     #[derive(Serialize, Deserialize)]
     enum Status {
         Open,
@@ -149,21 +153,22 @@ async fn update_warns_of_a_variant_or_a_number_that_it_replaces() -> anyhow::Res
         status: Status,
         latitude: f32,
     }
-    warnings::collect();
     let place = fresh().await?;
     let sql = SqlDb::connect(&place.url).await?;
     sql.migrate::<Newer>().await?;
     sql.put(&Older { id: 1, status: Status::Open, latitude: 0.1 }).await?;
-    sql.update::<Older, _>(&1, |_| {}).await?;
-    assert!(warnings::fields_of::<Older>().is_empty());
+    sql.update::<Older, _>(&1, |it| (it.status, it.latitude) = (Status::Unknown, 0.2)).await?;
     sql.put(&Newer { id: 1, status: "Closed".into(), latitude: 0.1 }).await?;
     sql.update::<Older, _>(&1, |_| {}).await?;
-    assert_eq!(warnings::fields_of::<Older>(), ["latitude", "status"]);
+    assert!(sql.update::<Older, _>(&1, |it| it.status = Status::Open).await.is_err());
+    assert!(sql.update::<Older, _>(&1, |it| it.latitude = 0.2).await.is_err());
+    let Newer { status, latitude, .. } = sql.get(&1).await?.unwrap();
+    assert_eq!((status.as_str(), latitude), ("Closed", 0.1));
     Ok(())
 }
 
 #[tokio::test]
-async fn json_column_and_publish_warn_of_a_name_that_is_not_read() -> anyhow::Result<()> {
+async fn json_column_and_publish_refuse_a_name_that_is_not_read() -> anyhow::Result<()> {
     #[derive(Serialize, Deserialize)]
     #[serde(rename_all(serialize = "camelCase"))]
     struct Theme {
@@ -178,22 +183,18 @@ async fn json_column_and_publish_warn_of_a_name_that_is_not_read() -> anyhow::Re
         #[column(skip)]
         rank: u8,
     }
-    warnings::collect();
     let place = fresh().await?;
     let sql = SqlDb::connect(&place.url).await?;
     sql.migrate::<(Profile, OutboxTable)>().await?;
     let profile = Profile { id: 1, theme: Theme { font_size: Some(12) }, rank: 1 };
-    for _ in 0..2 {
-        sql.put(&profile).await?;
-        sql.publish(&profile).await?;
-    }
-    assert_eq!(warnings::fields_of::<Theme>(), ["fontSize"]);
-    assert_eq!(warnings::fields_of::<Profile>(), ["theme.fontSize"]);
+    assert!(sql.put(&profile).await.unwrap_err().to_string().contains("`fontSize`"));
+    assert!(sql.publish(&profile).await.unwrap_err().to_string().contains("`theme.fontSize`"));
+    sql.publish(&Profile { theme: Theme { font_size: None }, ..profile }).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn embedded_outbox_warns_of_the_published_fields_that_it_drops() -> anyhow::Result<()> {
+async fn embedded_outbox_stops_at_a_member_that_its_type_drops() -> anyhow::Result<()> {
     #[derive(Collection, Serialize, Deserialize)]
     #[collection(name = "people")]
     struct Person {
@@ -206,13 +207,17 @@ async fn embedded_outbox_warns_of_the_published_fields_that_it_drops() -> anyhow
         #[serde(default, skip_serializing_if = "String::is_empty")]
         note: String,
     }
-    warnings::collect();
     let (place, (_dir, db)) = (fresh().await?, collections()?);
     let sql = SqlDb::connect(&place.url).await?;
     sql.migrate::<OutboxTable>().await?;
-    let change = r#"{"collection":"people","put":{"id":1,"phone":"5","height":2,"full_name":"Ada","fax":null,"note":"","gold":false}}"#;
-    place.run(&format!("INSERT INTO prkdb_outbox (changes) VALUES ('[{change}]')")).await?;
-    assert_eq!(Outbox::new(&sql, &db).collection::<Person>().drain().await?, 1);
-    assert_eq!(warnings::fields_of::<Person>(), ["full_name", "gold"]);
+    let known = r#""id":1,"phone":"5","height":2,"fax":null,"note":"""#;
+    for members in [known.to_owned(), format!(r#"{known},"gold":false"#)] {
+        let change = format!(r#"{{"collection":"people","put":{{{members}}}}}"#);
+        place.run(&format!("INSERT INTO prkdb_outbox (changes) VALUES ('[{change}]')")).await?;
+    }
+    let error =
+        Outbox::new(&sql, &db).collection::<Person>().drain().await.unwrap_err().to_string();
+    assert!(error.contains("row 2") && error.contains("`gold`"), "{error}");
+    assert_eq!(db.get::<Person>(&1).await?.unwrap().mobile.as_deref(), Some("5"));
     Ok(())
 }
