@@ -219,6 +219,14 @@ fn distant_and_saturated_links_cause_no_election() {
     assert_seeds_pass(DISTANT, 6).assert_counted(DISTANT, &distant::SITUATIONS);
 }
 
+/// With a round trip of half the lease, each heartbeat was older than the one before, until the leader stopped sending them.
+#[test]
+fn leader_keeps_its_heartbeats_at_the_longest_round_trip_and_a_full_queue() {
+    for seed in [910_084, 910_190] {
+        simulate(DISTANT, seed, None).unwrap();
+    }
+}
+
 #[test]
 fn reads_of_a_shard_continue_while_one_read_hangs_in_the_disk() {
     simulate(HALF, 700_409, None).unwrap();

@@ -122,6 +122,8 @@ scenarios! {
     stalled_follower_sends_clients_away_only_while_the_others_are_a_quorum: 111, 3, half::stalled_follower;
     follower_that_gets_no_entries_sends_clients_away: 112, 3, half::follower_without_entries;
     silent_leader_resumes_if_no_other_node_is_elected: 113, 3, half::failed_election;
+    leader_that_receives_nothing_is_replaced: 170, 3, half::leader_without_responses;
+    leader_that_receives_from_a_minority_releases_its_last_follower: 171, 5, half::leader_without_responses;
     leader_whose_threads_wait_for_reads_is_replaced: 114, 3, half::hanging_reads;
     standby_is_checked_before_a_switch_and_has_a_status_without_its_voters: 115, 1, half::standby;
     offset_fetch_is_retriable_for_librdkafka_without_a_coordinator: 116, 3, half::offset_fetch;

@@ -377,3 +377,34 @@ pub(super) async fn transfer_over_a_slow_link(run: &Run) {
     sleep(Duration::from_secs(3)).await;
     assert_eq!(client.transfer_leader(Some(3)).await.unwrap(), 3);
 }
+
+/// The leader's heartbeats still arrive, and its reads request further ones. Of five nodes, node 2 still responds to it, and the
+/// others need the vote of that node.
+pub(super) async fn leader_without_responses(run: &Run) {
+    start(run).await;
+    let (old, new) = (client_of(1).await, client_of(3).await);
+    let links = match run.hosts.all().len() {
+        3 => vec![(2, 1), (3, 1)],
+        _ => vec![(3, 1), (4, 1), (5, 1), (5, 2), (5, 3), (5, 4)],
+    };
+    network::cut(links);
+    let began = scheduler::now();
+    let read = async {
+        loop {
+            drop(timeout(Duration::from_millis(50), old.get(Get::new("default", "key"))).await);
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let elect = async {
+        while !new.list_shards().await.is_ok_and(|all| all.iter().all(|it| it.leader > 1)) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        () = read => {}
+        () = elect => {}
+    }
+    log::note(&format!("the election took {:?}", scheduler::now().saturating_sub(began)));
+    new.put(Put::new("default", "key", "value")).await.unwrap();
+    network::cut([]);
+}

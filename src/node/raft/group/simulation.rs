@@ -152,6 +152,7 @@ impl Replica {
             published: Arc::default(),
             is_saturated: Arc::default(),
             is_muted: Arc::default(),
+            responses: Arc::new(options.responses()),
             members: Arc::default(),
             checkpointer: driven.1.clone(),
         };
