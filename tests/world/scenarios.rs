@@ -151,6 +151,9 @@ scenarios! {
     status_does_not_suggest_stopping_a_needed_leader: 210, 3, quorum::needed_leader_without_clients;
     status_does_not_call_voters_with_hanging_disks_silent: 211, 3, quorum::hanging_majority;
     status_of_a_partitioned_starting_node_asks_the_other_members: 212, 3, quorum::partitioned_start;
+    status_does_not_suggest_a_recovery_while_slow_nodes_elect_no_leader: 217, 3, quorum::endless_elections;
+    status_does_not_fill_in_an_empty_voter_as_lost: 218, 2, quorum::empty_voter_of_two;
+    drain_succeeds_while_its_node_is_being_elected: 219, 3, quorum::drain_during_an_election;
     leaving_node_transfers_many_shards_in_time_on_slow_disks: 213, 3, quorum::many_shards_on_slow_disks;
     node_that_has_stepped_aside_leads_a_shard_that_no_other_node_can: 214, 5, leaders::last_resort;
     preferred_leader_does_not_return_twice_through_different_nodes: 215, 3, leaders::second_return;

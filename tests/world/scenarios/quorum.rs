@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{
     half::{add_standby, client_of, during, has_reason, start},
     half_reports::status_from,
-    start_with_shards,
+    leader_of, start_with_shards,
 };
 use crate::{
     half::faults::Fault,
@@ -207,6 +207,60 @@ pub(super) async fn partitioned_start(run: &Run) {
     let Err(failure) = examine().await else { panic!("no node serves") };
     assert!(!failure.message().contains("recover"), "{failure:?}");
     assert!(failure.hint_text().unwrap().ends_with("prkdb recover --dry-run"), "{failure:?}");
+}
+
+/// All nodes run, but no vote is synced in time. The hint was `recover --lost`, which then refused.
+pub(super) async fn endless_elections(run: &Run) {
+    let client = start(run).await;
+    for host in run.hosts.all() {
+        run.hosts.disk(host).before_each_sync(|| scheduler::pause(Duration::from_millis(900)));
+    }
+    network::cut([(1, 2), (1, 3), (2, 1), (3, 1)]);
+    sleep(Duration::from_secs(4)).await;
+    network::cut([]);
+    sleep(REPORT_TIME).await;
+    let reasons = status_from(2).await;
+    assert!(reasons.iter().any(|it| it.severity() == wire::Severity::Critical), "{reasons:?}");
+    assert_eq!(reasons.iter().find(|it| it.hint.contains("recover")), None);
+    run.hosts
+        .all()
+        .into_iter()
+        .for_each(|it| run.hosts.disk(it).before_each_sync(hosts::wait_for_sync));
+    client.put(Put::new("default", "key", "value")).await.unwrap();
+}
+
+/// The hint was `recover --lost 2`, which refuses a node that runs. Another hint blamed the version.
+pub(super) async fn empty_voter_of_two(run: &Run) {
+    start(run).await;
+    run.hosts.kill(2, None);
+    let disk = run.hosts.disk(2);
+    run.hosts.renew(2);
+    sleep(REPORT_TIME).await;
+    let reasons = status_from(1).await;
+    assert!(reasons.iter().any(|it| it.hint.contains("prkdb recover")), "{reasons:?}");
+    let is_wrong = |it: &&wire::Reason| it.hint.contains("--lost") || it.hint.contains("version");
+    assert_eq!(reasons.iter().find(is_wrong), None);
+    run.hosts.kill(2, None);
+    run.hosts.set_disk(2, disk);
+    run.hosts.start(2, false);
+}
+
+/// A drain gave up after one attempt, with a message of the Raft library.
+pub(super) async fn drain_during_an_election(run: &Run) {
+    let (client, own) = (start(run).await, patient_client_of(2).await);
+    for delay_ms in [0, 2, 5, 10, 20, 40] {
+        let drain = async {
+            sleep(Duration::from_millis(delay_ms)).await;
+            own.drain(false).await
+        };
+        let (_refused_or_undone, drained) = tokio::join!(client.transfer_leader(Some(2)), drain);
+        drained.unwrap();
+        for shard in 0..2 {
+            assert_ne!(leader_of(&client, shard).await, 2);
+        }
+        own.drain(true).await.unwrap();
+        client.transfer_leader(Some(1)).await.unwrap();
+    }
 }
 
 /// A stopping node transferred one shard after another, and left the last ones to an election.
