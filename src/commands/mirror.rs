@@ -134,8 +134,8 @@ async fn copy(session: &Session, output: &mut Output, args: RunArgs) -> Result {
     if dry_run {
         let mut plan = copier.plan().await?;
         display::print(session, output, &plan)?;
-        let (failed, all) =
-            (plan.refusals.len(), plan.steps.iter().filter(|step| !step.is_group).count());
+        let topics = plan.steps.iter().filter(|it| !it.is_group && it.action != Action::Skip);
+        let (failed, all) = (plan.refusals.len(), topics.count());
         if (1..all).contains(&failed) {
             plan.refusals
                 .insert(0, Failure::partial(format!("{failed} of {all} collections would fail")));

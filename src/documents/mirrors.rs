@@ -30,6 +30,15 @@ pub fn row(mirror: &Mirror) -> Vec<Cell> {
             .source
             .as_ref()
             .map_or(Cell::Absent, |source| Cell::from(source.cluster_id.as_str())),
-        if mirror.error.is_empty() { Cell::Absent } else { Cell::from(mirror.error.as_str()) },
+        error(mirror),
     ]
+}
+
+fn error(mirror: &Mirror) -> Cell {
+    let groups = mirror.uncopied_groups.join(", ");
+    match (mirror.error.as_str(), groups.is_empty()) {
+        ("", true) => Cell::Absent,
+        ("", false) => Cell::Text(format!("groups that are not copied: {groups}")),
+        (error, _) => Cell::from(error),
+    }
 }

@@ -7,6 +7,7 @@
 mod comparison;
 pub(crate) mod discovery;
 mod fetch_sizes;
+mod keys;
 mod lanes;
 pub(crate) mod state;
 
@@ -19,12 +20,13 @@ use std::{
 use futures_util::{StreamExt as _, future::join, stream};
 use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
+use prkdb_storage::bug::bug;
 use tokio::time::{Instant, sleep_until};
 
 use self::state::{Clock, Copy, Trouble};
 use crate::{
     Observer, Options, Result, Source, Target,
-    errors::{Severity, is_passing, severity, timed_out},
+    errors::{Severity, is_passing, outdated, severity, timed_out},
     groups::{self, GroupCopier, GroupPass},
     source::{Catalog, Place, Topic},
 };
@@ -54,6 +56,25 @@ pub struct Summary {
     pub groups: usize,
 }
 
+/// How many connections the clients had opened at the last discovery.
+#[derive(Clone, Copy, Debug, Default)]
+struct Connections {
+    source: u64,
+    target: u64,
+}
+
+impl Connections {
+    /// Fails the results of a call if they may have come over a connection that no comparison has followed.
+    fn check<T>(self, source: &dyn Source, mut results: Vec<Result<T>>) -> Vec<Result<T>> {
+        if source.connections() != self.source && !bug!(MirrorIgnoresConnections) {
+            for result in results.iter_mut().filter(|result| result.is_ok()) {
+                *result = Err(outdated("the connection to the source has changed"));
+            }
+        }
+        results
+    }
+}
+
 /// The state of the process.
 pub struct Copier<'a> {
     pub(crate) source: &'a dyn Source,
@@ -66,6 +87,7 @@ pub struct Copier<'a> {
     pub(crate) copies: BTreeMap<String, Copy>,
     /// What both sides had at the last discovery.
     pub(crate) found: Option<(Catalog, wire::ListMirrorsReply)>,
+    connections: Connections,
     /// An error that concerns all collections.
     trouble: Option<Trouble>,
     pub(crate) groups: GroupCopier,
@@ -100,6 +122,7 @@ impl<'a> Copier<'a> {
             clock: Clock::start(),
             copies: BTreeMap::new(),
             found: None,
+            connections: Connections::default(),
             trouble: None,
             groups: GroupCopier::default(),
             reported: None,
@@ -193,6 +216,7 @@ impl<'a> Copier<'a> {
             target: self.target,
             observer: self.observer,
             clock: self.clock,
+            connections: self.connections,
             progress: &self.progress,
             sizes: &self.sizes,
             ends_at: Cell::new(self.next_round()),
@@ -229,7 +253,7 @@ impl<'a> Copier<'a> {
         let places: Vec<Place> =
             self.copies.values().filter_map(Copy::ready_topic).flat_map(Topic::places).collect();
         let asked_ms = clock.now_ms();
-        let mut bounds = source.bounds(&places).await.into_iter();
+        let mut bounds = self.connections.check(source, source.bounds(&places).await).into_iter();
         let ready = self.copies.values_mut().filter_map(|copy| {
             let own: Vec<_> = bounds.by_ref().take(copy.ready_topic()?.leaders.len()).collect();
             Some((copy, own))
@@ -253,8 +277,11 @@ impl<'a> Copier<'a> {
     async fn report(&mut self, failure: Option<&Failure>) {
         self.reported = Some(Instant::now());
         let now_ms = self.clock.now_ms();
-        let reports: Vec<_> =
-            self.copies.values().filter_map(|copy| copy.report(failure, now_ms)).collect();
+        let report = |copy: &Copy| {
+            let uncopied_groups = self.groups.uncopied_in(&copy.name).filter(|_| copy.is_ready);
+            Some(wire::MirrorReport { uncopied_groups, ..copy.report(failure, now_ms)? })
+        };
+        let reports: Vec<_> = self.copies.values().filter_map(report).collect();
         if reports.is_empty() {
             return;
         }

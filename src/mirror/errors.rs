@@ -1,7 +1,7 @@
 //! Decides what a failure means for a collection.
 
 use prkdb_documents::failure::Failure;
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, shell};
 
 /// What happens after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,9 +68,21 @@ pub(crate) fn refused(message: impl Into<String>) -> Failure {
 }
 
 pub(crate) fn broken(message: impl Into<String>) -> Failure {
-    Failure::of(ErrorCode::MirrorBroken, message).hint(
-        "drop the mirror with prkdb collection drop and copy it again, or keep its records with prkdb mirror promote --source-lost",
+    Failure::of(ErrorCode::MirrorBroken, message)
+}
+
+/// Returns what the operator can do with a mirror that cannot continue. Without the name, the promotion would end every mirror.
+pub(crate) fn ways_out(name: &str) -> String {
+    format!(
+        "to copy it again, run: prkdb collection drop {}; to keep its records instead, run: prkdb mirror promote {}",
+        shell::name_with(name, ""),
+        shell::name_with(name, "--source-lost")
     )
+}
+
+/// Adds the way out to the failure for a batch of the source that PrkDB does not accept.
+pub(crate) fn unstorable(failure: Failure) -> Failure {
+    failure.hint("PrkDB cannot store this batch; when its consumers have read it, delete the records before that offset at the source, or overwrite its keys and wait for the compaction")
 }
 
 /// Returns the failure for a response of the source that breaks its protocol.

@@ -11,6 +11,7 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
+use prkdb_storage::bug::bug;
 use prkdb_types::{ErrorCode, shell};
 use tokio::time::Instant;
 
@@ -19,6 +20,7 @@ use crate::{
     copier::state::Copy,
     errors::{code, is_passing, outdated, refused},
     source::{Group, Offsets},
+    streams::{kept_by_streams, still_running},
 };
 
 /// A group whose permission was denied is left alone for this long, because the target audits each denial.
@@ -41,6 +43,10 @@ pub(crate) struct GroupState {
     pub(crate) group: Group,
     /// Its offsets at the source.
     pub(crate) offsets: Offsets,
+    /// Where it continues after a promotion, by topic and partition.
+    pub(crate) positions: BTreeMap<String, BTreeMap<u32, u64>>,
+    /// The other groups of the source whose names begin with its name. Only a survey sets them.
+    pub(crate) namesakes: Vec<String>,
     /// The commits that the target lacks, and accepts.
     pub(crate) commits: Vec<wire::MirrorOffset>,
     /// A client has committed at the target.
@@ -75,6 +81,12 @@ impl GroupState {
             };
             let Some(end) = ends.get(*partition as usize) else { continue };
             let known = at_target.get(&(*id, *partition));
+            let own = known.filter(|known| !known.is_mirrored).map(|known| known.offset);
+            state
+                .positions
+                .entry(name.clone())
+                .or_default()
+                .insert(*partition, own.unwrap_or(*offset));
             // Another process may know of a later end.
             let wanted = (*offset).min(known.map_or(0, |known| known.offset).max(*end));
             if present.is_active || known.is_some_and(|known| !known.is_mirrored) {
@@ -99,6 +111,7 @@ impl GroupState {
             refused(format!("group '{name}' is further at the source, but is not updated, because {reason} at the target"))
                 .hint(format!("stop its consumers at the target, and run: prkdb consumer delete {delete}; or pass --skip-groups"))
         });
+        state.obstacle = state.obstacle.or_else(|| left_behind(group, &offsets, present, mirrors));
         Self { offsets, ..state }
     }
 
@@ -131,6 +144,37 @@ impl GroupState {
     }
 }
 
+/// Refuses copied commits that the source no longer has. They are not deleted, because a changed permission also hides a group.
+fn left_behind(
+    group: &Group,
+    offsets: &Offsets,
+    present: &wire::ReadMirrorGroupReply,
+    mirrors: &Mirrors,
+) -> Option<Failure> {
+    let mut by_topic = BTreeMap::<&str, Vec<String>>::new();
+    for it in present.offsets.iter().filter(|it| it.is_mirrored) {
+        if mirrors.get(&it.collection).is_some_and(|(id, _)| *id == it.collection_id)
+            && !offsets.contains_key(&(it.collection.clone(), it.partition))
+        {
+            by_topic.entry(&it.collection).or_default().push(it.partition.to_string());
+        }
+    }
+    if by_topic.is_empty() || bug!(MirrorKeepsDeletedGroup) {
+        return None;
+    }
+    let topics =
+        by_topic.iter().map(|(name, numbers)| format!("--topic={name}:{}", numbers.join(",")));
+    let delete = shell::name_with(&group.name, &topics.collect::<Vec<_>>().join(" "));
+    let message = format!(
+        "group '{}' has copied offsets in {} that the source no longer lists",
+        group.name,
+        by_topic.into_keys().collect::<Vec<_>>().join(", ")
+    );
+    Some(refused(message).hint(format!(
+        "check that the user at the source may still see the group; if its offsets were deleted or have expired there, run: prkdb consumer delete-offsets {delete}"
+    )))
+}
+
 /// One pass over all groups.
 pub(crate) struct GroupPass<'a> {
     pub(crate) source: &'a dyn Source,
@@ -140,25 +184,24 @@ pub(crate) struct GroupPass<'a> {
 }
 
 impl GroupPass<'_> {
-    /// Returns the groups that are not skipped, and why their list may be incomplete.
+    /// Returns the source's groups by name, and why their list may be incomplete.
     async fn list(&self) -> Result<(Vec<Group>, Option<Failure>)> {
         let mut listed = if self.mirrors.is_empty() {
             return Ok((Vec::new(), None));
         } else {
             self.source.groups().await?
         };
-        listed.groups.retain(|group| !self.options.skipped_groups.has_group(&group.name));
         listed.groups.sort_by(|one, other| one.name.cmp(&other.name));
         Ok((listed.groups, listed.failure))
     }
 
-    async fn offsets(&self, group: &Group) -> Result<Offsets> {
-        let mut offsets = self.source.offsets(group).await?;
+    fn in_mirrors(&self, mut offsets: Offsets) -> Offsets {
         offsets.retain(|(topic, _), _| self.mirrors.contains_key(topic));
-        Ok(offsets)
+        offsets
     }
 
-    /// Reads a group on both sides, and with `commits` also updates it. Returns `None` if it has no offsets in the mirrors.
+    /// Reads a group on both sides, and with `commits` also updates it. Returns `None` if it has no offsets in the mirrors,
+    /// unless a survey finds members without any offsets, which may read any topic.
     async fn visit(&self, group: &Group, commits: bool) -> Result<Option<GroupState>> {
         if group.is_share_group {
             return Ok(Some(GroupState { group: group.clone(), ..GroupState::default() }));
@@ -166,16 +209,20 @@ impl GroupPass<'_> {
         let mut offsets = Offsets::new();
         let visited = async {
             // Most groups read other topics, and the user may lack the permission for them at the target.
-            offsets = self.offsets(group).await?;
+            offsets = self.source.offsets(group).await?;
+            let is_unknown_reader = offsets.is_empty() && group.has_members && !commits;
+            offsets = self.in_mirrors(std::mem::take(&mut offsets));
             if offsets.is_empty() {
-                return Ok(None);
+                let state = GroupState { group: group.clone(), ..GroupState::default() };
+                return Ok(is_unknown_reader.then_some(state));
             }
             let present = self.target.read_group(&group.name).await?;
             let state = GroupState::of(group, offsets.clone(), &present, self.mirrors);
             if state.commits.is_empty() || !commits {
                 return Ok(Some(state));
             }
-            let state = GroupState::of(group, self.offsets(group).await?, &present, self.mirrors);
+            let newest = self.in_mirrors(self.source.offsets(group).await?);
+            let state = GroupState::of(group, newest, &present, self.mirrors);
             let request = wire::CommitMirrorGroupRequest {
                 group: group.name.clone(),
                 offsets: state.commits.clone(),
@@ -197,17 +244,65 @@ impl GroupPass<'_> {
     }
 
     async fn visit_all(&self, groups: &[Group], commits: bool) -> Vec<Result<GroupState>> {
+        let groups = groups.iter().filter(|it| !self.options.skipped_groups.has_group(&it.name));
         let visits =
             stream::iter(groups).map(|group| self.visit(group, commits)).buffered(REQUESTS_AT_ONCE);
         visits.filter_map(async |visited| visited.transpose()).collect().await
     }
 
-    /// Returns the groups with offsets in the mirrors, and the share groups. Fails unless every broker has listed its groups.
+    /// Returns the groups that concern the mirrors, by name. Fails unless every broker has listed its groups.
     pub(crate) async fn survey(&self) -> Result<Vec<GroupState>> {
-        match self.list().await? {
-            (_, Some(failure)) => Err(failure),
-            (groups, None) => self.visit_all(&groups, false).await.into_iter().collect(),
+        let (groups, failure) = self.list().await?;
+        failure.map_or(Ok(()), Err)?;
+        let mut states = BTreeMap::new();
+        for visited in self.visit_all(&groups, false).await {
+            let mut state = visited?;
+            let name = &state.group.name;
+            let later = groups.iter().skip(groups.partition_point(|it| it.name <= *name));
+            let namesakes = later.take_while(|it| it.name.starts_with(name));
+            state.namesakes = namesakes.map(|it| it.name.clone()).collect();
+            states.insert(state.group.name.clone(), state);
         }
+        // An application writes to its changelog, but has no offsets there.
+        for topic in self.mirrors.keys() {
+            let owners = groups.iter().filter(|it| kept_by_streams(&it.name, topic).is_some());
+            if let Some(owner) = owners.max_by_key(|it| it.name.len())
+                && owner.has_members
+                && !self.options.skipped_groups.has_group(&owner.name)
+            {
+                let state = states.entry(owner.name.clone()).or_default();
+                if state.offsets.is_empty() {
+                    (state.group, state.obstacle) =
+                        (owner.clone(), Some(still_running(&owner.name)));
+                }
+            }
+        }
+        let mut others =
+            if self.mirrors.is_empty() { Vec::new() } else { self.target.groups().await? };
+        others.retain(|it| {
+            it.collections.iter().any(|name| self.mirrors.contains_key(name))
+                && !self.options.skipped_groups.has_group(&it.name)
+                && states
+                    .get(&it.name)
+                    .is_none_or(|it| it.offsets.is_empty() && it.obstacle.is_none())
+        });
+        let visits = stream::iter(others).map(|it| self.visit_at_target(it.name));
+        for visited in visits.buffered(REQUESTS_AT_ONCE).collect::<Vec<_>>().await {
+            states.extend(visited?.map(|state| (state.group.name.clone(), state)));
+        }
+        Ok(states.into_values().collect())
+    }
+
+    /// Reads a group that has offsets in the mirrors only at the target. Returns it if a mirror has copied them.
+    async fn visit_at_target(&self, name: String) -> Result<Option<GroupState>> {
+        let present = match self.target.read_group(&name).await {
+            // This user cannot have copied the group.
+            Err(failure) if code(&failure) == Some(ErrorCode::PermissionDenied) => return Ok(None),
+            present => present?,
+        };
+        let group = Group { name, ..Group::default() };
+        let state = GroupState::of(&group, Offsets::new(), &present, self.mirrors);
+        Ok(state.obstacle.is_some().then_some(state))
     }
 }
 
@@ -222,6 +317,8 @@ pub(crate) struct GroupCopier {
     warned: BTreeMap<String, String>,
     /// When the target denied the permission for a group.
     denied: BTreeMap<String, Instant>,
+    /// The topics of each group that is not copied, once a pass has ended. Without topics, they are unknown.
+    uncopied: Option<BTreeMap<String, BTreeSet<String>>>,
     /// The number of consecutive passes that were incomplete.
     failed_passes: u32,
 }
@@ -231,6 +328,13 @@ impl GroupCopier {
     pub(crate) fn after_plan(groups: &[GroupState]) -> Self {
         let warned = groups.iter().filter_map(|it| Some((it.group.name.clone(), it.warning()?)));
         Self { warned: warned.collect(), ..Self::default() }
+    }
+
+    /// Returns the groups of a mirror that are not copied, if a pass has shown them.
+    pub(crate) fn uncopied_in(&self, topic: &str) -> Option<wire::mirror_report::Groups> {
+        let all = self.uncopied.as_ref()?.iter();
+        let own = all.filter(|(_, topics)| topics.is_empty() || topics.contains(topic));
+        Some(wire::mirror_report::Groups { names: own.map(|(name, _)| name.clone()).collect() })
     }
 
     /// Copies the groups that can be copied, and warns of the others. Returns the number of the former.
@@ -253,13 +357,24 @@ impl GroupCopier {
         self.warned.retain(|name, _| names.contains(name));
         self.denied.retain(|_, since| since.elapsed() < DENIED_TIME);
         groups.retain(|group| !self.denied.contains_key(&group.name));
-        let mut copied = 0;
+        let (mut copied, mut uncopied) = (0, BTreeMap::new());
         for visited in pass.visit_all(&groups, true).await {
             match visited {
-                Ok(state) => copied += usize::from(self.note(&state, observer)),
+                Ok(state) => {
+                    copied += usize::from(self.note(&state, observer));
+                    if state.obstacle.is_some() {
+                        let topics = state.offsets.into_keys().map(|(topic, _)| topic);
+                        uncopied.insert(state.group.name, topics.collect());
+                    }
+                }
                 Err(passing) => failure = failure.or(Some(passing)),
             }
         }
+        // The groups that this pass may have left out keep their state.
+        let mut known = self.uncopied.take().unwrap_or_default();
+        known.retain(|name, _| failure.is_some() || self.denied.contains_key(name));
+        known.append(&mut uncopied);
+        self.uncopied = (failure.is_none() || !known.is_empty()).then_some(known);
         failure.map_or(Ok(copied), Err)
     }
 

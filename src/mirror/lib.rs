@@ -20,6 +20,7 @@ pub mod plan;
 pub mod promotion;
 mod selection;
 pub mod source;
+mod streams;
 pub mod target;
 
 use std::time::Duration;

@@ -27,12 +27,13 @@ use crate::{
     source::{
         Bounds, Catalog, FetchLimits, Fetched, Group, Groups, Leader, Offsets, Piece, Place, Topic,
     },
+    target::Current,
 };
 
 /// The most keys of one request for expiries.
-const KEYS_AT_ONCE: usize = 1000;
+pub(crate) const KEYS_AT_ONCE: usize = 1000;
 /// The bytes of the keys and values of such a request, as far as the copied records tell.
-const KEY_BYTES_AT_ONCE: usize = 512 << 10;
+pub(crate) const KEY_BYTES_AT_ONCE: usize = 512 << 10;
 /// The most collections that are fetched at once.
 const FETCHES_AT_ONCE: usize = 4;
 
@@ -82,7 +83,7 @@ fn original(collection: &wire::Collection) -> Result<Original> {
 }
 
 /// Adds a reply to the piece of its partition, which was requested from `from`.
-fn add_reply(piece: &mut Piece, from: u64, reply: wire::FetchReply) -> Result<()> {
+pub(crate) fn add_reply(piece: &mut Piece, from: u64, reply: wire::FetchReply) -> Result<()> {
     // A reply does not tell aborted offsets from compacted ones.
     let is_hole = |start: u64, end: u64| start < end && !is_jump(start..end);
     for batch in Batches::new(reply.batches) {
@@ -96,6 +97,30 @@ fn add_reply(piece: &mut Piece, from: u64, reply: wire::FetchReply) -> Result<()
     (piece.end, piece.log_start, piece.stable_end) =
         (piece.end.max(reply.next_offset), reply.log_start, reply.high_watermark);
     Ok(())
+}
+
+/// Looks up keys, in as many requests as their values need.
+pub(crate) async fn current(
+    client: &Client,
+    name: &str,
+    keys: &[Bytes],
+) -> std::result::Result<Vec<Option<Current>>, ClientError> {
+    let (mut parts, mut found) = (vec![keys], Vec::new());
+    while let Some(part) = parts.pop() {
+        match client.multi_get(MultiGet::new(name, part.to_vec())).await {
+            Err(error) if error.code() == ErrorCode::MessageTooLarge && part.len() > 1 => {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.extend([second, first]);
+            }
+            reads => found.extend(reads?.into_iter().map(|read| {
+                let value = read.value?;
+                let remaining = value.expires.map(|expiry| expiry.remaining.as_millis());
+                let ttl_ms = remaining.map(|ms| u64::try_from(ms).unwrap_or(u64::MAX));
+                Some(Current { partition: value.partition, offset: value.version, ttl_ms })
+            })),
+        }
+    }
+    Ok(found)
 }
 
 /// Groups items by their topic, in the order in which the topics appear. Each item comes with its index.
@@ -125,7 +150,7 @@ impl NativeSource {
         // The commands and options in the usual hints would select the target.
         let hint = match code(&cause) {
             _ if is_passing(&cause) => {
-                "check that the source is running, and its address in --source-server or --source-profile"
+                "check that the source is running, and its address in --source-server or --source-profile; for a slow link, raise --timeout"
             }
             Some(ErrorCode::PermissionDenied) => {
                 "the user at the source needs the role reader for the collections and groups"
@@ -222,36 +247,21 @@ impl NativeSource {
         records: &[(Bytes, u64)],
         expiries: &mut Vec<Expiry>,
     ) -> Result<()> {
-        let mut parts = vec![records];
-        while let Some(part) = parts.pop() {
-            let get =
-                MultiGet::new(&place.topic.name, part.iter().map(|(key, _)| key.clone()).collect());
-            let reads = match self.call(|client| client.multi_get(get)).await {
-                // The current values are larger than the copied ones.
-                Err(failure)
-                    if code(&failure) == Some(ErrorCode::MessageTooLarge) && part.len() > 1 =>
-                {
-                    parts.extend(<[_; 2]>::from(part.split_at(part.len() / 2)));
-                    continue;
-                }
-                reads => reads?,
-            };
-            for ((_, offset), value) in
-                part.iter().zip(reads).filter_map(|(record, read)| Some((record, read.value?)))
-            {
-                if (value.partition, value.version) == (place.number, *offset) {
-                    let ttl_ms = value.expires.map(|expiry| {
-                        u64::try_from(expiry.remaining.as_millis()).unwrap_or(u64::MAX)
-                    });
-                    expiries.push(Expiry { offset: *offset, ttl_ms });
-                }
-            }
+        let keys: Vec<_> = records.iter().map(|(key, _)| key.clone()).collect();
+        let found = self.call(|client| current(client, &place.topic.name, &keys)).await?;
+        for ((_, offset), current) in records.iter().zip(found) {
+            let own = current.filter(|it| (it.partition, it.offset) == (place.number, *offset));
+            expiries.extend(own.map(|it| Expiry { offset: *offset, ttl_ms: it.ttl_ms }));
         }
         Ok(())
     }
 }
 
 impl Source for NativeSource {
+    fn connections(&self) -> u64 {
+        self.client.get().map_or(0, Client::connections_opened)
+    }
+
     fn catalog(&self) -> Call<'_, Catalog> {
         Box::pin(async {
             let metadata = self.call(|client| client.metadata(&[])).await?;
@@ -265,6 +275,7 @@ impl Source for NativeSource {
             let topic = |it: &wire::Collection| Topic {
                 name: it.name.clone(),
                 id: topic_id(it),
+                deletes_keys: it.settings.is_some_and(|it| it.key_index() == wire::KeyIndex::On),
                 leaders: vec![leader; it.partitions.len()],
             };
             let topics = collections.values().map(topic).map(Rc::new).collect();
@@ -404,7 +415,6 @@ impl Source for NativeSource {
                 }
             }
             self.add_expiries(place, &part, &mut expiries).await?;
-            expiries.sort_unstable_by_key(|expiry| expiry.offset);
             Ok(Some(expiries))
         })
     }

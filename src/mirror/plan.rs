@@ -1,5 +1,7 @@
 //! The plans of `mirror run --dry-run` and `mirror promote`.
 
+use std::collections::BTreeSet;
+
 use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
 
@@ -78,6 +80,15 @@ impl Step {
         }
     }
 
+    pub(crate) fn group(name: &str, action: Action) -> Self {
+        Self { is_group: true, ..Self::topic(name, action) }
+    }
+
+    /// Returns the row of a topic that the patterns omit.
+    pub(crate) fn omitted(name: &str) -> Self {
+        Self::topic(name, Action::Skip).with_detail("only a pattern that begins with __ selects it")
+    }
+
     pub(crate) fn with_detail(self, detail: impl Into<String>) -> Self {
         Self { detail: detail.into(), ..self }
     }
@@ -99,7 +110,9 @@ impl Plan {
     pub(crate) fn add_groups(&mut self, groups: &[GroupState], copier: &Copier<'_>) {
         let expects_groups = copier.copies.values().any(|copy| copy.is_ready)
             && !copier.options.skipped_groups.matches_all();
-        if expects_groups && groups.iter().all(|state| state.group.is_share_group) {
+        if expects_groups
+            && groups.iter().all(|state| state.offsets.is_empty() && state.obstacle.is_none())
+        {
             let warning = "no group is copied; if these topics have groups, check that the user at the source may see them";
             self.warnings.push(warning.to_owned());
         }
@@ -116,15 +129,19 @@ impl Plan {
                 (Action::Skip, "a share group".to_owned())
             }
             Some(obstacle) => (Action::Skip, obstacle.message()),
+            None if state.offsets.is_empty() => {
+                self.warnings.push(format!(
+                    "group '{}' has members at the source, but no offsets; if it reads these topics, stop it before the promotion",
+                    state.group.name
+                ));
+                (Action::Skip, "it has members, but no offsets".to_owned())
+            }
             None if state.has_own_commits => {
                 (Action::Keep, "a client has committed at the target".to_owned())
             }
             None => (Action::Copy, topics.join(", ")),
         };
-        self.steps.push(Step {
-            is_group: true,
-            ..Step::topic(&state.group.name, action).with_detail(detail)
-        });
+        self.steps.push(Step::group(&state.group.name, action).with_detail(detail));
     }
 }
 
@@ -138,6 +155,10 @@ impl Copier<'_> {
                 step.collection = copy.collection().cloned();
             }
         }
+        let topics = self.found.iter().flat_map(|(catalog, _)| &catalog.topics);
+        let omitted = topics.filter(|topic| self.options.topics.omits_topic(&topic.name));
+        let omitted: BTreeSet<_> = omitted.map(|topic| &topic.name).collect();
+        plan.steps.extend(omitted.into_iter().map(|name| Step::omitted(name)));
         plan.add_groups(&groups, self);
         Ok(plan)
     }

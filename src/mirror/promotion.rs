@@ -3,6 +3,7 @@
 //! With the source, a promotion copies the rest, and checks that nobody still uses the source. Without it, the offsets
 //! continue after a gap.
 
+mod refusals;
 mod writes;
 
 use std::{
@@ -13,10 +14,9 @@ use std::{
 
 use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
-use prkdb_types::shell;
 use tokio::time::{Instant, sleep_until};
 
-use self::writes::has_writes;
+use self::writes::Writes;
 use crate::{
     Copier, Observer, Options, Patterns, Result, Source, Target,
     copier::{
@@ -27,6 +27,7 @@ use crate::{
     errors::{is_passing, refused, timed_out},
     groups::{GroupCopier, GroupState},
     plan::{Action, Plan, Step},
+    selection::is_internal,
     source::{Catalog, Offsets, Topic},
 };
 
@@ -52,10 +53,17 @@ pub struct Promotion<'a> {
 fn request(
     mirror: &wire::Mirror,
     final_ends: Vec<u64>,
-    source_lost: bool,
+    needs_gap: bool,
 ) -> wire::PromoteMirrorRequest {
     let (collection, collection_id) = (mirror.collection.clone(), mirror.collection_id);
-    wire::PromoteMirrorRequest { collection, collection_id, final_ends, source_lost }
+    wire::PromoteMirrorRequest { collection, collection_id, final_ends, source_lost: needs_gap }
+}
+
+/// Returns whether the source may append tombstones of its own after the promotion. A reader that gets them there would skip
+/// the records at the same offsets here.
+fn needs_gap(copy: &Copy) -> bool {
+    copy.topic.as_ref().is_some_and(|topic| topic.deletes_keys)
+        && (copy.retention().is_some() || copy.partitions.iter().any(|it| !it.keys_last))
 }
 
 /// Returns the failure of a call that is not repeated.
@@ -118,12 +126,13 @@ impl<'a> Promotion<'a> {
         }
         let (copier, (since, before)) = (&mut self.copier, self.before);
         if !copier.copies.is_empty() {
+            // The copy comes last, so that it also gets the log starts and the settings of this time.
+            sleep_until(since + QUIET_TIME).await;
             let copied = copier.run().await;
             // A promotion is all or nothing, so it does not end as a partial copy.
             copied.map_err(|failure| {
                 copier.copies.values().find_map(Copy::failure).unwrap_or(failure)
             })?;
-            sleep_until(since + QUIET_TIME).await;
             let groups = copier.survey().await?;
             if let Some(refusal) = plan(copier, &groups).await?.refusals.into_iter().next() {
                 return Err(refusal);
@@ -132,7 +141,7 @@ impl<'a> Promotion<'a> {
             check_complete(copier, &before, &groups)?;
         }
         let selected = selected(copier).map(|mirror| match copier.copies.get(&mirror.collection) {
-            Some(copy) => (true, request(mirror, copy.ends().collect(), false)),
+            Some(copy) => (true, request(mirror, copy.ends().collect(), needs_gap(copy))),
             None => (false, request(mirror, Vec::new(), false)),
         });
         promote_all(copier.target, selected.collect()).await
@@ -160,18 +169,20 @@ fn snapshot(copier: &Copier<'_>, groups: &[GroupState]) -> Snapshot {
     let ends = copier.copies.iter().map(|(name, copy)| {
         (name.clone(), copy.partitions.iter().map(|it| it.source.end).collect())
     });
+    let groups = groups.iter().filter(|it| !it.offsets.is_empty());
     Snapshot {
         ends: ends.collect(),
-        groups: groups.iter().map(|it| (it.group.name.clone(), it.offsets.clone())).collect(),
+        groups: groups.map(|it| (it.group.name.clone(), it.offsets.clone())).collect(),
     }
 }
 
-/// Returns whether the source has only appended its own records to a topic, which had these ends.
-async fn is_quiet(source: &dyn Source, copy: &Copy, ends: &[u64]) -> Result<bool> {
+/// Returns whether the source has appended nothing that the copy needs to a topic, which had these ends.
+async fn is_quiet(copier: &Copier<'_>, copy: &Copy, ends: &[u64]) -> Result<bool> {
+    let writes = Writes { source: copier.source, target: copier.target, collection: &copy.name };
     let places = copy.topic.iter().flat_map(Topic::places);
     for ((place, partition), &before) in places.zip(&copy.partitions).zip(ends) {
         let end = partition.source.end;
-        if end < before || has_writes(source, &place, before..end).await.map_err(final_failure)? {
+        if end < before || writes.are_within(&place, before..end).await.map_err(final_failure)? {
             return Ok(false);
         }
     }
@@ -181,14 +192,22 @@ async fn is_quiet(source: &dyn Source, copy: &Copy, ends: &[u64]) -> Result<bool
 async fn check_unchanged(copier: &Copier<'_>, before: &Snapshot, after: &Snapshot) -> Result<()> {
     for name in before.ends.keys().chain(after.ends.keys()).collect::<BTreeSet<_>>() {
         if let Some((copy, ends)) = copier.copies.get(name).zip(before.ends.get(name))
-            && is_quiet(copier.source, copy, ends).await?
+            && is_quiet(copier, copy, ends).await?
         {
             continue;
         }
+        let is_trimmed = copier.copies.get(name).is_some_and(|copy| {
+            copy.retention().is_some() && copy.topic.as_ref().is_some_and(|it| it.deletes_keys)
+        });
+        let hint = if is_trimmed {
+            "stop its producers, and run the command again; if its retention is deleting keys, remove that at the source, and set it here after the promotion"
+        } else {
+            "stop its producers, and run the command again"
+        };
         return Err(refused(format!(
             "{name}: the topic has changed at the source during the promotion; nothing was promoted"
         ))
-        .hint("stop its producers, and run the command again"));
+        .hint(hint));
     }
     match first_change(&before.groups, &after.groups) {
         Some(name) => Err(refused(format!(
@@ -232,71 +251,48 @@ async fn plan(copier: &Copier<'_>, groups: &[GroupState]) -> Result<Plan> {
         }));
     }
     for mirror in selected(copier).filter(|mirror| is_promoted(mirror)) {
-        add_promoted(&mut plan, copier.source, catalog, mirror).await?;
+        add_promoted(&mut plan, copier, catalog, mirror).await?;
     }
-    let has_mirror = |topic: &Topic| {
-        listed
-            .mirrors
-            .iter()
-            .any(|it| topic_id(it) == topic.id && check_cluster(it, catalog).is_ok())
+    let mirror_of = |topic: &Topic| {
+        let mut mirrors = listed.mirrors.iter();
+        mirrors.find(|it| topic_id(it) == topic.id && check_cluster(it, catalog).is_ok())
     };
-    let mut unmirrored: Vec<&str> =
-        catalog.topics.iter().filter(|it| !has_mirror(it)).map(|it| it.name.as_str()).collect();
-    unmirrored.sort_unstable();
-    let others = unmirrored
-        .iter()
-        .filter(|name| !name.starts_with("__") && !copier.options.topics.has_topic(name));
-    plan.steps
-        .extend(others.map(|name| Step::topic(name, Action::Skip).with_detail("it has no mirror")));
+    let topics: BTreeMap<&str, _> =
+        catalog.topics.iter().map(|topic| (topic.name.as_str(), mirror_of(topic))).collect();
+    let patterns = &copier.options.topics;
+    for (name, mirror) in &topics {
+        if patterns.has_topic(name) || is_internal(name) || mirror.is_some_and(is_promoted) {
+            continue;
+        }
+        let skipped = Step::topic(name, Action::Skip);
+        plan.steps.push(match mirror {
+            _ if patterns.omits_topic(name) => Step::omitted(name),
+            Some(_) => skipped.with_detail("its mirror is not selected"),
+            None => skipped.with_detail("it has no mirror"),
+        });
+    }
     plan.add_groups(groups, copier);
-    plan.refusals.extend(groups.iter().filter_map(|state| refusal_of_group(state, &unmirrored)));
-    Ok(plan)
-}
-
-fn refusal_of_group(state: &GroupState, unmirrored: &[&str]) -> Option<Failure> {
-    let name = &state.group.name;
-    let is_changelog = |topic: &&&str| {
-        topic
-            .strip_prefix(name.as_str())
-            .is_some_and(|rest| rest.starts_with('-') && rest.ends_with("-changelog"))
+    let is_kept = |(name, mirror): (_, Option<_>)| {
+        (name, mirror.is_some_and(|it| is_promoted(it) || patterns.has_topic(name)))
     };
-    if state.group.is_share_group {
-        None
-    } else if let Some(obstacle) = &state.obstacle {
-        Some(obstacle.hint_text().map_or_else(
-            || refused(obstacle.message()),
-            |hint| refused(obstacle.message()).hint(hint),
-        ))
-    } else if let Some(topic) = unmirrored.iter().find(is_changelog) {
-        let message = format!(
-            "group '{name}' is a Kafka Streams application, and would lose its state: topic '{topic}' has no mirror"
-        );
-        Some(refused(message).hint(format!(
-            "also mirror and promote the topics {}",
-            shell::quoted(format!("{name}-*").as_ref())
-        )))
-    } else if state.group.has_members {
-        Some(refused(format!("group '{name}' has members at the source")).hint(
-            "stop its consumers, and wait until they have left the group; or pass --skip-groups",
-        ))
-    } else if state.offsets.values().any(Option::is_none) {
-        Some(
-            refused(format!("group '{name}' has offsets in an open transaction at the source"))
-                .hint("stop its producer, and wait until the transaction has ended or timed out"),
-        )
-    } else {
-        None
+    let topics = topics.into_iter().map(is_kept).collect();
+    plan.refusals.extend(groups.iter().filter_map(|state| refusals::of_group(state, &topics)));
+    for copy in copier.copies.values().filter(|copy| copy.is_ready) {
+        let added = refusals::add_retention(&mut plan, copier.target, copy, groups).await;
+        added.map_err(|it| final_failure(it).context(&copy.name))?;
     }
+    Ok(plan)
 }
 
 /// Adds a promoted collection, and refuses if a client has written to its topic beyond its final ends.
 async fn add_promoted(
     plan: &mut Plan,
-    source: &dyn Source,
+    copier: &Copier<'_>,
     catalog: &Catalog,
     mirror: &wire::Mirror,
 ) -> Result<()> {
-    let name = &mirror.collection;
+    let (name, source) = (&mirror.collection, copier.source);
+    let writes = Writes { source, target: copier.target, collection: name };
     let step = Step::topic(name, Action::Promoted);
     if let Err(failure) = check_cluster(mirror, catalog) {
         plan.steps.push(Step { action: Action::Refuse, ..step }.with_detail(failure.message()));
@@ -326,7 +322,7 @@ async fn add_promoted(
     let all_bounds = source.bounds(&places).await;
     for ((place, bounds), final_end) in places.iter().zip(all_bounds).zip(final_ends) {
         let (number, end) = (place.number, bounds.map_err(final_failure)?.end);
-        if has_writes(source, place, final_end..end).await.map_err(final_failure)? {
+        if writes.are_within(place, final_end..end).await.map_err(final_failure)? {
             let more = if end - final_end > 1 { format!(" to {}", end - 1) } else { String::new() };
             ranges.push(format!("{final_end}{more} in partition {number}"));
             lag = lag.saturating_add(end - final_end);
@@ -338,8 +334,16 @@ async fn add_promoted(
         format!("not copied: offsets {}", ranges.join(", "))
     };
     if !ranges.is_empty() {
-        plan.refusals.push(refused(format!("{name}: the source has grown since the promotion; {detail}"))
-            .hint("stop the producer that still writes to the source, and send these records to this cluster again, except the tombstones of keys that the source itself has expired or trimmed; offsets that the source has removed may have had only such tombstones"));
+        let hint = "stop the producer that still writes to the source, and send these records to this cluster again";
+        let hint = if topic.deletes_keys {
+            format!(
+                "{hint}; a truncation or a retention at the source also writes tombstones, and offsets that it has removed may have had only those"
+            )
+        } else {
+            hint.to_owned()
+        };
+        let message = format!("{name}: the source has grown since the promotion; {detail}");
+        plan.refusals.push(refused(message).hint(hint));
     }
     plan.steps.push(Step { lag: Some(lag), ..step }.with_detail(detail));
     Ok(())
@@ -361,6 +365,9 @@ impl std::fmt::Debug for LostSource<'_> {
 impl<'a> LostSource<'a> {
     pub async fn plan(target: &'a dyn Target, patterns: &Patterns) -> Result<Self> {
         let mut mirrors = target.list().await?.mirrors;
+        let omitted =
+            mirrors.iter().filter(|it| !is_promoted(it) && patterns.omits_topic(&it.collection));
+        let omitted: Vec<_> = omitted.map(|mirror| Step::omitted(&mirror.collection)).collect();
         mirrors.retain(|mirror| patterns.has_topic(&mirror.collection));
         if let Some(pattern) =
             patterns.unmatched(&mirrors.iter().map(|it| it.collection.as_str()).collect::<Vec<_>>())
@@ -374,8 +381,12 @@ impl<'a> LostSource<'a> {
                 continue;
             }
             let (stored, ends) = (stored(mirror, 0), Self::ends(target, mirror).await?);
-            let is_synced =
-                !stored.synced.ends.is_empty() && stored.synced.is_reached(ends.into_iter());
+            let is_synced = !stored.synced.ends.is_empty()
+                && stored.synced.is_reached(ends.iter().map(|it| it.end));
+            let added =
+                refusals::add_retention_without_source(&mut plan, target, (&stored.id, &ends))
+                    .await;
+            added.map_err(|it| final_failure(it).context(&mirror.collection))?;
             let step = Step {
                 lag: mirror.lag,
                 synced_ms: is_synced.then_some(stored.synced.at_ms),
@@ -387,13 +398,21 @@ impl<'a> LostSource<'a> {
                 "no copy is known to be complete, so records of any age may be missing"
             }));
         }
+        plan.steps.extend(omitted);
+        let uncopied: BTreeSet<_> = mirrors.iter().flat_map(|it| &it.uncopied_groups).collect();
+        for name in uncopied {
+            let detail = "its offsets could not be copied, and may be missing or old";
+            plan.steps.push(Step::group(name, Action::Skip).with_detail(detail));
+            plan.warnings.push(format!(
+                "group '{name}' was not copied; check its offsets before you start it"
+            ));
+        }
         Ok(Self { target, plan, mirrors })
     }
 
-    async fn ends(target: &dyn Target, mirror: &wire::Mirror) -> Result<Vec<u64>> {
+    async fn ends(target: &dyn Target, mirror: &wire::Mirror) -> Result<Vec<wire::MirrorEnd>> {
         let ends = target.ends(&stored(mirror, 0).id, mirror.partitions).await;
-        let ends = ends.map_err(|it| final_failure(it).context(&mirror.collection))?;
-        Ok(ends.iter().map(|end| end.end).collect())
+        ends.map_err(|it| final_failure(it).context(&mirror.collection))
     }
 
     /// Promotes the mirrors. Returns the names of those that were not promoted before.
@@ -403,7 +422,7 @@ impl<'a> LostSource<'a> {
             let ends = if is_promoted(mirror) {
                 Vec::new()
             } else {
-                Self::ends(self.target, mirror).await?
+                Self::ends(self.target, mirror).await?.iter().map(|it| it.end).collect()
             };
             requests.push((!is_promoted(mirror), request(mirror, ends, true)));
         }

@@ -17,9 +17,16 @@ impl Patterns {
         Ok(text.to_owned())
     }
 
-    /// Returns whether a topic matches. As in roles, case does not matter. Internal topics never match.
+    /// Returns whether a topic matches. As in roles, case does not matter.
     pub fn has_topic(&self, name: &str) -> bool {
         self.0.iter().any(|pattern| matches_topic(pattern, name))
+    }
+
+    /// Returns whether a topic is not selected only because its name begins with `__`, and another pattern could select it.
+    pub(crate) fn omits_topic(&self, name: &str) -> bool {
+        !is_internal(name)
+            && !self.has_topic(name)
+            && self.0.iter().any(|pattern| is_match_in_any_case(pattern, name))
     }
 
     pub fn has_group(&self, name: &str) -> bool {
@@ -37,8 +44,19 @@ impl Patterns {
     }
 }
 
+/// Returns whether a topic has the state of Kafka's own coordinators, which means nothing in another cluster.
+pub(crate) fn is_internal(name: &str) -> bool {
+    ["__consumer_offsets", "__share_group_state", "__transaction_state"].contains(&name)
+}
+
+/// Services such as Amazon MSK write to some `__` topics all the time, so `*` must not select these names.
 fn matches_topic(pattern: &str, name: &str) -> bool {
-    !name.starts_with("__") && is_match(&pattern.to_ascii_lowercase(), &name.to_ascii_lowercase())
+    let is_allowed = !name.starts_with("__") || (pattern.starts_with("__") && !is_internal(name));
+    is_allowed && is_match_in_any_case(pattern, name)
+}
+
+fn is_match_in_any_case(pattern: &str, name: &str) -> bool {
+    is_match(&pattern.to_ascii_lowercase(), &name.to_ascii_lowercase())
 }
 
 fn is_match(pattern: &str, name: &str) -> bool {
@@ -68,6 +86,24 @@ mod tests {
             );
         }
         assert_eq!(patterns.unmatched(&["orders", "__prices", "_schemas"]), Some("prices"));
+    }
+
+    #[test]
+    fn name_with_two_underscores_needs_a_pattern_that_has_them() {
+        for (pattern, name, is_selected, is_omitted) in [
+            ("*", "__connect", false, true),
+            ("_*", "__connect", false, true),
+            ("orders*", "__connect", false, false),
+            ("__*", "__connect", true, false),
+            ("__Connect", "__connect", true, false),
+            ("*", "__transaction_state", false, false),
+            ("__*", "__consumer_offsets", false, false),
+            ("*", "orders", true, false),
+        ] {
+            let patterns = Patterns::new(vec![pattern.to_owned()]);
+            let found = (patterns.has_topic(name), patterns.omits_topic(name));
+            assert_eq!(found, (is_selected, is_omitted), "{pattern} {name}");
+        }
     }
 
     #[test]

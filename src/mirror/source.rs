@@ -20,6 +20,8 @@ pub struct Topic {
     pub name: String,
     /// A topic that is created again has another ID.
     pub id: String,
+    /// The source itself appends a tombstone for each key that expires or is trimmed.
+    pub deletes_keys: bool,
     /// One for each partition.
     pub leaders: Vec<Leader>,
 }
@@ -112,6 +114,9 @@ pub type Offsets = BTreeMap<(String, u32), Option<(u64, String)>>;
 
 /// A cluster that is read. No call changes it.
 pub trait Source {
+    /// Counts the connections that were opened without failing a call. The source may have lost records before each.
+    fn connections(&self) -> u64;
+
     fn catalog(&self) -> Call<'_, Catalog>;
 
     /// Succeeds only if a topic was deleted, and is not merely hidden from the user or unknown to one broker.

@@ -44,8 +44,8 @@ pub async fn define(
         )));
     }
     context.changes(format_args!("mirror of cluster {}", cluster_id.escape_debug()));
-    let (node, change) =
-        (&context.node, Change::Mirror(Mirror { cluster_id, topic_id, promotion: None }, original));
+    let source = Mirror { cluster_id, topic_id, ..Mirror::default() };
+    let (node, change) = (&context.node, Change::Mirror(source, original));
     let defined = if is_dry_run {
         catalog::preview(node, &name, change).await
     } else {
@@ -70,7 +70,7 @@ pub async fn promote(
     let v1::PromoteMirrorRequest { collection, collection_id, final_ends, source_lost } = request;
     context.authorise(Action::Manage, Resource::Collection(&collection))?;
     if source_lost {
-        context.changes("source lost");
+        context.changes("with a gap");
     }
     let change = Change::Promote(Ending { collection_id, final_ends, is_source_lost: source_lost });
     let (_, is_changed) =

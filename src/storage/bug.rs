@@ -263,6 +263,20 @@ pub enum Bug {
     MirrorExpiresKeys,
     /// A restore or a recovery leaves a gap in a mirror.
     MirrorGetsGap,
+    /// A mirror keeps a key whose value its source has removed without a tombstone.
+    MirrorKeepsPurgedKeys,
+    /// A promotion keeps the offsets of a group that the source no longer has.
+    MirrorKeepsDeletedGroup,
+    /// A promotion starts a retention that removes unread records.
+    MirrorIgnoresRetention,
+    /// A comparison accepts any missing or additional record in a compacted topic.
+    MirrorExcusesAnyRecord,
+    /// A mirror judges the holes of its source by the present tombstone retention alone.
+    MirrorForgetsCompaction,
+    /// A promotion ignores every tombstone that has the header of the source's own tombstones.
+    MirrorTrustsTombstones,
+    /// A mirror does not compare both sides after a client has connected again.
+    MirrorIgnoresConnections,
     /// A thread that logs waits until its line is written.
     LogBlocksCaller,
     /// An idle node does not measure its disk.

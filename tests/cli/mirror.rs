@@ -1,5 +1,6 @@
 //! Mirrors between two nodes. `src/mirror/tests` has the rare situations, and `tests/kafka` has Apache Kafka as the source.
 
+mod leftovers;
 mod service;
 mod source;
 mod target;

@@ -30,7 +30,8 @@ use crate::{
 };
 
 /// What the seeds of CI must reach.
-pub(crate) const SITUATIONS: [&str; 7] = [
+pub(crate) const SITUATIONS: [&str; 8] = [
+    "unread_records",
     "promoted",
     "diverged",
     "moves",
@@ -271,7 +272,20 @@ impl Sites<'_> {
         let (target, options) = (ClusterTarget::new(client.clone()), options(name, true));
         let promoted = async {
             Copier::new(&self.broker, &target, &Notes, options.clone()).run().await?;
-            Promotion::plan(&self.broker, &target, &Notes, options.clone()).await?.execute().await
+            let promote = async || {
+                Promotion::plan(&self.broker, &target, &Notes, options.clone())
+                    .await?
+                    .execute()
+                    .await
+            };
+            match Box::pin(promote()).await {
+                Err(failure) if failure.message().contains("has not read them") => {
+                    self.run.count("unread_records");
+                    self.broker.topics.borrow_mut().get_mut(name).unwrap().kind.is_short = false;
+                    Box::pin(promote()).await
+                }
+                promoted => promoted,
+            }
         };
         let mut has_gap = self.run.counted("mirror_rewinds") > 0;
         match Box::pin(promoted).await {

@@ -6,12 +6,12 @@ use std::{
     pin::Pin,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
 };
 
-use hyper_util::rt::TokioIo;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use prkdb_proto::CLUSTER_HEADER;
 use prkdb_tls::{ConnectError, Connector};
 use prkdb_types::ErrorCode;
@@ -23,6 +23,7 @@ use tonic::{
     },
     transport,
 };
+use tower::ServiceExt as _;
 
 use crate::{
     address::Endpoint,
@@ -52,7 +53,24 @@ impl Target {
 }
 
 /// The cluster that has answered a client first. The client uses no other one.
-pub(crate) type OwnCluster = Arc<OnceLock<HeaderValue>>;
+pub(crate) type OwnCluster = Arc<Contact>;
+
+/// What all connections of a client share.
+#[derive(Debug, Default)]
+pub(crate) struct Contact {
+    pub(crate) id: OnceLock<HeaderValue>,
+    /// The connections so far, including those that the transport has opened again by itself.
+    pub(crate) connections: AtomicU64,
+}
+
+/// Returns a function that counts each connection that passes through it.
+fn counter<T>(cluster: &OwnCluster) -> impl FnOnce(T) -> T + Clone + use<T> {
+    let cluster = Arc::clone(cluster);
+    move |connection| {
+        cluster.connections.fetch_add(1, Ordering::Relaxed);
+        connection
+    }
+}
 
 /// Whether the server of one connection belongs to the client's cluster.
 #[derive(Debug)]
@@ -64,7 +82,7 @@ pub(crate) struct Belonging {
 impl Belonging {
     /// Notes the cluster that the server has named.
     pub(crate) fn note(&self, cluster: &HeaderValue) {
-        if self.own.get_or_init(|| cluster.clone()) != cluster {
+        if self.own.id.get_or_init(|| cluster.clone()) != cluster {
             self.is_foreign.store(true, Ordering::Relaxed);
         }
     }
@@ -106,14 +124,20 @@ impl Channel {
     ) -> Result<Self, NotOpened> {
         let credentials = target.credentials();
         let inner = match target.connector(credentials.as_ref()).cloned() {
-            None => settings.connect().await,
+            None => {
+                let mut connect = HttpConnector::new();
+                connect.enforce_http(false);
+                connect.set_nodelay(true);
+                connect.set_connect_timeout(settings.get_connect_timeout());
+                settings.connect_with_connector(connect.map_response(counter(cluster))).await
+            }
             Some(connector) => {
                 let address = target.endpoint.to_string();
                 let connect = tower::service_fn(move |_| {
                     let (connector, address) = (connector.clone(), address.clone());
                     async move { connector.connect(&address).await.map(TokioIo::new) }
                 });
-                settings.connect_with_connector(connect).await
+                settings.connect_with_connector(connect.map_response(counter(cluster))).await
             }
         };
         let belonging = Arc::new(Belonging { own: Arc::clone(cluster), is_foreign: false.into() });
@@ -144,7 +168,7 @@ impl Service<Request<Body>> for Channel {
         {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
-        if let Some(cluster) = self.belonging.own.get() {
+        if let Some(cluster) = self.belonging.own.id.get() {
             request.headers_mut().insert(CLUSTER_HEADER, cluster.clone());
         }
         Answer(self.inner.call(request), Arc::clone(&self.belonging))

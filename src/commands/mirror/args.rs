@@ -92,7 +92,7 @@ pub(super) struct PromoteArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct SourceArgs {
-    /// Topics: a name, or a prefix followed by '*'. Names that begin with __ never match
+    /// Topics: a name, or a prefix followed by '*'. A name that begins with __ needs a pattern that does
     #[arg(value_name = "PATTERN", default_value = "*", value_parser = Patterns::parse_one)]
     pub(super) patterns: Vec<String>,
     /// Bootstrap servers of a Kafka source, separated by commas

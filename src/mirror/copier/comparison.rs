@@ -2,16 +2,18 @@
 //!
 //! A source can lose records, for example in an unclean election or a restore, and then give their offsets to others. So the
 //! source is read from the target's last record to the target's end, and must have exactly that record there.
+//! Compaction can explain a difference, and `keys` decides whether it does.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
-use prkdb_storage::{bug::bug, sequencer::is_jump};
+use prkdb_storage::bug::bug;
 use prkdb_types::batch::mirrored;
 
 use super::{
     fetch_sizes::BYTES_MIN,
+    keys::Sides,
     state::{Copy, Synced},
 };
 use crate::{
@@ -23,7 +25,7 @@ use crate::{
 /// The most collections that are compared at once.
 pub(super) const COLLECTIONS_AT_ONCE: usize = 4;
 /// The comparisons share the size of the smallest fetch, because they follow every timeout. Each gets at least one batch.
-const LIMITS: FetchLimits =
+pub(super) const LIMITS: FetchLimits =
     FetchLimits { bytes: BYTES_MIN / COLLECTIONS_AT_ONCE, wait: Duration::ZERO };
 
 /// The comparison of one partition.
@@ -36,7 +38,12 @@ struct Check {
     next: u64,
     /// The target's end.
     end: u64,
+    /// The source's log start.
+    start: u64,
+    /// Either side may have been compacted.
     is_compacted: bool,
+    /// The first offset at which only one side has a record.
+    differs_at: Option<u64>,
     /// The source has no committed records up to `end`, so it is only asked whether it has that offset at all.
     is_waiting: bool,
     /// The source has left it out once, although it was the first partition of the fetch.
@@ -55,21 +62,26 @@ pub(super) async fn compare(
         return Ok(());
     };
     let (ends, is_compacted) =
-        (target.ends(&stored.id, stored.partitions).await?, copy.is_compacted());
+        (target.ends(&stored.id, stored.partitions).await?, !copy.compactions().is_empty());
     let mut by_broker = BTreeMap::<i32, Vec<Check>>::new();
     for ((place, partition), end) in topic.places().zip(&mut copy.partitions).zip(ends) {
         (partition.end, partition.log_start) = (end.end, end.log_start);
+        partition.keys_last = end.keys_last;
         let from = end.last.map_or(end.log_start, |last| last.offset);
         let mut check = Check {
             place,
             last: end.last,
             next: from,
             end: end.end,
+            start: end.log_start,
             is_compacted,
+            differs_at: None,
             is_waiting: false,
             was_unread: false,
         };
-        if check.skip_to(partition.source.log_start) && !bug!(MirrorSkipsComparison) {
+        let is_needed = check.skip_to(partition.source.log_start)
+            && (check.next < check.end || partition.source.end < check.end);
+        if is_needed && !bug!(MirrorSkipsComparison) {
             by_broker.entry(check.place.leader().broker).or_default().push(check);
         }
     }
@@ -78,13 +90,23 @@ pub(super) async fn compare(
     copy.synced =
         known.filter(|synced| synced.is_reached(copy.ends())).max_by_key(|synced| synced.at_ms);
     for checks in by_broker.into_values() {
-        read_all(source, checks).await?;
+        for check in read_all(source, checks).await? {
+            let Some(offset) = check.differs_at.filter(|_| !bug!(MirrorExcusesAnyRecord)) else {
+                continue;
+            };
+            let sides = Sides { source, target, mirror: &stored.id, place: &check.place };
+            if let Some(how) = Box::pin(sides.difference(check.start..check.end, offset)).await? {
+                return Err(check.diverged(&how));
+            }
+        }
     }
     copy.is_compared = true;
     Ok(())
 }
 
-async fn read_all(source: &dyn Source, mut checks: Vec<Check>) -> Result<()> {
+/// Returns the checks when all have ended.
+async fn read_all(source: &dyn Source, mut checks: Vec<Check>) -> Result<Vec<Check>> {
+    let mut ended = Vec::new();
     while !checks.is_empty() {
         let cursors: Vec<_> =
             checks.iter().map(|check| (check.place.clone(), check.next)).collect();
@@ -102,10 +124,10 @@ async fn read_all(source: &dyn Source, mut checks: Vec<Check>) -> Result<()> {
                 Fetched::Unread => true,
                 Fetched::OutOfRange => check.explain_out_of_range(source).await?,
             };
-            checks.extend(continues.then_some(check));
+            if continues { &mut checks } else { &mut ended }.push(check);
         }
     }
-    Ok(())
+    Ok(ended)
 }
 
 impl Check {
@@ -126,6 +148,7 @@ impl Check {
     /// Leaves out the offsets before the source's log start. Returns whether anything is left to check.
     fn skip_to(&mut self, log_start: u64) -> bool {
         self.next = self.next.max(log_start);
+        self.start = self.start.max(log_start);
         self.last.take_if(|last| last.offset < log_start);
         self.next <= self.end && self.end > 0
     }
@@ -145,14 +168,12 @@ impl Check {
             }
             return Ok(true);
         }
-        let mut after = piece.end;
         'batches: for bytes in &piece.batches {
             let records =
                 mirrored::readable(bytes).and_then(|batch| batch.records(mirrored::LIMIT));
             for record in &records.map_err(invalid_response)? {
                 let record = record.map_err(invalid_response)?;
                 if record.offset >= self.end {
-                    after = record.offset;
                     break 'batches;
                 }
                 if record.offset >= from {
@@ -163,27 +184,31 @@ impl Check {
         if piece.end < self.end {
             return Ok(true);
         }
-        match self.last {
-            // Compaction leaves no gap, so the source has lost the record in a restore or a recovery.
-            // A gap before the target's end was copied, so it is not a sign of a loss.
-            Some(last) if !self.is_compacted || is_jump(self.end..after) => {
-                Err(self
-                    .diverged(&format!("it does not have the record at offset {}", last.offset)))
-            }
-            _ => Ok(false),
+        if let Some(wire::mirror_end::Record { offset, .. }) = self.last {
+            self.note_difference(
+                offset,
+                &format!("it does not have the record at offset {offset}"),
+            )?;
         }
+        Ok(false)
     }
 
     fn check_record(&mut self, offset: u64, digest: u32) -> Result<()> {
         match self.last.take_if(|last| last.offset == offset) {
             Some(last) if last.digest == digest => Ok(()),
             Some(_) => Err(self.diverged(&format!("it has another record at offset {offset}"))),
-            // The target's compaction may have removed it.
-            None if self.is_compacted => Ok(()),
-            None => Err(self.diverged(&format!(
-                "it has a record at offset {offset}, which the copy does not have"
-            ))),
+            None => {
+                let how =
+                    format!("it has a record at offset {offset}, which the copy does not have");
+                self.note_difference(offset, &how)
+            }
         }
+    }
+
+    /// Notes a record that only one side has. Without compaction, that is a divergence.
+    fn note_difference(&mut self, offset: u64, how: &str) -> Result<()> {
+        self.differs_at = Some(self.differs_at.map_or(offset, |first| first.min(offset)));
+        if self.is_compacted { Ok(()) } else { Err(self.diverged(how)) }
     }
 
     /// Finds out why the source does not have the next offset. Returns whether more must be read.

@@ -8,16 +8,17 @@ use std::{
 use futures_util::future::try_join;
 use prkdb_client::wire::{self, define_mirror_request::Original};
 use prkdb_documents::failure::Failure;
+use prkdb_storage::bug::bug;
 use prkdb_types::{shell, topic};
 use tokio::time::Instant;
 
 use super::{
-    Copier, Scope,
-    state::{Copy, Stored, Synced},
+    Connections, Copier, Scope,
+    state::{Compaction, Copy, Stored, Synced},
 };
 use crate::{
     Result,
-    errors::{broken, refused},
+    errors::{broken, refused, ways_out},
     source::{Catalog, Topic},
     target::MirrorId,
 };
@@ -36,8 +37,12 @@ pub(crate) fn check_cluster(mirror: &wire::Mirror, catalog: &Catalog) -> Result<
         "it mirrors the cluster with the ID {own}, but the source has the ID {}",
         catalog.cluster_id
     );
-    Err(refused(message)
-        .hint("check the address of the source, or select only the topics of this source; a restored source has a new ID, so drop the mirror and copy again, or promote it with --source-lost"))
+    let hint = "check the address of the source, or select only the topics of this source";
+    Err(refused(message).hint(if is_promoted(mirror) {
+        hint.to_owned()
+    } else {
+        format!("{hint}; a restored source has a new ID, and {}", ways_out(&mirror.collection))
+    }))
 }
 
 pub(crate) fn topic_id(mirror: &wire::Mirror) -> &str {
@@ -50,6 +55,10 @@ pub(crate) fn nothing_matches(what: &str, pattern: &str) -> Failure {
 
 /// Returns a listed mirror with its times in another clock, which is ahead of the target's by `shift_ms`.
 pub(crate) fn stored(mirror: &wire::Mirror, shift_ms: i64) -> Stored {
+    let compaction = |it: &wire::mirror::Compaction| Compaction {
+        tombstone_retention_ms: it.tombstone_retention_ms,
+        until_ms: it.until_ms.map_or(i64::MAX, |ms| ms.saturating_add(shift_ms)),
+    };
     Stored {
         id: MirrorId { name: mirror.collection.clone(), id: mirror.collection_id },
         partitions: mirror.partitions,
@@ -58,6 +67,7 @@ pub(crate) fn stored(mirror: &wire::Mirror, shift_ms: i64) -> Stored {
             at_ms: mirror.synced_ms.saturating_add(shift_ms),
             ends: mirror.synced_ends.clone(),
         },
+        compactions: mirror.compactions.iter().map(compaction).collect(),
     }
 }
 
@@ -67,10 +77,13 @@ impl Copier<'_> {
         let (listed, catalog) = try_join(self.target.list(), self.source.catalog()).await?;
         let shift_ms = self.clock.now_ms().saturating_sub(listed.now_ms);
         let selected = self.select(&catalog, &listed)?;
-        let is_rewound = self
-            .found
-            .as_ref()
-            .is_some_and(|(_, before)| before.last_recovery != listed.last_recovery);
+        // A cluster that has returned to a disk snapshot does not know it, so only a new connection shows that.
+        let now =
+            Connections { source: self.source.connections(), target: self.target.connections() };
+        let before = std::mem::replace(&mut self.connections, now);
+        let before = if bug!(MirrorIgnoresConnections) { now } else { before };
+        let is_rewound = before.target != now.target
+            || self.found.as_ref().is_some_and(|(_, it)| it.last_recovery != listed.last_recovery);
         let mut known = std::mem::take(&mut self.copies);
         for (name, (topic, mirror)) in selected {
             let own = mirror.filter(|mirror| check_cluster(mirror, &catalog).is_ok());
@@ -80,7 +93,8 @@ impl Copier<'_> {
             };
             let mut copy = known.remove(name).filter(is_same).unwrap_or_else(|| Copy::new(name));
             copy.stored = own.map(|mirror| stored(mirror, shift_ms));
-            copy.is_compared &= !is_rewound && copy.topic.as_ref() == topic;
+            copy.is_compared &=
+                !is_rewound && before.source == now.source && copy.topic.as_ref() == topic;
             copy.defined.take_if(|_| is_rewound);
             copy.topic = topic.cloned();
             copy.is_ready = copy.may_retry()
@@ -117,7 +131,7 @@ impl Copier<'_> {
                 self.options.topics.unmatched(&pairs.keys().copied().collect::<Vec<_>>())
         {
             return Err(nothing_matches("topic of the source", pattern)
-                .hint("check the name, and that the user at the source may see the topic"));
+                .hint("check the name, and that the user at the source may see the topic; a name that begins with __ needs a pattern that does"));
         }
         // A promoted collection may have been renamed.
         let promoted = listed
@@ -216,6 +230,7 @@ impl Copy {
             partitions: 0,
             created_ms: now_ms,
             synced: Synced { at_ms: now_ms, ends: Vec::new() },
+            compactions: Vec::new(),
         };
         let stored = self.stored.get_or_insert(new);
         stored.partitions = collection.settings.map_or(0, |settings| settings.partitions);

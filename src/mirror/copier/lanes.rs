@@ -17,17 +17,18 @@ use futures_util::{
 };
 use prkdb_client::wire;
 use prkdb_documents::failure::Failure;
-use prkdb_storage::TOMBSTONE_GRACE_MS;
-use prkdb_types::batch::mirrored;
+use prkdb_storage::bug::bug;
+use prkdb_types::{ErrorCode, batch::mirrored};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    Connections,
     fetch_sizes::FetchSizes,
-    state::{Clock, Copy, Partition, Trouble},
+    state::{Clock, Compaction, Copy, Partition, Trouble},
 };
 use crate::{
     Observer, REQUESTS_AT_ONCE, Result, Source, Target,
-    errors::{Severity, broken, invalid_response, outdated, severity},
+    errors::{Severity, broken, invalid_response, outdated, severity, unstorable},
     source::{FetchLimits, Fetched, Piece, Place, Topic},
     target::MirrorId,
 };
@@ -69,6 +70,7 @@ pub(super) struct Round<'a> {
     pub(super) target: &'a dyn Target,
     pub(super) observer: &'a dyn Observer,
     pub(super) clock: Clock,
+    pub(super) connections: Connections,
     pub(super) progress: &'a Progress,
     pub(super) sizes: &'a FetchSizes,
     /// An error brings it forward.
@@ -83,8 +85,7 @@ pub(super) struct Round<'a> {
 struct Shared {
     id: MirrorId,
     is_keyed: bool,
-    /// How long the source keeps a tombstone, if the topic is compacted.
-    tombstone_retention_ms: Option<u64>,
+    compactions: Vec<Compaction>,
     synced_ms: i64,
     /// The pause after an error.
     pause: Duration,
@@ -109,14 +110,10 @@ struct Cursor<'c> {
 impl Shared {
     fn of(copy: &Copy) -> Option<Self> {
         let collection = copy.collection().filter(|_| copy.is_ready && copy.is_compared)?;
-        let retention_ms =
-            collection.compaction.and_then(|compaction| compaction.tombstone_retention_ms);
         Some(Self {
             id: copy.stored.as_ref()?.id.clone(),
             is_keyed: collection.settings?.key_index() == wire::KeyIndex::On,
-            tombstone_retention_ms: copy
-                .is_compacted()
-                .then_some(retention_ms.unwrap_or(TOMBSTONE_GRACE_MS)),
+            compactions: copy.compactions(),
             synced_ms: copy.synced.as_ref()?.at_ms,
             pause: Trouble::next_pause(copy.trouble.as_ref()),
             failure: Cell::new(None),
@@ -215,7 +212,10 @@ impl Round<'_> {
             };
             let asked_ms = self.clock.now_ms();
             let fetching = async {
-                if read.is_empty() { Vec::new() } else { self.source.fetch(&read, limits).await }
+                if read.is_empty() {
+                    return Vec::new();
+                }
+                self.connections.check(self.source, self.source.fetch(&read, limits).await)
             };
             let (fetched, ()) = join(fetching, self.append(&mut cursors)).await;
             let asked = cursors
@@ -279,9 +279,12 @@ impl Round<'_> {
         }
         let ends = self.target.append(&shared.id, appends).await;
         for ((cursor, end), (records, log_start)) in cursors.into_iter().zip(ends).zip(counts) {
-            match end {
-                Ok(end) => self.advance(cursor, &end, records, log_start),
-                Err(failure) => self.stop(shared, failure),
+            let advanced = end.and_then(|end| {
+                self.advance(cursor, &end, records, log_start);
+                cursor.check_no_key_is_purged(&end, log_start)
+            });
+            if let Err(failure) = advanced {
+                self.stop(shared, failure);
             }
         }
         Ok(())
@@ -332,11 +335,17 @@ impl Cursor<'_> {
             return Ok(());
         }
         if let Some(first) = batches.first_mut()
-            && mirrored::peek(first).map_err(invalid_response)?.1.start < from
+            && let (_, offsets) = mirrored::peek(first).map_err(invalid_response)?
+            && offsets.start < from
         {
             let rest =
                 mirrored::readable(first).and_then(|batch| mirrored::starting_at(&batch, from));
-            match rest.map_err(invalid_response)? {
+            let unreadable = |error| {
+                let message =
+                    format!("partition {number}: the batch before offset {}: {error}", offsets.end);
+                unstorable(Failure::of(ErrorCode::BatchInvalid, message))
+            };
+            match rest.map_err(unreadable)? {
                 Some(rest) => *first = rest.to_bytes(),
                 None => drop(batches.remove(0)),
             }
@@ -356,23 +365,38 @@ impl Cursor<'_> {
 
     /// Refuses a hole in which the source may have removed the tombstone of a key that the target has.
     fn check_no_deletion_is_lost(&self, piece: &Piece, now_ms: i64) -> Result<()> {
-        let Some(retention_ms) = self.shared.tombstone_retention_ms.filter(|_| piece.is_thinned)
-        else {
+        if !piece.is_thinned || self.next == self.partition.log_start {
             return Ok(());
-        };
+        }
         let caught_up = self.partition.caught_up.filter(|(_, end)| *end <= self.next);
-        let age_ms = now_ms
-            .abs_diff(caught_up.map_or(i64::MIN, |(at_ms, _)| at_ms).max(self.shared.synced_ms));
-        if age_ms <= retention_ms || self.next == self.partition.log_start {
+        let synced_ms = caught_up.map_or(i64::MIN, |(at_ms, _)| at_ms).max(self.shared.synced_ms);
+        for &Compaction { tombstone_retention_ms, until_ms } in &self.shared.compactions {
+            let age_ms = u64::try_from(now_ms.min(until_ms).saturating_sub(synced_ms)).unwrap_or(0);
+            if age_ms > tombstone_retention_ms {
+                return Err(broken(format!(
+                    "deletions may be lost: the source has compacted partition {} after offset {}, and the mirror was behind \
+                     for {} s while the source kept tombstones for only {} s",
+                    self.place.number,
+                    self.next,
+                    age_ms.div_ceil(1000),
+                    tombstone_retention_ms / 1000
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a key before the log start of an append, if the copy has every record that could have deleted that key.
+    fn check_no_key_is_purged(&self, now: &wire::MirrorEnd, log_start: u64) -> Result<()> {
+        let source = self.partition.source;
+        let is_complete = log_start <= source.log_start && source.end <= now.end;
+        if !now.is_held_by_key || !is_complete || bug!(MirrorKeepsPurgedKeys) {
             return Ok(());
         }
         Err(broken(format!(
-            "deletions may be lost: the source has compacted partition {} after offset {}, and the mirror was behind for {} s, \
-             but the source keeps tombstones for only {} s",
-            self.place.number,
-            self.next,
-            age_ms.div_ceil(1000),
-            retention_ms / 1000
+            "deletions may be lost: the source has removed the records before offset {log_start} of partition {} without \
+             tombstones, and the mirror still has their keys",
+            self.place.number
         )))
     }
 }

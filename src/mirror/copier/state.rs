@@ -4,11 +4,12 @@ use std::{rc::Rc, time::Duration};
 
 use prkdb_client::wire::{self, define_mirror_request::Original};
 use prkdb_documents::failure::Failure;
+use prkdb_storage::{TOMBSTONE_GRACE_MS, bug::bug};
 use tokio::time::Instant;
 
 use super::{PAUSE_MIN, ROUND_TIME};
 use crate::{
-    errors::{Severity, is_passing, severity},
+    errors::{Severity, is_passing, severity, ways_out},
     source::{Bounds, Topic},
     target::MirrorId,
 };
@@ -70,6 +71,14 @@ impl Synced {
     }
 }
 
+/// A compaction that the source has, or has had.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Compaction {
+    pub(crate) tombstone_retention_ms: u64,
+    /// It has removed nothing after this time.
+    pub(crate) until_ms: i64,
+}
+
 /// A mirror as the target has listed it, with the process's times.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
@@ -77,6 +86,7 @@ pub(crate) struct Stored {
     pub(crate) partitions: u32,
     pub(crate) created_ms: i64,
     pub(crate) synced: Synced,
+    pub(crate) compactions: Vec<Compaction>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -85,6 +95,8 @@ pub(crate) struct Partition {
     pub(crate) end: u64,
     /// The target's log start.
     pub(crate) log_start: u64,
+    /// No key at the target had a time to live at the last comparison.
+    pub(crate) keys_last: bool,
     pub(crate) source: Bounds,
     /// The source's stable end when the process first saw the partition.
     pub(crate) goal: Option<u64>,
@@ -140,9 +152,25 @@ impl Copy {
         self.defined.as_ref().map(|(_, collection)| collection)
     }
 
-    pub(crate) fn is_compacted(&self) -> bool {
-        let settings = self.collection().and_then(|collection| collection.settings);
-        settings.is_some_and(|settings| settings.cleanup() == wire::Cleanup::Compact)
+    /// Returns the compactions that may have left holes on either side.
+    pub(crate) fn compactions(&self) -> Vec<Compaction> {
+        let is_compacted = |collection: &&wire::Collection| {
+            collection.settings.is_some_and(|it| it.cleanup() == wire::Cleanup::Compact)
+        };
+        let present = self.collection().filter(is_compacted).map(|collection| {
+            let own = collection.compaction.and_then(|it| it.tombstone_retention_ms);
+            Compaction {
+                tombstone_retention_ms: own.unwrap_or(TOMBSTONE_GRACE_MS),
+                until_ms: i64::MAX,
+            }
+        });
+        let stored = self.stored.iter().filter(|_| !bug!(MirrorForgetsCompaction));
+        stored.flat_map(|it| it.compactions.iter().copied()).chain(present).collect()
+    }
+
+    /// Returns its settings, if they have a retention.
+    pub(crate) fn retention(&self) -> Option<wire::CollectionSettings> {
+        self.collection()?.settings.filter(|it| it.retention_ms > 0 || it.retention_bytes > 0)
     }
 
     pub(crate) fn ends(&self) -> impl Iterator<Item = u64> {
@@ -170,7 +198,9 @@ impl Copy {
 
     /// Returns the error with the collection's name.
     pub(crate) fn failure(&self) -> Option<Failure> {
-        Some(self.trouble.as_ref()?.failure.clone().context(&self.name))
+        let failure = self.trouble.as_ref()?.failure.clone().context(&self.name);
+        let is_permanent = severity(&failure) == Severity::Permanent;
+        Some(if is_permanent { failure.hint(ways_out(&self.name)) } else { failure })
     }
 
     pub(crate) fn may_retry(&self) -> bool {
@@ -239,6 +269,7 @@ impl Copy {
             synced_ends: self.synced.as_ref().map_or_default(|synced| synced.ends.clone()),
             error: failure.map_or_default(Failure::message),
             is_broken: failure.is_some_and(|failure| severity(failure) == Severity::Permanent),
+            uncopied_groups: None,
         })
     }
 }

@@ -31,7 +31,7 @@ use prkdb_client::wire::{
 use prkdb_documents::failure::Failure;
 use prkdb_types::{
     ErrorCode,
-    topic::{EFFECTS, KEY_INDEX, RETENTION_BYTES, RETENTION_MS},
+    topic::{EFFECTS, KEY_INDEX, RETENTION_BYTES, RETENTION_MS, TOMBSTONE_RETENTION_MS},
 };
 use uuid::Uuid;
 
@@ -51,6 +51,9 @@ const TOPIC_RESOURCE: i8 = 2;
 const SETTINGS_AT_ONCE: usize = 1000;
 /// A fetch reads at least this many partitions, if they have records, so that several shards of the target work at once.
 const PARTITIONS_PER_FETCH_MIN: usize = 4;
+
+/// The shortest wait of a fetch. Kafka 3.6 and 3.7 interrupt a read of tiered storage after it (KAFKA-15776).
+const FETCH_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// What the last metadata has shown.
 #[derive(Debug, Default)]
@@ -91,6 +94,17 @@ fn check(code: i16, what: impl std::fmt::Display) -> Result<()> {
         _ => Failure::of(ErrorCode::InvalidArgument, message).hint("read the broker's log"),
     };
     Err(failure.asking_nodes(false))
+}
+
+/// As [`check`], for a partition of a fetch. Like the Java consumer, it retries an unknown error.
+fn check_fetched(code: i16, place: &Place) -> Result<()> {
+    check(code, described(place)).map_err(|failure| {
+        if code == ResponseError::UnknownServerError.code() {
+            unavailable(failure.message()).hint("read the broker's log").asking_nodes(false)
+        } else {
+            failure
+        }
+    })
 }
 
 fn omitted(what: impl std::fmt::Display) -> Failure {
@@ -144,7 +158,7 @@ fn topic(mut found: MetadataResponseTopic) -> Result<Topic> {
         .map(|it| Leader { broker: it.leader_id.0, epoch: it.leader_epoch.into() });
     // Without partitions, the topic waits for the next metadata.
     let leaders = leaders.filter(|_| is_complete && found.error_code == 0).collect();
-    Ok(Topic { name, id: id_text(found.topic_id), leaders })
+    Ok(Topic { name, id: id_text(found.topic_id), deletes_keys: false, leaders })
 }
 
 fn original(topic: &Topic, result: Option<DescribeConfigsResult>) -> Result<Original> {
@@ -153,10 +167,13 @@ fn original(topic: &Topic, result: Option<DescribeConfigsResult>) -> Result<Orig
     check(result.error_code, "the settings of the topic")?;
     let setting = |(name, value): (StrBytes, Option<StrBytes>)| {
         let value = value.filter(|_| copied_settings().any(|copied| copied == name.as_str()))?;
-        // Kafka reads every negative retention as none.
-        let is_unlimited =
-            [RETENTION_MS, RETENTION_BYTES].contains(&name.as_str()) && value.starts_with('-');
-        Some((name.to_string(), if is_unlimited { "-1".to_owned() } else { value.to_string() }))
+        // Kafka reads every negative retention as none, and Redpanda does so for tombstones too.
+        let value = match name.as_str() {
+            RETENTION_MS | RETENTION_BYTES if value.starts_with('-') => "-1".to_owned(),
+            TOMBSTONE_RETENTION_MS if value.starts_with('-') => i64::MAX.to_string(),
+            _ => value.to_string(),
+        };
+        Some((name.to_string(), value))
     };
     let settings = result
         .configs
@@ -255,13 +272,13 @@ impl KafkaSource {
     }
 
     async fn bounds_at(&self, broker: i32, places: &[&Place]) -> Vec<Result<Bounds>> {
-        // In this order, the stable end is below the end only if a transaction is open.
-        let ends = self.list_offsets(broker, places, LATEST, READ_UNCOMMITTED).await;
-        if ends.iter().all(Result::is_err) {
-            return ends.into_iter().map(|failed| failed.map(|_| Bounds::default())).collect();
-        }
-        let stable_ends = self.list_offsets(broker, places, LATEST, READ_COMMITTED).await;
+        // In this order, the end includes the tombstones of a trim, and the stable end is below it only if a transaction is open.
         let starts = self.list_offsets(broker, places, EARLIEST, READ_UNCOMMITTED).await;
+        if starts.iter().all(Result::is_err) {
+            return starts.into_iter().map(|failed| failed.map(|_| Bounds::default())).collect();
+        }
+        let ends = self.list_offsets(broker, places, LATEST, READ_UNCOMMITTED).await;
+        let stable_ends = self.list_offsets(broker, places, LATEST, READ_COMMITTED).await;
         let bounds = |((end, stable_end), log_start): ((Result<u64>, Result<u64>), Result<u64>)| {
             let (end, stable_end, log_start) = (end?, stable_end?, log_start?);
             Ok(Bounds { log_start, stable_end, end: end.max(stable_end).max(log_start) })
@@ -309,6 +326,11 @@ fn fetch_request(cursors: &[(Place, u64)], limits: FetchLimits) -> FetchRequest 
 }
 
 impl Source for KafkaSource {
+    fn connections(&self) -> u64 {
+        // The pool does not retry, so a call on a closed connection fails.
+        0
+    }
+
     fn catalog(&self) -> Call<'_, Catalog> {
         Box::pin(async {
             let (response, contact) = self.metadata().await?;
@@ -427,6 +449,7 @@ impl Source for KafkaSource {
     fn fetch<'a>(&'a self, cursors: &'a [(Place, u64)], limits: FetchLimits) -> Calls<'a, Fetched> {
         Box::pin(async move {
             let broker = cursors.first().map_or(-1, |(place, _)| place.leader().broker);
+            let limits = FetchLimits { wait: limits.wait.max(FETCH_WAIT_MIN), ..limits };
             let response = self.call(broker, &fetch_request(cursors, limits), limits.wait).await;
             let response = response
                 .and_then(|response| check(response.error_code, "a fetch").map(|()| response));
@@ -454,7 +477,7 @@ impl Source for KafkaSource {
                     Some(data) if data.error_code == ResponseError::OffsetOutOfRange.code() => {
                         Ok(Fetched::OutOfRange)
                     }
-                    Some(data) => check(data.error_code, described(place))
+                    Some(data) => check_fetched(data.error_code, place)
                         .and_then(|()| committed::piece(data, *from))
                         .map(Fetched::Piece),
                 }

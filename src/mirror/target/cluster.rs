@@ -6,21 +6,26 @@ use std::{
     rc::Rc,
 };
 
+use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use prkdb_client::{Client, ClientError, wire};
 use prkdb_documents::{client_error::failure, failure::Failure};
 use prkdb_types::{ErrorCode, batch::mirrored, shell};
 
-use super::{MirrorId, Target};
+use super::{Current, MirrorId, Target};
 use crate::{
     Call, Calls, Result,
-    errors::{broken, outdated},
+    errors::{broken, outdated, unstorable},
+    native::{add_reply, current},
+    source::Piece,
 };
 
 /// The size at which a request is full, unless the node's limit is lower.
 const REQUEST_BYTES: usize = 4 << 20;
 /// The number of records at which a request is full. The node lists each for a key index.
 const REQUEST_RECORDS: usize = 500_000;
+/// The size of a fetch, which a first batch may exceed.
+const FETCH_BYTES: u64 = 1 << 20;
 /// More than an expiry takes in a request.
 const EXPIRY_BYTES: usize = 24;
 
@@ -45,6 +50,7 @@ fn of_mirror(error: &ClientError) -> Failure {
     match error.code() {
         ErrorCode::MirrorRefused => outdated(error.to_string()),
         ErrorCode::MirrorBroken => broken(error.to_string()),
+        ErrorCode::BatchInvalid => unstorable(failure(error)),
         _ => failure(error),
     }
 }
@@ -143,6 +149,39 @@ impl ClusterTarget {
         Ok(route)
     }
 
+    async fn ends_with(
+        &self,
+        mirror: &MirrorId,
+        partitions: u32,
+        retention: Option<wire::CollectionSettings>,
+    ) -> Result<Vec<wire::MirrorEnd>> {
+        let by_leader = self
+            .find_route(mirror)
+            .await?
+            .by_leader((0..partitions).map(|number| (number, number)));
+        let replies = try_join_all(by_leader.into_iter().map(|(address, partitions)| {
+            let request = wire::MirrorEndsRequest {
+                collection: mirror.name.clone(),
+                collection_id: mirror.id,
+                partitions,
+                retention,
+            };
+            self.client.mirror_ends(address, request)
+        }));
+        let replies = replies.await.map_err(|error| of_mirror(&error))?;
+        let mut ends: Vec<_> = replies
+            .into_iter()
+            .flat_map(|reply| reply.partitions)
+            .map(checked)
+            .collect::<Result<_>>()?;
+        ends.sort_by_key(|end| end.partition);
+        if ends.iter().map(|end| end.partition).eq(0..partitions) {
+            Ok(ends)
+        } else {
+            Err(incomplete())
+        }
+    }
+
     /// Sends the appends for one leader, in as many requests as they need. Returns the last result of each partition.
     async fn append_at(
         &self,
@@ -205,6 +244,10 @@ impl ClusterTarget {
 }
 
 impl Target for ClusterTarget {
+    fn connections(&self) -> u64 {
+        self.client.connections_opened()
+    }
+
     fn list(&self) -> Call<'_, wire::ListMirrorsReply> {
         Box::pin(async {
             let listed = self.client.list_mirrors(wire::ListMirrorsRequest {}).await;
@@ -226,32 +269,58 @@ impl Target for ClusterTarget {
     }
 
     fn ends<'a>(&'a self, mirror: &'a MirrorId, partitions: u32) -> Call<'a, Vec<wire::MirrorEnd>> {
+        Box::pin(self.ends_with(mirror, partitions, None))
+    }
+
+    fn retained_from<'a>(
+        &'a self,
+        mirror: &'a MirrorId,
+        partitions: u32,
+        settings: Option<wire::CollectionSettings>,
+    ) -> Call<'a, Vec<u64>> {
+        let too_old = || {
+            let message =
+                "a node of the target is too old to check the retention against the groups";
+            Failure::of(ErrorCode::Unsupported, message).hint("upgrade every node of the target")
+        };
         Box::pin(async move {
-            let by_leader = self
-                .find_route(mirror)
-                .await?
-                .by_leader((0..partitions).map(|number| (number, number)));
-            let replies = try_join_all(by_leader.into_iter().map(|(address, partitions)| {
-                let request = wire::MirrorEndsRequest {
-                    collection: mirror.name.clone(),
-                    collection_id: mirror.id,
-                    partitions,
-                };
-                self.client.mirror_ends(address, request)
-            }));
-            let replies = replies.await.map_err(|error| of_mirror(&error))?;
-            let mut ends: Vec<_> = replies
-                .into_iter()
-                .flat_map(|reply| reply.partitions)
-                .map(checked)
-                .collect::<Result<_>>()?;
-            ends.sort_by_key(|end| end.partition);
-            if ends.iter().map(|end| end.partition).eq(0..partitions) {
-                Ok(ends)
-            } else {
-                Err(incomplete())
+            let settings = match settings {
+                Some(settings) => settings,
+                None => {
+                    let own = self.client.describe_collection(&mirror.name).await;
+                    let own = own.map_err(|error| failure(&error))?.collection;
+                    own.and_then(|it| it.settings).unwrap_or_default()
+                }
+            };
+            if settings.retention_ms == 0 && settings.retention_bytes == 0 {
+                return Ok(vec![0; partitions as usize]);
             }
+            let ends = self.ends_with(mirror, partitions, Some(settings)).await?;
+            ends.iter().map(|end| end.retained_from.ok_or_else(too_old)).collect()
         })
+    }
+
+    fn fetch<'a>(&'a self, mirror: &'a MirrorId, partition: u32, from: u64) -> Call<'a, Piece> {
+        let position = wire::Position { place: Some(wire::position::Place::Offset(from)) };
+        let request = wire::FetchRequest {
+            collection: mirror.name.clone(),
+            collection_id: mirror.id,
+            starts: vec![wire::fetch_request::Start { partition, from: Some(position) }],
+            max_wait_ms: Some(0),
+            max_bytes: FETCH_BYTES,
+            ..Default::default()
+        };
+        Box::pin(async move {
+            let mut piece = Piece { end: from, ..Piece::default() };
+            for reply in self.client.fetch_once(request).await.map_err(|error| failure(&error))? {
+                add_reply(&mut piece, from, reply)?;
+            }
+            Ok(piece)
+        })
+    }
+
+    fn current<'a>(&'a self, name: &'a str, keys: &'a [Bytes]) -> Call<'a, Vec<Option<Current>>> {
+        Box::pin(async { current(&self.client, name, keys).await.map_err(|error| failure(&error)) })
     }
 
     fn append<'a>(
@@ -273,6 +342,10 @@ impl Target for ClusterTarget {
                 .map(|number| results.remove(number).unwrap_or_else(|| Err(incomplete())))
                 .collect()
         })
+    }
+
+    fn groups(&self) -> Call<'_, Vec<wire::Group>> {
+        Box::pin(async { self.client.list_groups().await.map_err(|error| failure(&error)) })
     }
 
     fn read_group<'a>(&'a self, group: &'a str) -> Call<'a, wire::ReadMirrorGroupReply> {

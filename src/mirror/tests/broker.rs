@@ -28,11 +28,12 @@ use prkdb_types::{
     BatchBuilder, Compression, ErrorCode, ProducerStamp,
     batch::{Batches, Retained, mirrored},
     crc32c,
+    headers::{OPERATION, Operation},
 };
 use tokio::time::{Instant, sleep};
 
 /// The time to live of the keys that expire.
-const TTL: Duration = Duration::from_secs(8);
+pub(crate) const TTL: Duration = Duration::from_secs(8);
 
 /// A record's key and value. The value `None` is a tombstone.
 pub(crate) type Record = (String, Option<String>);
@@ -48,6 +49,8 @@ pub(crate) struct Kind {
     pub(crate) is_native: bool,
     /// It is compacted, and also has a retention, so that its mirror has no key index.
     pub(crate) has_retention: bool,
+    /// Its retention keeps one byte at the target, although the source keeps more.
+    pub(crate) is_short: bool,
 }
 
 impl Kind {
@@ -71,6 +74,8 @@ struct Stored {
     cleaned: Option<Instant>,
     /// It tells a tombstone from an equal one that the source has lost at the same offset.
     timestamp_ms: i64,
+    /// The header of a tombstone that the source itself has written, or that a client has relayed.
+    operation: Option<Operation>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -96,6 +101,8 @@ pub(crate) struct Hosted {
     pub(crate) id: String,
     pub(crate) kind: Kind,
     pub(crate) logs: Vec<Log>,
+    /// The cleaner pauses until then.
+    pub(crate) cleans_from: Instant,
 }
 
 /// The source.
@@ -110,6 +117,7 @@ pub(crate) struct Broker {
     pub(crate) failing: RefCell<BTreeMap<&'static str, Failure>>,
     /// A fetch leaves out the partitions after this many, as if its quota were used up.
     pub(crate) served_max: Cell<usize>,
+    pub(crate) connections: Cell<u64>,
     /// Makes values and topic IDs unique.
     counter: Cell<u64>,
 }
@@ -140,13 +148,14 @@ impl Stored {
         if let Some(aborts) = self.marker {
             builder.push(1, Some(&[0, 0, 0, u8::from(!aborts)]), Some(&[0; 6]), &[]).unwrap();
         }
+        let header = self.operation.map(|it| (OPERATION, it.name().as_bytes()));
         for (key, value) in &self.records {
             builder
                 .push(
                     self.timestamp_ms,
                     Some(key.as_bytes()),
                     value.as_ref().map(String::as_bytes),
-                    &[],
+                    header.as_slice(),
                 )
                 .unwrap();
         }
@@ -211,7 +220,8 @@ impl Log {
             producer,
             marker,
             cleaned: None,
-            timestamp_ms: self.epoch,
+            timestamp_ms: self.lost.len().try_into().unwrap(),
+            operation: None,
         };
         self.end = batch.end();
         self.batches.push(batch);
@@ -224,6 +234,12 @@ impl Log {
             None => self.committed.extend((self.end..).zip(records.clone())),
         }
         self.push(records, producer, None);
+    }
+
+    /// Appends a tombstone with the header that tells why PrkDB has written it.
+    pub(crate) fn delete(&mut self, key: String, operation: Operation) {
+        self.append(vec![(key, None)], None);
+        self.batches.last_mut().unwrap().operation = Some(operation);
     }
 
     pub(crate) fn end_transaction(&mut self, producer: i64, aborts: bool) {
@@ -278,17 +294,17 @@ impl Log {
         let keys = table(&self.present())
             .into_iter()
             .filter(|(_, (version, _))| *version < offset && deletes_keys);
-        keys.for_each(|(key, _)| self.append(vec![(key, None)], None));
+        keys.for_each(|(key, _)| self.delete(key, Operation::Trimmed));
         self.start = offset;
         self.batches.retain(|batch| batch.end() > offset);
     }
 
-    fn expire(&mut self) {
+    pub(crate) fn expire(&mut self) {
         let is_due =
             |offset: &u64| self.expiries.get(offset).is_some_and(|at| *at <= Instant::now());
         let due: Vec<_> =
             table(&self.present()).into_iter().filter(|(_, (offset, _))| is_due(offset)).collect();
-        due.into_iter().for_each(|(key, _)| self.append(vec![(key, None)], None));
+        due.into_iter().for_each(|(key, _)| self.delete(key, Operation::Expired));
     }
 
     /// Returns how long a record is still valid, if it expires.
@@ -296,8 +312,15 @@ impl Log {
         self.expiries.get(&offset).map(|at| at.saturating_duration_since(Instant::now()))
     }
 
-    /// Loses the last batches, as in an unclean election, unless that would open a transaction again.
+    /// Loses the last batches, as in an unclean election.
     pub(crate) fn lose(&mut self, batches: usize) {
+        let before = self.lost.len();
+        self.return_to_snapshot(batches);
+        self.epoch += i64::from(self.lost.len() > before);
+    }
+
+    /// Loses the last batches without a new epoch, unless that would open a transaction again or undo a compaction.
+    pub(crate) fn return_to_snapshot(&mut self, batches: usize) {
         let kept = self.batches.len().saturating_sub(batches);
         let Some(cut) =
             self.batches.get(kept).map(|batch| batch.base).filter(|cut| *cut >= self.start)
@@ -313,6 +336,7 @@ impl Log {
             last.is_none_or(|it| it.marker.is_some()) && !begins_before
         };
         if !self.open.is_empty()
+            || self.batches[kept].cleaned.is_some()
             || ![1, 2].into_iter().all(is_balanced)
             || self.aborted.iter().any(|it| (it.1 + 1..=it.2).contains(&cut))
         {
@@ -322,7 +346,7 @@ impl Log {
         self.batches.truncate(kept);
         self.committed.split_off(&cut);
         self.aborted.retain(|(_, first, _)| *first < cut);
-        (self.end, self.epoch) = (cut, self.epoch + 1);
+        self.end = cut;
     }
 
     pub(crate) fn has_diverged(&self) -> bool {
@@ -338,6 +362,10 @@ impl Log {
                 is_committed,
                 "the mirror has a record that the source never committed: {record:?} at {offset}"
             );
+        }
+        // A lost record whose key has a newer one cannot be told from a compacted record, so only the keys must be equal in the end.
+        if kind.tombstones.is_some() && self.has_diverged() {
+            return;
         }
         let is_obsolete = |offset: u64, (key, value): &Record| {
             let is_replaced =
@@ -408,6 +436,7 @@ impl Broker {
             failure_odds: Cell::new(0),
             failing: RefCell::default(),
             served_max: Cell::new(usize::MAX),
+            connections: Cell::new(0),
             counter: Cell::new(0),
         }
     }
@@ -425,6 +454,7 @@ impl Broker {
             id: format!("topic-{}", self.unique()),
             kind,
             logs: vec![Log::default(); partitions],
+            cleans_from: Instant::now(),
         };
         self.topics.borrow_mut().insert(name.to_owned(), hosted);
     }
@@ -465,12 +495,13 @@ impl Broker {
             tombstones: retention.map(Duration::from_secs),
             is_native,
             has_retention: !is_native && self.below(3) == 0,
+            is_short: true,
         }
     }
 
     /// Changes a topic as its clients and its broker would.
     pub(crate) fn step(&self, name: &str, may_diverge: bool) {
-        let Hosted { kind, logs, .. } = self.topics.borrow()[name].clone();
+        let Hosted { kind, logs, cleans_from, .. } = self.topics.borrow()[name].clone();
         let (partition, producer) = (self.below(logs.len()), i64::from(self.below(2) == 0) + 1);
         let (records, end) = (self.records(partition, 1 + self.below(5)), logs[partition].end);
         let offset = self.below(usize::try_from(end).unwrap() + 1) as u64;
@@ -498,6 +529,7 @@ impl Broker {
             {
                 log.trim(offset, kind.is_native);
             }
+            6 | 7 if cleans_from > Instant::now() => {}
             6 | 7 => kind.tombstones.into_iter().for_each(|tombstones| log.compact(tombstones)),
             8..=10 if kind.is_native => log.expire(),
             8..=10 => log.append(records, Some(producer)),
@@ -538,7 +570,7 @@ impl Broker {
 }
 
 fn original(hosted: &Hosted) -> Original {
-    let (Kind { tombstones, is_native, has_retention }, partitions) =
+    let (Kind { tombstones, is_native, has_retention, is_short }, partitions) =
         (hosted.kind, hosted.logs.len().try_into().unwrap());
     let tombstone_retention_ms = tombstones.map(|time| u64::try_from(time.as_millis()).unwrap());
     if is_native {
@@ -567,10 +599,9 @@ fn original(hosted: &Hosted) -> Original {
         Some(_) if has_retention => "compact,delete",
         Some(_) => "compact",
     };
-    // The target would remove every record at once if it applied this retention.
     let settings = [
         ("cleanup.policy", Some(policy.to_owned())),
-        ("retention.bytes", Some("1".to_owned())),
+        ("retention.bytes", is_short.then(|| "1".to_owned())),
         ("delete.retention.ms", tombstone_retention_ms.map(|ms| ms.to_string())),
     ];
     let settings =
@@ -579,6 +610,10 @@ fn original(hosted: &Hosted) -> Original {
 }
 
 impl Source for Broker {
+    fn connections(&self) -> u64 {
+        self.connections.get()
+    }
+
     fn catalog(&self) -> Call<'_, Catalog> {
         Box::pin(async {
             self.request("catalog").await?;
@@ -589,6 +624,7 @@ impl Source for Broker {
                 Rc::new(Topic {
                     name: name.clone(),
                     id: hosted.id.clone(),
+                    deletes_keys: hosted.kind.is_native,
                     leaders: leaders.collect(),
                 })
             };

@@ -1,5 +1,7 @@
 //! Fixed situations: the errors, messages and reports of `run`, and the rules for groups.
 
+mod compaction;
+mod leftovers;
 mod promotions;
 mod resuming;
 
@@ -10,7 +12,7 @@ use prkdb_documents::failure::Failure;
 use prkdb_mirror::{
     Copier, Options, Result, Summary,
     plan::{Action, Plan},
-    promotion::Promotion,
+    promotion::{LostSource, Promotion},
 };
 use prkdb_types::{ErrorCode, KeyIndex};
 use tokio::time::{Instant, sleep};
@@ -22,8 +24,12 @@ use crate::{
     shard::ShardTarget,
 };
 
-const TABLE: Kind =
-    Kind { tombstones: Some(Duration::from_mins(1)), is_native: false, has_retention: false };
+const TABLE: Kind = Kind {
+    tombstones: Some(Duration::from_mins(1)),
+    is_native: false,
+    has_retention: false,
+    is_short: false,
+};
 
 /// A source with ten records in each of the topics `orders` and `prices`, and an empty target.
 struct Sites {
@@ -76,6 +82,29 @@ impl Sites {
     fn add(&self, name: &str, count: usize) {
         let records = self.broker.records(0, count);
         self.broker.log(name, 0, |log| log.append(records, None));
+    }
+
+    /// Appends a batch to `orders`. A key that begins with `-` gets a tombstone.
+    fn put(&self, keys: &[&str]) {
+        let record = |key: &&str| match key.strip_prefix('-') {
+            Some(key) => (key.to_owned(), None),
+            None => ((*key).to_owned(), Some(format!("value-{}", self.broker.below(1 << 30)))),
+        };
+        self.broker.log("orders", 0, |log| log.append(keys.iter().map(record).collect(), None));
+    }
+
+    /// Returns sites whose topic `orders` has a kind, and has a mirror with some batches.
+    async fn with_orders(kind: Kind, batches: &[&[&str]]) -> Self {
+        let sites = Self::new();
+        sites.broker.create("orders", kind, 1);
+        batches.iter().for_each(|keys| sites.put(keys));
+        sites.copy().await.unwrap();
+        sites.said();
+        sites
+    }
+
+    fn alter(&self, kind: Kind) {
+        self.broker.topics.borrow_mut().get_mut("orders").unwrap().kind = kind;
     }
 
     fn copier(&self, exits_at_end: bool) -> Copier<'_> {
@@ -505,15 +534,16 @@ fn compacted_source_has_diverged_if_it_has_a_gap_instead_of_the_last_record() {
     paused(async {
         let sites = Sites::new();
         sites.broker.create("orders", TABLE, 1);
-        [10, 5].into_iter().for_each(|count| sites.add("orders", count));
+        sites.put(&["a", "b"]);
+        sites.put(&["c"]);
         sites.copy().await.unwrap();
         sites.broker.log("orders", 0, |log| {
             log.lose(1);
             log.end = crate::shard::AFTER_GAP;
         });
-        sites.add("orders", 1);
+        sites.put(&["a"]);
         assert_fails(sites.copy().await, 8, "1 of 2");
-        sites.assert_said(&["it does not have the record at offset 14"]);
+        sites.assert_said(&["it has lost or deleted the key at offset 2"]);
     });
 }
 
@@ -629,6 +659,14 @@ fn group_that_cannot_be_copied_causes_one_warning_and_blocks_the_promotion() {
             // A denied group is not asked for again in every round.
             assert_eq!(sites.calls("read_group") < 9, part == "permission denied");
             sites.assert_refused(part).await;
+            let uncopied = ["orders", "prices"].map(|name| sites.listed(name).uncopied_groups);
+            assert_eq!(uncopied, [vec!["billing"], vec![]]);
+            let lost = LostSource::plan(&sites.target, &patterns(&["*"])).await.unwrap().plan;
+            assert_eq!((rows(&lost)[2], lost.warnings.len()), (("billing", Action::Skip, None), 1));
+            sites.target.groups.take();
+            sites.target.failing.take();
+            sites.copy().await.unwrap();
+            assert!(sites.listed("orders").uncopied_groups.is_empty());
         });
     }
 }

@@ -7,6 +7,7 @@
 
 mod broker;
 mod cases;
+mod engine;
 mod model;
 mod responses;
 mod shard;

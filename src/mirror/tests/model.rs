@@ -1,7 +1,10 @@
 //! Random histories of a source, two processes and a target.
 //!
 //! A seed draws transactions, compaction, trims, expiry, divergence and added partitions at the source; lost requests and
-//! responses; restarts of the processes; and crashes, cleaning and recoveries at the target. It ends with a promotion.
+//! responses; restarts of the processes; crashes, cleaning and recoveries at the target; and the changes of an `operator`. It ends
+//! with a promotion.
+
+mod operator;
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,17 +13,14 @@ use std::{
     time::Duration,
 };
 
-use prkdb_mirror::{
-    Copier,
-    promotion::{LostSource, Promotion},
-};
+use prkdb_mirror::{Copier, promotion::LostSource};
 use prkdb_storage::{
     bug::{Bug, plant},
     kv::tree::NEVER,
     sequencer::{Condition, WriteRequest},
 };
 use prkdb_testkit::sweep;
-use prkdb_types::{ErrorCode, command::PartitionPlace};
+use prkdb_types::{ErrorCode, KeyIndex, command::PartitionPlace};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -34,13 +34,31 @@ const TOPICS: [&str; 2] = ["orders", "prices"];
 const STEPS: usize = 70;
 
 /// What the seeds of every run must reach.
-const SITUATIONS: [&str; 8] =
-    ["promoted", "lost", "diverged", "compacted", "trimmed", "rewound", "expiring", "groups"];
+const SITUATIONS: [&str; 16] = [
+    "promoted",
+    "lost",
+    "diverged",
+    "compacted",
+    "trimmed",
+    "rewound",
+    "expiring",
+    "groups",
+    "purged",
+    "altered",
+    "snapshot",
+    "deleted group",
+    "unread",
+    "truncated",
+    "relayed",
+    "expired",
+];
 
 struct World {
     broker: Broker,
     target: ShardTarget,
     may_diverge: bool,
+    /// The shortest tombstone retention that each topic has had before a change.
+    former_tombstones: RefCell<BTreeMap<&'static str, Duration>>,
     /// No process runs while this is set.
     is_paused: Cell<bool>,
     /// Every record that a reader of the target could have seen, by topic and partition.
@@ -64,8 +82,16 @@ fn put(collection: u32, place: PartitionPlace) -> WriteRequest {
 }
 
 impl World {
+    /// Returns a topic, with the shortest tombstone retention that it has ever had.
     fn hosted(&self, name: &str) -> Hosted {
-        self.broker.topics.borrow()[name].clone()
+        let mut hosted = self.broker.topics.borrow()[name].clone();
+        let former = self.former_tombstones.borrow().get(name).copied();
+        hosted.kind.tombstones = hosted.kind.tombstones.into_iter().chain(former).min();
+        hosted
+    }
+
+    fn is_keyed(&self, name: &str) -> bool {
+        self.target.row(name).is_some_and(|row| row.entry.settings.key_index == KeyIndex::On)
     }
 
     /// Runs a process, and kills and starts it at random times.
@@ -119,7 +145,7 @@ impl World {
     async fn work(&self, reached: &mut Vec<&'static str>) {
         let mut image = self.target.image();
         for _ in 0..STEPS {
-            match self.broker.below(30) {
+            match self.broker.below(33) {
                 0 => self.target.crash(),
                 1 | 2 => self.target.tend(),
                 3 | 4 => self.target.deliver_late(),
@@ -147,6 +173,7 @@ impl World {
                         );
                     }
                 }
+                30.. => self.operate(TOPICS[self.broker.below(2)], reached),
                 _ => (0..=self.broker.below(4))
                     .for_each(|_| self.broker.step(TOPICS[self.broker.below(2)], self.may_diverge)),
             }
@@ -157,22 +184,19 @@ impl World {
 
     /// Promotes a topic, or checks the reason why that is refused.
     async fn end(&self, name: &'static str, reached: &mut Vec<&'static str>) {
-        let (messages, Hosted { kind, logs, .. }) = (Messages::default(), self.hosted(name));
+        let messages = Messages::default();
         let options = prkdb_mirror::Options { topics: patterns(&[name]), ..options(true) };
         let mut copied = Ok(());
         if self.target.row(name).is_none() || self.broker.below(2) == 0 {
-            copied = Copier::new(&self.broker, &self.target, &messages, options.clone())
-                .run()
-                .await
-                .map(drop);
+            copied =
+                Copier::new(&self.broker, &self.target, &messages, options).run().await.map(drop);
         }
-        let promoted = async {
-            copied
-                .and(Promotion::plan(&self.broker, &self.target, &messages, options).await)?
-                .execute()
-                .await
+        let promoted = match copied {
+            Ok(()) => Box::pin(self.promote_by_the_hints(name, reached)).await,
+            Err(failure) => Err(failure),
         };
-        let is_lost = match Box::pin(promoted).await {
+        let Hosted { kind, logs, .. } = self.hosted(name);
+        let is_lost = match promoted {
             Ok(names) => {
                 assert_eq!(names, [name]);
                 self.check_promoted(name, reached);
@@ -183,13 +207,19 @@ impl World {
                     it if it.contains("diverged") && logs.iter().any(Log::has_diverged) => {
                         "diverged"
                     }
-                    it if it.contains("deletions may be lost")
+                    it if it.contains("without tombstones") => {
+                        assert!(!kind.is_native && logs.iter().any(|log| log.start > 0), "{it}");
+                        "purged"
+                    }
+                    it if (it.contains("deletions may be lost")
+                        || it.contains("has no tombstone"))
+                        && kind.tombstones.is_some()
                         && kind.tombstones < Some(Duration::from_mins(1)) =>
                     {
                         "compacted"
                     }
                     it if it.contains("deleted keys")
-                        && kind.is_keyed()
+                        && self.is_keyed(name)
                         && logs.iter().any(|log| log.start > 0) =>
                     {
                         "trimmed"
@@ -208,7 +238,13 @@ impl World {
             }
         };
         let entry = self.target.row(name).unwrap().entry;
-        let has_gap = is_lost || reached.contains(&"rewound");
+        let expires =
+            |log: &Log| table(&log.present()).values().any(|it| log.remaining(it.0).is_some());
+        let has_gap = is_lost || reached.contains(&"rewound") || logs.iter().any(expires);
+        if !is_lost {
+            self.check_retention(name, &logs);
+            Box::pin(self.change_after_promotion(name, reached)).await;
+        }
         for (place, log) in entry.partitions.iter().zip(&logs) {
             assert_eq!(
                 self.target.write(&put(entry.id, *place)).unwrap(),
@@ -230,7 +266,8 @@ impl World {
                 &records,
                 offsets.start..if offsets.end == AFTER_GAP { log.end } else { offsets.end },
             );
-            for (key, (version, _)) in table(&log.present()).into_iter().filter(|_| kind.is_keyed())
+            for (key, (version, _)) in
+                table(&log.present()).into_iter().filter(|_| self.is_keyed(name))
             {
                 let leaf = shard.leaf_even_if_expired(entry.id, key.as_bytes()).unwrap();
                 let remaining_ms = (leaf.expires_ms != NEVER)
@@ -248,7 +285,12 @@ impl World {
             }
         }
         let keys: usize = logs.iter().map(|log| table(&log.present()).len()).sum();
-        assert_eq!(shard.keys(entry.id), if kind.is_keyed() { keys as u64 } else { 0 });
+        assert_eq!(shard.keys(entry.id), if self.is_keyed(name) { keys as u64 } else { 0 });
+        assert_eq!(
+            self.left_behind(name),
+            [],
+            "the mirror has offsets that its source has deleted"
+        );
         for (group, (_, offsets)) in self.broker.groups.borrow().iter() {
             for ((_, partition), committed) in
                 offsets.iter().filter(|((topic, _), _)| topic == name)
@@ -271,10 +313,16 @@ impl World {
 /// Returns the situations that a seed has reached.
 fn run(seed: u64) -> Vec<&'static str> {
     paused(async {
-        let (broker, target) = (Broker::new(seed), ShardTarget::new(seed));
-        let may_diverge = seed.is_multiple_of(4);
+        let (broker, may_diverge) = (Broker::new(seed), seed.is_multiple_of(4));
+        // A loss of records can go unnoticed if either side has removed a tombstone among them: see `known-issues.md`.
+        let target =
+            ShardTarget::with_tombstone_grace(seed, if may_diverge { 1 << 30 } else { 2000 });
         TOPICS.iter().for_each(|name| {
-            broker.create(name, broker.draw_kind(may_diverge), 1 + broker.below(2));
+            let mut kind = broker.draw_kind(may_diverge);
+            if may_diverge && broker.below(2) == 0 {
+                kind.tombstones = Some(operator::LONG);
+            }
+            broker.create(name, kind, 1 + broker.below(2));
         });
         (0..broker.below(40)).for_each(|_| broker.step(TOPICS[0], false));
         broker.failure_odds.set([0, 60, 15][broker.below(3)]);
@@ -283,6 +331,7 @@ fn run(seed: u64) -> Vec<&'static str> {
             broker,
             target,
             may_diverge,
+            former_tombstones: RefCell::default(),
             is_paused: Cell::new(false),
             seen: RefCell::default(),
         };
@@ -308,7 +357,8 @@ fn run(seed: u64) -> Vec<&'static str> {
 
 fn panic_text(seed: u64) -> Result<Vec<&'static str>, String> {
     let text = |panic: Box<dyn std::any::Any + Send>| {
-        panic.downcast_ref::<String>().cloned().unwrap_or_default()
+        let literal = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+        literal.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
     };
     catch_unwind(AssertUnwindSafe(|| run(seed))).map_err(text)
 }
@@ -336,11 +386,16 @@ fn model_catches_its_injected_bugs() {
         (Bug::MirrorSkipsComparison, "mixes two histories"),
         (Bug::MirrorExpiresKeys, "never committed"),
         (Bug::MirrorGetsGap, "the mirror"),
+        (Bug::MirrorKeepsPurgedKeys, "other bounds than its source"),
+        (Bug::MirrorKeepsDeletedGroup, "offsets that its source has deleted"),
+        (Bug::MirrorIgnoresRetention, "has removed unread records"),
+        (Bug::MirrorExcusesAnyRecord, "other keys than its source"),
+        (Bug::MirrorForgetsCompaction, "without a cause"),
+        (Bug::MirrorTrustsTombstones, "misses a deletion"),
+        (Bug::MirrorIgnoresConnections, "mixes two histories"),
     ] {
         let _planted = plant(bug);
-        assert!(
-            (1..500).any(|seed| panic_text(seed).is_err_and(|text| text.contains(words))),
-            "no seed has found {bug:?}"
-        );
+        let is_found = |seed| panic_text(seed).is_err_and(|text| text.contains(words));
+        assert!((1..1000).any(is_found), "no seed has found {bug:?}");
     }
 }

@@ -133,6 +133,7 @@ impl Script {
             ),
             ApiKey::Fetch => {
                 let fetch = kafka::FetchRequest::decode(&mut request, version).unwrap();
+                assert_eq!(fetch.max_wait_ms, 500, "a broker interrupts a read of tiered storage");
                 assert_eq!(
                     (fetch.isolation_level, fetch.topics[0].partitions[0].current_leader_epoch),
                     (1, 4)
@@ -242,6 +243,7 @@ fn bounds_and_settings_are_read_over_one_connection() {
         let all = [
             ("retention.bytes", Some("-5")),
             ("retention.ms", Some("7")),
+            ("delete.retention.ms", Some("-1")),
             ("segment.ms", Some("1")),
             ("cleanup.policy", None),
             ("prkdb.key.index", Some("true")),
@@ -253,8 +255,12 @@ fn bounds_and_settings_are_read_over_one_connection() {
         let Original::Topic(topic) = source.settings(&topics).await.remove(0).unwrap() else {
             panic!("not a topic")
         };
-        let wanted = [("retention.bytes", "-1"), ("retention.ms", "7")]
-            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let wanted = [
+            ("retention.bytes", "-1"),
+            ("retention.ms", "7"),
+            ("delete.retention.ms", "9223372036854775807"),
+        ]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!((topic.partitions, topic.settings), (2, wanted.into()));
         script.borrow_mut().configs.results[0].error_code =
             ResponseError::TopicAuthorizationFailed.code();
@@ -385,6 +391,9 @@ fn each_partition_of_a_fetch_has_its_own_result() {
         script.borrow_mut().fetch.responses[0].partitions[0].error_code =
             ResponseError::CorruptMessage.code();
         assert_code(&fetch().await[1], "batch_corrupt");
+        script.borrow_mut().fetch.responses[0].partitions[0].error_code =
+            ResponseError::UnknownServerError.code();
+        assert_code(&fetch().await[1], "no_leader");
         script.borrow_mut().fetch.error_code = ResponseError::UnknownTopicId.code();
         assert_code(&fetch().await[0], "no_leader");
     });

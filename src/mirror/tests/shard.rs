@@ -9,160 +9,70 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use prkdb_client::wire::{self, define_mirror_request::Original};
 use prkdb_documents::failure::Failure;
-use prkdb_mirror::{Call, Calls, Result, Target, target::MirrorId};
+use prkdb_mirror::{
+    Call, Calls, Result, Target,
+    source::Piece,
+    target::{Current, MirrorId},
+};
 use prkdb_storage::{
-    CleanStep, Shard, ShardOptions, TrimPoint,
-    clock::SeededRng,
+    TOMBSTONE_GRACE_MS, TrimPoint,
     disk::{Disk as _, sim::SimDisk},
     kv::{
         catalog::CollectionEntry,
         layout::Layout,
         mirror::{Mirror, Promotion},
+        tree::NEVER,
     },
-    log::{
-        PrepareMode,
-        entry::{Entry, LogId, Payload},
-    },
-    sequencer::{
-        Answer, JUMP_OFFSET_MIN, MirrorAppend, MirrorStep, Refusal, Reshape, Sequencer,
-        SequencerLimits, Verdict, WriteRequest,
-    },
+    sequencer::{JUMP_OFFSET_MIN, MirrorAppend, MirrorStep, Refusal, Reshape, WriteRequest},
 };
 use prkdb_testkit::Rng;
 use prkdb_types::{
     Cleanup, CollectionName, CollectionSettings, ErrorCode, KeyIndex,
-    batch::{KeyRules, Keyless},
-    command::PartitionPlace,
+    batch::{Batches, KeyRules, Keyless},
+    command::{PartitionPlace, PartitionPut},
     headers::{Operation, Ttl},
     topic,
 };
 use tokio::time::{Instant, sleep};
 
-use crate::broker::{Records, add_records};
+use crate::{
+    broker::{Records, add_records},
+    engine::{DIR, Engine},
+};
 
-const DIR: &str = "/shard";
 /// The offset at which a partition continues after a gap.
 pub(crate) const AFTER_GAP: u64 = 3 * JUMP_OFFSET_MIN;
-
-/// A shard whose entries are committed as soon as they are synced.
-pub(crate) struct Engine {
-    disk: SimDisk,
-    pub(crate) shard: Shard,
-    sequencer: Sequencer,
-    last: LogId,
-}
-
-impl Engine {
-    fn open(disk: SimDisk) -> Self {
-        let options = ShardOptions {
-            shard: 1,
-            cluster_id: [1; 16],
-            segment_bytes_first: 6 << 10,
-            segment_bytes_max: 12 << 10,
-            tail_cache_bytes: 4 << 10,
-            producer_bytes_max: 1 << 20,
-            checkpoint_bytes: u64::MAX,
-            tombstone_grace_ms: 2000,
-        };
-        let (shard, _) = Shard::open(
-            Arc::new(disk.clone()),
-            Path::new(DIR),
-            &options,
-            &mut SeededRng::new(7),
-            0,
-        )
-        .unwrap();
-        let last = shard.log_state().last.unwrap_or(LogId { term: 0, index: 0 });
-        for index in shard.applied().0.map_or(0, |id| id.index) + 1..=last.index {
-            shard.apply_all(&[shard.log_id_at(index).unwrap()]).unwrap();
-        }
-        let limits = SequencerLimits {
-            entry_bytes_max: 64 << 10,
-            in_flight_bytes_max: 1 << 20,
-            in_flight_entries_max: 16,
-            index_bytes_max: u64::MAX,
-        };
-        let last = LogId { term: last.term + 1, ..last };
-        let mut engine = Self { disk, shard, sequencer: Sequencer::open(last.term, limits), last };
-        engine.commit(Payload::Blank);
-        engine
-    }
-
-    fn drive(&self) {
-        loop {
-            if let Some(job) = self.shard.next_prepare() {
-                let result = job.run(PrepareMode::Allocate);
-                self.shard.prepared(job, result).unwrap();
-            } else if let Some(job) = self.shard.next_flush() {
-                let result = job.run();
-                self.shard.flushed(job, result).unwrap();
-            } else {
-                return;
-            }
-        }
-    }
-
-    fn commit(&mut self, payload: Payload) {
-        self.last.index += 1;
-        self.shard.append(vec![Entry { id: self.last, is_void: false, payload }]).unwrap();
-        self.drive();
-        self.shard.set_committed(Some(self.last));
-        for applied in self.shard.apply_all(&[self.last]).unwrap() {
-            self.sequencer.resolved(applied.sequence);
-        }
-    }
-
-    /// Returns the offset of the write.
-    fn write(&mut self, request: &WriteRequest, now_ms: i64) -> std::result::Result<u64, Refusal> {
-        match self.shard.decide(&mut self.sequencer, request, now_ms) {
-            Verdict::Accepted { base_offset, .. } => {
-                let write = self.sequencer.take_entry().unwrap();
-                self.commit(Payload::Normal(write));
-                Ok(base_offset)
-            }
-            Verdict::Answered { answer: Answer::Refused(refusal), .. } => Err(refusal),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn checkpoint(&self) {
-        while let Some(job) = self.shard.next_sidecar() {
-            let result = job.run();
-            self.shard.sidecar_done(&job, result);
-        }
-        if let Some(job) = self.shard.checkpoint_now() {
-            let (finished, result) = job.run();
-            self.shard.checkpointed(finished, &result);
-        }
-    }
-
-    fn clean(&self) {
-        self.shard.mark_synced();
-        self.drive();
-        self.checkpoint();
-        while let Some(step) = self.shard.next_cleaning() {
-            match step {
-                CleanStep::Purge(up_to) => {
-                    self.shard.purge(up_to).unwrap();
-                }
-                CleanStep::Clean(job) => {
-                    let done = job.run(&mut |_| {}).unwrap();
-                    self.shard.cleaned(job, done, &mut || {}).unwrap();
-                    self.checkpoint();
-                }
-            }
-            self.drive();
-        }
-    }
-}
 
 /// A mirror's row, and its last report.
 #[derive(Clone)]
 pub(crate) struct Row {
     pub(crate) entry: CollectionEntry,
     pub(crate) listed: wire::Mirror,
+}
+
+impl Row {
+    /// Returns the tombstone retention, if the mirror is compacted.
+    pub(crate) fn compaction(&self) -> Option<u64> {
+        let present = self.listed.compactions.iter().find(|it| it.until_ms.is_none());
+        present.map(|it| it.tombstone_retention_ms)
+    }
+
+    fn set_compaction(&mut self, present: Option<u64>, now_ms: i64) {
+        let before = self.compaction();
+        let mirror = self.entry.layout.mirror.as_mut().unwrap();
+        mirror.note_compaction(before, present, now_ms);
+        let former = mirror.former_compactions.iter();
+        let all = former.map(|it| (it.tombstone_retention_ms, Some(it.until_ms)));
+        self.listed.compactions = (all.chain(present.map(|ms| (ms, None))))
+            .map(|(tombstone_retention_ms, until_ms)| wire::mirror::Compaction {
+                tombstone_retention_ms,
+                until_ms,
+            })
+            .collect();
+    }
 }
 
 /// The offsets of a group by collection ID and partition, and whether it has members.
@@ -184,6 +94,8 @@ pub(crate) struct ShardTarget {
     began: Instant,
     last_id: Cell<u32>,
     last_recovery: Cell<u64>,
+    connections: Cell<u64>,
+    tombstone_grace_ms: u64,
 }
 
 fn failure(Refusal { code, message, .. }: Refusal) -> Failure {
@@ -195,11 +107,15 @@ fn failure(Refusal { code, message, .. }: Refusal) -> Failure {
 
 impl ShardTarget {
     pub(crate) fn new(seed: u64) -> Self {
+        Self::with_tombstone_grace(seed, 2000)
+    }
+
+    pub(crate) fn with_tombstone_grace(seed: u64, tombstone_grace_ms: u64) -> Self {
         let disk = SimDisk::new();
         disk.create_dir(Path::new(DIR)).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
         Self {
-            engine: RefCell::new(Engine::open(disk)),
+            engine: RefCell::new(Engine::open(disk, tombstone_grace_ms)),
             rows: RefCell::default(),
             groups: RefCell::default(),
             failure_odds: Cell::new(0),
@@ -210,6 +126,8 @@ impl ShardTarget {
             began: Instant::now(),
             last_id: Cell::new(0),
             last_recovery: Cell::new(0),
+            connections: Cell::new(0),
+            tombstone_grace_ms,
         }
     }
 
@@ -289,19 +207,22 @@ impl ShardTarget {
 
     /// Does a leader's background work: expiry, retention and cleaning.
     pub(crate) fn tend(&self) {
-        let (now_ms, engine) = (self.now_ms(), self.engine.borrow());
-        let mut writes: Vec<_> = engine
-            .shard
-            .expired(now_ms, 100, 1 << 20)
-            .into_iter()
-            .map(|it| it.sweep(Operation::Expired))
-            .collect();
-        writes.extend(engine.shard.trim_together(&mut engine.shard.past_retention(now_ms), now_ms));
-        drop(engine);
-        for write in &writes {
-            self.write(write).unwrap();
+        let expired = self.engine.borrow().shard.expired(self.now_ms(), 100, 1 << 20);
+        for keys in expired {
+            self.write(&keys.sweep(Operation::Expired)).unwrap();
         }
+        self.retain();
         self.engine.borrow().clean();
+    }
+
+    /// Applies the retention of the collections without a key index.
+    pub(crate) fn retain(&self) {
+        let (now_ms, engine) = (self.now_ms(), self.engine.borrow());
+        let trims = engine.shard.trim_together(&mut engine.shard.past_retention(now_ms), now_ms);
+        drop(engine);
+        for trim in &trims {
+            self.write(trim).unwrap();
+        }
     }
 
     pub(crate) fn image(&self) -> SimDisk {
@@ -309,12 +230,18 @@ impl ShardTarget {
     }
 
     pub(crate) fn crash(&self) {
-        self.engine.replace(Engine::open(self.image()));
+        self.engine.replace(Engine::open(self.image(), self.tombstone_grace_ms));
+    }
+
+    /// Returns the shard to a disk snapshot. Only a new connection shows that.
+    pub(crate) fn return_to(&self, image: SimDisk) {
+        self.engine.replace(Engine::open(image, self.tombstone_grace_ms));
+        self.connections.update(|count| count + 1);
     }
 
     /// Recovers the shard from an earlier image. The catalogue and the reports are in another shard, and stay.
     pub(crate) fn rewind(&self, image: SimDisk) {
-        self.engine.replace(Engine::open(image));
+        self.engine.replace(Engine::open(image, self.tombstone_grace_ms));
         self.last_recovery.set(self.last_recovery.get() + 1);
         for Row { entry, .. } in self.rows.borrow().values() {
             self.host(entry);
@@ -396,11 +323,18 @@ impl ShardTarget {
         }
         write(MirrorStep::Append(checked))?;
         let point = self.engine.borrow().shard.trim_point(partition, log_start);
-        if let Some(point) = point.filter(|point| !has_key(*point)) {
+        let is_held_by_key = point.is_some_and(has_key);
+        if let Some(point) = point.filter(|_| !is_held_by_key) {
             write(MirrorStep::Trim(point))?;
         }
         let log_start = self.engine.borrow().shard.stream_bounds(partition).log_start;
-        Ok(wire::MirrorEnd { partition: append.partition, log_start, end, ..Default::default() })
+        Ok(wire::MirrorEnd {
+            partition: append.partition,
+            log_start,
+            end,
+            is_held_by_key,
+            ..Default::default()
+        })
     }
 
     fn define_now(&self, request: wire::DefineMirrorRequest) -> Result<wire::Collection> {
@@ -429,6 +363,10 @@ impl ShardTarget {
             return Err(Failure::of(ErrorCode::OutOfOrder, "another process was faster"));
         }
         let id = row.entry.id;
+        let settings = CollectionSettings { key_index: row.entry.settings.key_index, ..settings };
+        let present = (settings.cleanup == Cleanup::Compact)
+            .then_some(tombstone_retention_ms.unwrap_or(TOMBSTONE_GRACE_MS));
+        row.set_compaction(present, self.now_ms());
         row.entry.partitions = (0..settings.partitions)
             .map(|number| PartitionPlace { partition: 10 * id + number, number, shard: 1 })
             .collect();
@@ -438,8 +376,11 @@ impl ShardTarget {
             self.host(&row.entry);
             self.rows.borrow_mut().insert(request.name.clone(), row);
         }
-        let mut described =
-            wire::CollectionSettings { partitions: settings.partitions, ..Default::default() };
+        let mut described = wire::CollectionSettings {
+            partitions: settings.partitions,
+            retention_bytes: settings.retention.bytes.unwrap_or(0),
+            ..Default::default()
+        };
         described.set_key_index(if settings.key_index == KeyIndex::On {
             wire::KeyIndex::On
         } else {
@@ -466,7 +407,7 @@ impl ShardTarget {
         let mirror = Mirror {
             cluster_id: source.cluster_id.clone(),
             topic_id: source.topic_id.clone(),
-            promotion: None,
+            ..Mirror::default()
         };
         let layout = Layout { mirror: Some(Box::new(mirror)), ..Layout::default() };
         let listed = wire::Mirror {
@@ -529,6 +470,9 @@ impl ShardTarget {
             (listed.synced_ms, listed.synced_ends) =
                 (self.now_ms() - age_ms.cast_signed(), report.synced_ends);
         }
+        if let Some(groups) = report.uncopied_groups {
+            listed.uncopied_groups = groups.names;
+        }
         (listed.lag, listed.error, listed.is_broken) =
             (report.lag.or(listed.lag), report.error, report.is_broken);
     }
@@ -549,6 +493,10 @@ impl ShardTarget {
 }
 
 impl Target for ShardTarget {
+    fn connections(&self) -> u64 {
+        self.connections.get()
+    }
+
     fn list(&self) -> Call<'_, wire::ListMirrorsReply> {
         Box::pin(self.serve(("list", ""), || {
             let mirrors = self.rows.borrow().values().map(|row| row.listed.clone()).collect();
@@ -578,14 +526,74 @@ impl Target for ShardTarget {
                 let last = last.map(|(offset, digest)| wire::mirror_end::Record { offset, digest });
                 wire::MirrorEnd {
                     partition: place.number,
-                    error: None,
                     log_start: bounds.log_start,
                     end: bounds.high_watermark,
                     last,
+                    keys_last: !shard.has_expiring_keys(entry.id),
+                    ..Default::default()
                 }
             };
             Ok(entry.partitions[..partitions as usize].iter().map(end).collect())
         }))
+    }
+
+    fn retained_from<'a>(
+        &'a self,
+        mirror: &'a MirrorId,
+        partitions: u32,
+        settings: Option<wire::CollectionSettings>,
+    ) -> Call<'a, Vec<u64>> {
+        Box::pin(self.serve(("retained_from", &mirror.name), move || {
+            let (entry, shard) = (self.mirror(mirror)?, &self.engine.borrow().shard);
+            let start = |place: &PartitionPlace| {
+                let put = PartitionPut {
+                    partition: place.partition,
+                    retention_bytes: settings
+                        .map_or(entry.settings.retention.bytes.unwrap_or(0), |it| {
+                            it.retention_bytes
+                        }),
+                    ..PartitionPut::default()
+                };
+                shard.would_retain_from(&put, self.now_ms()).unwrap().unwrap()
+            };
+            Ok(entry.partitions[..partitions as usize].iter().map(start).collect())
+        }))
+    }
+
+    fn fetch<'a>(&'a self, mirror: &'a MirrorId, partition: u32, from: u64) -> Call<'a, Piece> {
+        Box::pin(self.serve(("fetch", &mirror.name), move || {
+            let place = self.mirror(mirror)?.partitions[partition as usize];
+            let fetched = self.engine.borrow().shard.fetch(place.partition, from, 200);
+            let fetched =
+                fetched.map_err(|it| Failure::of(ErrorCode::OffsetOutOfRange, it.to_string()))?;
+            let batches = Batches::new(fetched.parts).map(|it| it.unwrap().to_bytes()).collect();
+            Ok(Piece { batches, end: fetched.next_offset, ..Piece::default() })
+        }))
+    }
+
+    fn current<'a>(&'a self, name: &'a str, keys: &'a [Bytes]) -> Call<'a, Vec<Option<Current>>> {
+        Box::pin(self.serve(("current", name), move || {
+            let (id, now_ms) = (self.row(name).unwrap().entry.id, self.now_ms());
+            let current = |key: &Bytes| {
+                let leaf = self.engine.borrow().shard.leaf_even_if_expired(id, key);
+                let leaf = leaf.filter(|leaf| !leaf.is_expired(now_ms))?;
+                let ttl_ms = (leaf.expires_ms != NEVER).then(|| leaf.expires_ms.abs_diff(now_ms));
+                Some(Current { partition: leaf.partition - 10 * id, offset: leaf.version, ttl_ms })
+            };
+            Ok(keys.iter().map(current).collect())
+        }))
+    }
+
+    fn groups(&self) -> Call<'_, Vec<wire::Group>> {
+        let group = |(name, (offsets, _)): (&String, &GroupRow)| {
+            let collections = offsets.values().map(|it| it.collection.clone()).collect();
+            wire::Group { name: name.clone(), collections, ..Default::default() }
+        };
+        Box::pin(
+            self.serve(("groups", ""), move || {
+                Ok(self.groups.borrow().iter().map(group).collect())
+            }),
+        )
     }
 
     fn append<'a>(

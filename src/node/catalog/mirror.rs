@@ -6,7 +6,7 @@ use prkdb_storage::{
     dir::ClusterId,
     kv::{
         catalog::CollectionEntry,
-        compaction::CLIENT_PARTITIONER,
+        compaction::{CLIENT_PARTITIONER, tombstone_retention_ms},
         layout::Layout,
         mirror::{Mirror, Promotion},
     },
@@ -108,13 +108,29 @@ pub(super) fn define(
             ErrorCode::CollectionExists,
             format!("collection '{name}' exists, and is not a mirror"),
         )),
-        Some(own) if **own == source => {
-            declaration::alter(node, &route, original.declaration(Some(known))?)
+        Some(own)
+            if known.is_mirror()
+                && (&own.cluster_id, &own.topic_id) == (&source.cluster_id, &source.topic_id) =>
+        {
+            alter(node, &route, original.declaration(Some(known))?)
         }
         Some(_) => Err(refused(format!(
             "collection '{name}' was promoted, or is the mirror of another source"
         ))),
     }
+}
+
+/// Changes the settings of a mirror, and remembers the compaction that they replace.
+fn alter(node: &Node, route: &Route, wanted: Declaration) -> Result<Decision, Failure> {
+    let before = tombstone_retention_ms(route.collection.settings.cleanup, &route.properties);
+    let after = tombstone_retention_ms(wanted.settings.cleanup, &wanted.properties);
+    let mut decision = declaration::alter(node, route, wanted)?;
+    if let Decision::Write(row, _) = &mut decision
+        && let Some(mirror) = &mut row.layout.mirror
+    {
+        mirror.note_compaction(before, after, node.clock().wall_ms());
+    }
+    Ok(decision)
 }
 
 pub(super) fn promote(node: &Node, route: &Route, ending: Ending) -> Result<Decision, Failure> {

@@ -12,9 +12,16 @@ use prkdb_storage::{
     TrimPoint,
     sequencer::{MIRROR_RECORDS_MAX, MirrorAppend, MirrorStep, WriteRequest},
 };
-use prkdb_types::{BatchHeader, ErrorCode, command::PartitionPlace, headers::Ttl};
+use prkdb_types::{
+    BatchHeader, ErrorCode,
+    command::{PartitionPlace, PartitionPut},
+    headers::Ttl,
+};
 use prost::Message as _;
-use tokio::{sync::oneshot, time::timeout_at};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
 
 use crate::{
     batches::with_rules,
@@ -88,11 +95,43 @@ pub async fn ends(
     }
     for place in places {
         let handle = shards.get(&place.shard).cloned().unwrap_or_else(|| Err(not_served(place)));
-        partitions.push(reply(place, handle.and_then(|handle| end_with_record(&handle, place))));
+        let end = async {
+            let handle = handle?;
+            let retained_from = match &request.retention {
+                Some(settings) => Some(retained_from(context, &handle, place, settings).await?),
+                None => None,
+            };
+            let keys_last = !handle.shard.has_expiring_keys(request.collection_id);
+            Ok(v1::MirrorEnd { retained_from, keys_last, ..end_with_record(&handle, place)? })
+        };
+        partitions.push(reply(place, end.await));
         // Each partition may have read a batch from the disk.
         tokio::task::yield_now().await;
     }
     Ok(v1::MirrorEndsReply { partitions })
+}
+
+/// Returns the offset before which the retention of some settings would remove the records of a partition, or 0.
+async fn retained_from(
+    context: &Context,
+    handle: &ShardHandle,
+    place: PartitionPlace,
+    settings: &v1::CollectionSettings,
+) -> Result<u64, Failure> {
+    // A compacted partition loses only finished segments, but the next write may finish one. So it is measured like any other.
+    let put = PartitionPut {
+        partition: place.partition,
+        retention_ms: settings.retention_ms,
+        retention_bytes: settings.retention_bytes,
+        ..PartitionPut::default()
+    };
+    while Instant::now() < context.deadline {
+        if let Some(offset) = handle.shard.would_retain_from(&put, handle.now_ms())? {
+            return Ok(offset);
+        }
+        tokio::task::yield_now().await;
+    }
+    Err(Failure::new(ErrorCode::Deadline, "the size of the partition is still being measured"))
 }
 
 fn end_with_record(handle: &ShardHandle, place: PartitionPlace) -> Result<v1::MirrorEnd, Failure> {
@@ -172,9 +211,9 @@ impl Partition<'_> {
         if end > log_start || log_start <= from {
             self.write(MirrorStep::Append(checked), append.encoded_len()).await?;
         }
-        self.follow_log_start(&handle, log_start).await?;
+        let is_held_by_key = self.follow_log_start(&handle, log_start).await?;
         let log_start = handle.shard.stream_bounds(self.place.partition).log_start;
-        Ok(v1::MirrorEnd { log_start, end, ..Default::default() })
+        Ok(v1::MirrorEnd { log_start, end, is_held_by_key, ..Default::default() })
     }
 
     fn checked(
@@ -225,20 +264,25 @@ impl Partition<'_> {
         self.write(MirrorStep::Restart { from, log_start }, 0).await
     }
 
-    /// Removes the records before the source's log start, unless a key or a move still needs them.
-    async fn follow_log_start(&self, handle: &ShardHandle, log_start: u64) -> Result<(), Failure> {
+    /// Removes the records before the source's log start, unless a key or a move still needs them. Returns whether a key does.
+    async fn follow_log_start(
+        &self,
+        handle: &ShardHandle,
+        log_start: u64,
+    ) -> Result<bool, Failure> {
         let (shard, partition) = (&handle.shard, self.place.partition);
         let begun = shard.log_start(partition);
-        let Some(point) = shard.trim_point(partition, log_start) else { return Ok(()) };
-        if self.route.collection.target(self.place.number).is_some()
-            || self.has_key_before(handle, point).await
-        {
-            return Ok(());
+        let Some(point) = shard.trim_point(partition, log_start) else { return Ok(false) };
+        if self.route.collection.target(self.place.number).is_some() {
+            return Ok(false);
         }
-        match shard.still_to_trim(partition, begun, point) {
-            Some(point) => self.write(MirrorStep::Trim(point), 0).await,
-            None => Ok(()),
+        if self.has_key_before(handle, point).await {
+            return Ok(true);
         }
+        if let Some(point) = shard.still_to_trim(partition, begun, point) {
+            self.write(MirrorStep::Trim(point), 0).await?;
+        }
+        Ok(false)
     }
 
     async fn has_key_before(&self, handle: &ShardHandle, point: TrimPoint) -> bool {

@@ -4,7 +4,14 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
 use prkdb_proto::v1;
-use prkdb_storage::{ShardSnapshot, kv::catalog::CollectionEntry};
+use prkdb_storage::{
+    ShardSnapshot,
+    kv::{
+        catalog::CollectionEntry,
+        compaction::{Properties, tombstone_retention_ms},
+        mirror::Mirror,
+    },
+};
 use prkdb_types::{Cleanup, CollectionSettings};
 use prost::Message;
 
@@ -20,6 +27,8 @@ use crate::{
 const STALLED_AFTER_MS: i64 = 30_000;
 /// The most characters of an error that are stored.
 const ERROR_CHARS_MAX: usize = 1000;
+/// The most bytes that a report stores of the names of groups.
+const GROUP_BYTES_MAX: usize = 4096;
 /// The most mirrors that `status` lists by name.
 const NAMES_MAX: usize = 5;
 
@@ -41,6 +50,8 @@ struct Row {
     /// The error is permanent.
     #[prost(bool, tag = "6")]
     is_broken: bool,
+    #[prost(string, repeated, tag = "7")]
+    uncopied_groups: Vec<String>,
 }
 
 impl Row {
@@ -59,6 +70,14 @@ impl Row {
         if let Some(age_ms) = report.synced_age_ms {
             self.synced_ms = now_ms.saturating_sub_unsigned(age_ms);
             self.synced_ends.clone_from(&report.synced_ends);
+        }
+        if let Some(groups) = &report.uncopied_groups {
+            let mut bytes = 0;
+            let fitting = groups.names.iter().take_while(|name| {
+                bytes += name.len() + 1;
+                bytes <= GROUP_BYTES_MAX
+            });
+            self.uncopied_groups = fitting.cloned().collect();
         }
         let error = report.error.chars().take(ERROR_CHARS_MAX).collect();
         Self { lag: report.lag.or(self.lag), error, is_broken: report.is_broken, ..self }
@@ -85,11 +104,28 @@ fn stored(node: &Node, snapshot: &ShardSnapshot) -> BTreeMap<u32, (Row, u64)> {
     .collect()
 }
 
+fn compactions(
+    mirror: &Mirror,
+    cleanup: Cleanup,
+    properties: &Properties,
+) -> Vec<v1::mirror::Compaction> {
+    let former = mirror.former_compactions.iter();
+    let former = former.map(|it| (it.tombstone_retention_ms, Some(it.until_ms)));
+    let present = tombstone_retention_ms(cleanup, properties).map(|ms| (ms, None));
+    let compaction = |(tombstone_retention_ms, until_ms)| v1::mirror::Compaction {
+        tombstone_retention_ms,
+        until_ms,
+    };
+    former.chain(present).map(compaction).collect()
+}
+
 /// Describes all mirrors and former mirrors, by name.
 fn describe(node: &Node, snapshot: &ShardSnapshot) -> Vec<v1::Mirror> {
     let (catalog, mut rows, now_ms) =
         (node.catalog(), stored(node, snapshot), node.clock().wall_ms());
+    let none = Properties::new();
     let describe = |collection: &CollectionEntry| {
+        let properties = catalog.properties.get(&collection.id).unwrap_or(&none);
         let mirror = collection.layout.mirror.as_ref()?;
         let row = rows.remove(&collection.id).filter(|_| collection.is_mirror());
         let row = row.map_or_else(|| Row::before_first_report(collection), |(row, _)| row);
@@ -115,6 +151,8 @@ fn describe(node: &Node, snapshot: &ShardSnapshot) -> Vec<v1::Mirror> {
             error: row.error,
             is_broken: row.is_broken,
             final_ends: mirror.promotion.as_ref().map_or_default(|it| it.final_ends.clone()),
+            compactions: compactions(mirror, collection.settings.cleanup, properties),
+            uncopied_groups: row.uncopied_groups,
         })
     };
     let mut mirrors: Vec<_> = catalog.live().filter_map(describe).collect();
@@ -131,6 +169,9 @@ pub async fn list(context: &Context) -> Result<v1::ListMirrorsReply, Failure> {
     let node = &context.node;
     let mut mirrors = describe(node, &rows::read(node, 0).await?);
     mirrors.retain(|mirror| context.lists(Resource::Collection(&mirror.collection)));
+    for mirror in &mut mirrors {
+        mirror.uncopied_groups.retain(|group| context.lists(Resource::Group(group)));
+    }
     Ok(v1::ListMirrorsReply {
         mirrors,
         now_ms: node.clock().wall_ms(),
@@ -258,6 +299,17 @@ mod tests {
         );
         let row = row.after(&v1::MirrorReport { lag: Some(0), ..working }, 40_000);
         assert_eq!((row.is_stalled(40_000), row.lag, row.error.as_str()), (false, Some(0), ""));
+    }
+
+    #[test]
+    fn uncopied_groups_stay_until_a_report_lists_others_and_are_limited() {
+        let report = |count| v1::MirrorReport {
+            uncopied_groups: Some(v1::mirror_report::Groups { names: vec!["g".repeat(63); count] }),
+            ..Default::default()
+        };
+        let row = Row::default().after(&report(100), 0).after(&v1::MirrorReport::default(), 0);
+        assert_eq!(row.uncopied_groups.len(), GROUP_BYTES_MAX / 64);
+        assert!(row.after(&report(0), 0).uncopied_groups.is_empty());
     }
 
     #[test]

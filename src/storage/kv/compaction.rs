@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use prkdb_types::Cleanup;
+
 use super::{catalog::Catalog, lineage::is_annex};
+use crate::TOMBSTONE_GRACE_MS;
 
 /// The property that keeps records for so many milliseconds before they are compacted.
 pub const LAG_MS: &str = "min.compaction.lag.ms";
@@ -41,6 +44,12 @@ pub(crate) struct Rules {
 /// Returns the value of a property that is a number of milliseconds.
 pub fn milliseconds(properties: &Properties, name: &str) -> Option<u64> {
     properties.get(name)?.parse().ok()
+}
+
+/// Returns how long a user's collection keeps its tombstones; `None` if it is not compacted.
+pub fn tombstone_retention_ms(cleanup: Cleanup, properties: &Properties) -> Option<u64> {
+    let own = milliseconds(properties, TOMBSTONE_RETENTION_MS);
+    (cleanup == Cleanup::Compact).then_some(own.unwrap_or(TOMBSTONE_GRACE_MS))
 }
 
 /// Returns the tombstone retention of a node's collection that does not set its own.

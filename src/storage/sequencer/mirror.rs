@@ -82,9 +82,9 @@ fn invalid(message: String) -> Refusal {
     Refusal::new(ErrorCode::BatchInvalid, message)
 }
 
-fn in_batch(offset: u64, error: impl Into<InputError>) -> Refusal {
+fn in_batch(end: u64, error: impl Into<InputError>) -> Refusal {
     let InputError { code, message, .. } = error.into();
-    Refusal::new(code, format!("the batch at offset {offset}: {message}"))
+    Refusal::new(code, format!("the batch before offset {end}: {message}"))
 }
 
 impl MirrorAppend {
@@ -118,7 +118,7 @@ impl MirrorAppend {
             }
             let extended = if is_gap(own.end..next) { own.end } else { next };
             let batch = mirrored::checked(bytes, extended, keys);
-            append.batches.push(batch.map_err(|error| in_batch(own.start, error))?);
+            append.batches.push(batch.map_err(|error| in_batch(own.end, error))?);
             next = own.start;
         }
         append.batches.reverse();
@@ -135,7 +135,7 @@ impl MirrorAppend {
 
     fn list_keys(&mut self, expiries: Option<&BTreeMap<u64, Ttl>>) -> Result<(), Refusal> {
         for batch in &self.batches {
-            let unreadable = |error| in_batch(batch.base_offset(), error);
+            let unreadable = |error| in_batch(batch.next_offset(), error);
             for record in &batch.records(mirrored::LIMIT).map_err(unreadable)? {
                 let record = record.map_err(unreadable)?;
                 let ttl = expiries.map_or(Some(Ttl::Never), |current| {

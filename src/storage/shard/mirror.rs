@@ -42,6 +42,11 @@ impl Shard {
         Some(WriteRequest::Mirror { partition, collection: stats.collection, step })
     }
 
+    /// Returns whether a key of a collection has a time to live.
+    pub fn has_expiring_keys(&self, collection: u32) -> bool {
+        self.state().has_expiring(collection)
+    }
+
     /// Searches for a key whose current value is before a trim point. Each step is short, and returns whether it has found one.
     pub fn keys_before(&self, place: (u32, u32), point: TrimPoint) -> impl Iterator<Item = bool> {
         self.trimmed_keys(place, point).map(|sweep| sweep.is_some())

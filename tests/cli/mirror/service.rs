@@ -17,6 +17,10 @@ use prkdb_client::{
     Client, ClientError, ErrorCode,
     wire::{self, define_mirror_request},
 };
+use prkdb_mirror::{
+    Target as _,
+    target::{ClusterTarget, MirrorId},
+};
 use prkdb_types::{Batch, ProducerStamp};
 
 use super::client_options;
@@ -327,4 +331,61 @@ async fn old_kafka_client_waits_before_a_hole_at_the_end_and_an_early_one_keeps_
         assert_eq!(target.fetch(11, 0, 7).await.0, beyond_end);
         assert_eq!(target.promote(vec![6]).await, None);
     }
+}
+
+#[tokio::test]
+async fn ends_show_what_a_retention_would_remove_and_an_append_shows_a_key_before_its_log_start() {
+    let target = Target::new("compact").await;
+    target.append(append(0, &[0, 1, 2], 3, 0)).await.unwrap();
+    let (cluster, mirror) = (
+        ClusterTarget::new(target.client.clone()),
+        MirrorId { name: "m".to_owned(), id: target.id },
+    );
+    for (retention_bytes, retention_ms, wanted) in [(1, 0, 2), (1 << 20, 0, 0), (0, 1 << 30, 0)] {
+        let settings =
+            wire::CollectionSettings { retention_ms, retention_bytes, ..Default::default() };
+        assert_eq!(cluster.retained_from(&mirror, 1, Some(settings)).await.unwrap(), [wanted]);
+    }
+    let is_held = async |append| {
+        cluster.append(&mirror, vec![append]).await.remove(0).unwrap().is_held_by_key
+    };
+    assert!(is_held(append(3, &[], 3, 1)).await);
+    assert!(!is_held(append(3, &[10], 11, 1)).await);
+}
+
+#[tokio::test]
+async fn list_has_the_compaction_that_a_definition_has_ended() {
+    let target = Target::new("compact").await;
+    for (policy, has_ended) in [("compact", false), ("delete", true)] {
+        target.client.define_mirror(definition("m", "paris", policy)).await.unwrap();
+        let listed = target.client.list_mirrors(wire::ListMirrorsRequest {}).await.unwrap();
+        let [compaction] = listed.mirrors[0].compactions[..] else { panic!("{listed:?}") };
+        assert_eq!(
+            (compaction.tombstone_retention_ms, compaction.until_ms.is_some()),
+            (86_400_000, has_ended)
+        );
+    }
+}
+
+#[tokio::test]
+async fn batch_with_a_header_name_that_is_not_utf8_is_refused_with_a_way_out() {
+    let target = Target::new("delete").await;
+    let (cluster, mirror) = (
+        ClusterTarget::new(target.client.clone()),
+        MirrorId { name: "m".to_owned(), id: target.id },
+    );
+    cluster.ends(&mirror, 1).await.unwrap();
+    let batch = Batch::single(ProducerStamp::NONE, 0, None, None, &[("a", b"")]).unwrap();
+    let mut bytes = Vec::from(batch.to_bytes());
+    let name_at = bytes.len() - 2;
+    bytes[name_at] = 0xf6;
+    let crc = prkdb_types::crc32c(&bytes[21..]);
+    bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+    let append = wire::MirrorAppend { batches: vec![bytes.into()], end: 1, ..Default::default() };
+    let failure = cluster.append(&mirror, vec![append]).await.remove(0).unwrap_err();
+    assert!(
+        failure.message().contains("before offset 1") && failure.message().contains("UTF-8"),
+        "{failure:?}"
+    );
+    assert!(failure.hint_text().unwrap().contains("delete the records before that offset"));
 }

@@ -2,10 +2,12 @@
 
 use std::cell::RefCell;
 
+use bytes::Bytes;
 use prkdb_client::{Client, wire};
 use prkdb_mirror::{
     Call, Calls, Target,
-    target::{ClusterTarget, MirrorId},
+    source::Piece,
+    target::{ClusterTarget, Current, MirrorId},
 };
 
 pub(super) struct Frozen {
@@ -32,6 +34,10 @@ impl Frozen {
 }
 
 impl Target for Frozen {
+    fn connections(&self) -> u64 {
+        self.cluster.connections()
+    }
+
     fn list(&self) -> Call<'_, wire::ListMirrorsReply> {
         self.cluster.list()
     }
@@ -42,6 +48,27 @@ impl Target for Frozen {
 
     fn ends<'a>(&'a self, mirror: &'a MirrorId, partitions: u32) -> Call<'a, Vec<wire::MirrorEnd>> {
         self.cluster.ends(mirror, partitions)
+    }
+
+    fn retained_from<'a>(
+        &'a self,
+        mirror: &'a MirrorId,
+        partitions: u32,
+        settings: Option<wire::CollectionSettings>,
+    ) -> Call<'a, Vec<u64>> {
+        self.cluster.retained_from(mirror, partitions, settings)
+    }
+
+    fn fetch<'a>(&'a self, mirror: &'a MirrorId, partition: u32, from: u64) -> Call<'a, Piece> {
+        self.cluster.fetch(mirror, partition, from)
+    }
+
+    fn current<'a>(&'a self, name: &'a str, keys: &'a [Bytes]) -> Call<'a, Vec<Option<Current>>> {
+        self.cluster.current(name, keys)
+    }
+
+    fn groups(&self) -> Call<'_, Vec<wire::Group>> {
+        self.cluster.groups()
     }
 
     fn append<'a>(

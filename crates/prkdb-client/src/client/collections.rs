@@ -108,7 +108,7 @@ impl Client {
     /// Returns the ID of the client's cluster in hexadecimal, once a node has reported it. It is not part of the stable API.
     #[doc(hidden)]
     pub fn cluster_id(&self) -> Option<String> {
-        Some(self.shared.pool.cluster.get()?.to_str().ok()?.to_owned())
+        Some(self.shared.pool.cluster.id.get()?.to_str().ok()?.to_owned())
     }
 
     /// Removes the oldest records of a collection, or of one of its partitions.

@@ -1,6 +1,6 @@
 //! The calls of `prkdb mirror`. Each change is conditional or has the same result when it is repeated, so all are retried.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use tonic::Response;
 
@@ -8,6 +8,11 @@ use crate::{Client, attempts::Effect, detail, error::ClientError, link::Link, wi
 
 #[doc(hidden)]
 impl Client {
+    /// Returns how many connections the client has opened. A cluster that returns to a disk snapshot shows no other sign of it.
+    pub fn connections_opened(&self) -> u64 {
+        self.shared.pool.cluster.connections.load(Ordering::Relaxed)
+    }
+
     /// Lists the mirrors.
     pub async fn list_mirrors(
         &self,

@@ -1,5 +1,7 @@
 //! The plans, the warnings and the refusals of `promote`.
 
+use std::time::Duration;
+
 use prkdb_mirror::{Summary, plan::Action, promotion::LostSource};
 use tokio::time::{Instant, sleep};
 
@@ -29,6 +31,7 @@ fn promotion_copies_the_rest_and_lists_what_it_leaves_alone() {
             ("audit", Action::Skip, None),
             ("billing-repartition", Action::Skip, None),
             ("billingx-a-changelog", Action::Skip, None),
+            ("prices", Action::Skip, None),
             ("billing", Action::Copy, None),
             ("moved", Action::Keep, None),
             ("shared", Action::Skip, None),
@@ -53,7 +56,7 @@ fn promotion_copies_the_rest_and_lists_what_it_leaves_alone() {
 
 #[test]
 fn promotion_is_refused_while_the_source_is_in_use() {
-    let situations: [(&str, fn(&Sites)); 5] = [
+    let situations: [(&str, fn(&Sites)); 6] = [
         ("audit: the topic has no mirror", |sites| {
             sites.broker.create("audit", Kind::default(), 1);
         }),
@@ -74,6 +77,9 @@ fn promotion_is_refused_while_the_source_is_in_use() {
                 .insert(("prices".to_owned(), 0), None);
         }),
         ("would lose its state", |sites| sites.broker.create("billing-counts-changelog", TABLE, 1)),
+        ("would lose unprocessed records", |sites| {
+            sites.broker.create("billing-by-customer-repartition", Kind::default(), 1);
+        }),
     ];
     for (part, arrange) in situations {
         // The situation exists before the plan, or arises after it.
@@ -112,8 +118,13 @@ fn promotion_is_refused_if_a_side_changes_within_five_seconds() {
         paused(async {
             let sites = Sites::copied().await;
             sites.broker.commit("billing", ("orders", 0), 3);
+            let reports = sites.calls("report");
             let late = async {
                 sleep(seconds(4)).await;
+                // The promotion would repair an earlier change of the target. Its copy ends with the second report.
+                while part.contains("at the target") && sites.calls("report") < reports + 2 {
+                    sleep(Duration::from_millis(1)).await;
+                }
                 change(&sites);
             };
             tokio::join!(sites.assert_refused(part), late);

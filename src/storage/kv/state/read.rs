@@ -141,6 +141,11 @@ impl State {
         })
     }
 
+    /// Returns whether a key of a collection has a time to live.
+    pub(crate) fn has_expiring(&self, collection: u32) -> bool {
+        self.indexes.get(&collection).is_some_and(|index| index.due.next_ms().is_some())
+    }
+
     /// Returns whether a collection has an expired key without a tombstone.
     pub fn has_expired(&self, collection: u32) -> bool {
         let index = self.indexes.get(&collection);

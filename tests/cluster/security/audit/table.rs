@@ -40,7 +40,7 @@ pub(super) const OF_GRPC: &[Row] = &[
     ("Collections/Move", "collection create m --partitioner range", "partition move m:0 --to-shard 1", "ok collection 'm', partition 0 to shard 1*", UNSEEN),
     ("Collections/Alter", "collection create o --partitions 1", "collection alter o --colocate --yes", "ok collection 'o', colocate true", UNSEEN),
     ("Mirrors/Define", "", "@mirror", "ok collection 'copy', mirror of cluster paris", MIRRORS),
-    ("Mirrors/Promote", "", "mirror promote copy --source-lost --yes", "ok collection 'copy', source lost", MIRRORS),
+    ("Mirrors/Promote", "", "mirror promote copy --source-lost --yes", "ok collection 'copy', with a gap", MIRRORS),
     ("Groups/CommitOffsets", "", "@commit", "ok group 'g', t/0 offset 3", OFFSETS),
     ("Admin/ResetConsumerOffset", "", "reset-offset g --topic t --to-offset 5 --yes", "ok group 'g', t/0 offset 5", OFFSETS),
     ("Groups/DeleteOffsets", "", "consumer delete-offsets g --topic t --yes", "ok group 'g', t/0 offset none", OFFSETS),
