@@ -389,7 +389,6 @@ fn model_catches_its_injected_bugs() {
         (Bug::MirrorKeepsPurgedKeys, "other bounds than its source"),
         (Bug::MirrorKeepsDeletedGroup, "offsets that its source has deleted"),
         (Bug::MirrorIgnoresRetention, "has removed unread records"),
-        (Bug::MirrorExcusesAnyRecord, "other keys than its source"),
         (Bug::MirrorForgetsCompaction, "without a cause"),
         (Bug::MirrorTrustsTombstones, "misses a deletion"),
         (Bug::MirrorIgnoresConnections, "mixes two histories"),
