@@ -79,9 +79,8 @@ fn watch_token_is_refused_after_a_restore_and_in_another_collection() {
     let text = db.watch_keys("").unwrap().revision().unwrap().to_string();
     let from = WatchFrom::Revision(text.parse().unwrap());
     db.kv().watch("", from).unwrap();
-    let restored = PrkDb::open(dir.path().join("backup")).unwrap();
-    let other =
-        db.create_collection("other", prkdb::db::CollectionSettings::default()).wait().unwrap();
+    let restored = prkdb::PrkDb::open(dir.path().join("backup")).unwrap();
+    let other = db.create_collection("other", CollectionSettings::default()).wait().unwrap();
     for kv in [restored.kv(), db.kv_in(&other)] {
         assert_eq!(kv.watch("", from).unwrap_err().code().name(), "token_too_old");
     }

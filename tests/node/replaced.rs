@@ -22,7 +22,7 @@ async fn what_is_produced_does_not_go_into_another_collection_of_the_same_name()
     create(&rig, 2).await;
     // The first batch of this partition has a sequence that a new partition would take.
     let batch = encode(&records(0, 5, 20), 0, Compression::None);
-    let answer = producer.enqueue(1, batch.clone()).await;
+    let answer = producer.send(1, batch.clone()).await;
     assert_eq!(answer, Err("collection_not_found".to_owned()));
     let before = producer.collection_id;
     let status = Producer::open_again(&rig, EVENTS, before).await.map(drop).unwrap_err();
@@ -31,7 +31,7 @@ async fn what_is_produced_does_not_go_into_another_collection_of_the_same_name()
     let producer = Producer::open(&rig, EVENTS).await.unwrap();
     let now = producer.collection_id;
     let mut producer = Producer::open_again(&rig, EVENTS, now).await.unwrap();
-    assert_eq!(producer.enqueue(1, batch).await, Ok(0));
+    assert_eq!(producer.send(1, batch).await, Ok(0));
     rig.stop().await;
 }
 

@@ -420,17 +420,17 @@ async fn damaged_and_foreign_batches_are_refused_and_a_repeat_is_known() {
     let batch = encode(&records(0, 3, 10), 0, Compression::None);
     let mut flipped = batch.to_vec();
     *flipped.last_mut().unwrap() ^= 1;
-    assert_eq!(producer.enqueue(0, flipped.into()).await, Err("batch_corrupt".to_owned()));
-    assert_eq!(producer.enqueue(0, Bytes::new()).await, Err("batch_invalid".to_owned()));
+    assert_eq!(producer.send(0, flipped.into()).await, Err("batch_corrupt".to_owned()));
+    assert_eq!(producer.send(0, Bytes::new()).await, Err("batch_invalid".to_owned()));
     let mut anonymous = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
     anonymous.push(0, None, Some(b"x"), &[]).unwrap();
     let anonymous = anonymous.finish().unwrap().to_bytes();
-    assert_eq!(producer.enqueue(0, anonymous).await, Err("batch_invalid".to_owned()));
-    assert_eq!(producer.enqueue(1, batch.clone()).await, Err("partition_not_found".to_owned()));
-    assert_eq!(producer.enqueue(0, batch.clone()).await, Ok(0));
-    assert_eq!(producer.enqueue(0, batch.clone()).await, Ok(0), "the answer it had");
+    assert_eq!(producer.send(0, anonymous).await, Err("batch_invalid".to_owned()));
+    assert_eq!(producer.send(1, batch.clone()).await, Err("partition_not_found".to_owned()));
+    assert_eq!(producer.send(0, batch.clone()).await, Ok(0));
+    assert_eq!(producer.send(0, batch.clone()).await, Ok(0), "the answer it had");
     let later = encode(&records(9, 3, 10), 9, Compression::None);
-    assert_eq!(producer.enqueue(0, later).await, Err("out_of_order".to_owned()));
+    assert_eq!(producer.send(0, later).await, Err("out_of_order".to_owned()));
     let got = read(&rig, fetch(vec![start(0, Place::Earliest(true))])).await.unwrap();
     assert_eq!(got[&0].records(), expected(0, 3));
     rig.stop().await;
@@ -446,8 +446,8 @@ async fn events_and_keys_share_a_collection_with_an_index() {
     builder.push(2, Some(key.as_bytes()), Some(b"value"), &[]).unwrap();
     let batch = builder.finish().unwrap().to_bytes();
     let mut producer = Producer::open(&rig, "default").await.unwrap();
-    assert_eq!(producer.enqueue(0, batch.clone()).await, Err("wrong_partition".to_owned()));
-    assert_eq!(producer.enqueue(1, batch).await, Ok(0));
+    assert_eq!(producer.send(0, batch.clone()).await, Err("wrong_partition".to_owned()));
+    assert_eq!(producer.send(1, batch).await, Ok(0));
     let found = rig.kv().get(get(&key)).await.unwrap().into_inner().found.unwrap();
     assert_eq!((found.value.as_ref(), found.version), (&b"value"[..], 1));
     let default = FetchRequest {

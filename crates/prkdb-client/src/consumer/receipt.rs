@@ -122,7 +122,7 @@ impl Drop for Claim {
         match copies.get_mut(&self.offset) {
             Some(others @ 1..) => *others -= 1,
             _ => {
-                progress.report(of, |position| position.release(*id, self.offset..self.offset + 1))
+                progress.report(of, |position| position.release(*id, self.offset..self.offset + 1));
             }
         }
     }
