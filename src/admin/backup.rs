@@ -50,6 +50,7 @@ impl Backup {
         stop: CancellationToken,
     ) -> Result<Self, Failure> {
         let (node, is_led) = (&context.node, !request.is_stale && context.part.is_none());
+        prkdb_node::security::check_backup(node)?;
         let pause = if is_led { prkdb_node::transactions::pause(node).await.ok() } else { None };
         // Two nodes may ask each other for parts, so a part must not wait for the lock.
         let is_whole = context.part.is_none();

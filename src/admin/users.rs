@@ -1,11 +1,13 @@
 //! Creates, changes and lists users and their tokens.
 
+use std::time::Duration;
+
 use prkdb_node::{
     context::Context,
     outcome::Failure,
     security::{
-        Action, Principal, Proof, Resource, TokenRow, UserRow, Users, no_credentials, random,
-        sessions,
+        Action, Login, Principal, Proof, Resource, TokenRow, UserRow, Users, created,
+        no_credentials, random, sessions,
     },
 };
 use prkdb_proto::v1;
@@ -46,6 +48,11 @@ fn authority(context: &Context) -> Result<Fingerprint, Failure> {
 
 fn own_name(context: &Context) -> Option<&str> {
     context.principal().login().map(|login| login.name.as_str())
+}
+
+/// Returns the caller's login, if the caller is this user.
+fn login_of<'a>(context: &'a Context, user: &str) -> Option<&'a Login> {
+    context.principal().login().filter(|login| login.name == user)
 }
 
 /// Returns when the caller's credential ends, unless the caller is an admin. Nothing that it makes may last longer.
@@ -115,7 +122,7 @@ fn new_token(context: &Context, authority: Fingerprint) -> Result<(Token, TokenR
 fn add_token(
     context: &Context,
     row: &mut UserRow,
-    authority: Fingerprint,
+    (authority, creator): (Fingerprint, Option<String>),
     request: &v1::CreateTokenRequest,
 ) -> Result<v1::CreateTokenReply, Failure> {
     let v1::CreateTokenRequest { user, note, lifetime_ms } = request;
@@ -138,7 +145,7 @@ fn add_token(
     }
     let wanted_ms = lifetime_ms.map(|ms| created_ms.saturating_add_unsigned(ms));
     let expires_ms = wanted_ms.into_iter().chain(own_end_ms(context)).min();
-    let stored = TokenRow { expires_ms, note: note.clone(), ..stored };
+    let stored = TokenRow { expires_ms, note: note.clone(), creator, ..stored };
     let info = Some(describe_token(user, token.id(), &stored));
     row.tokens.insert(token.id().to_owned(), stored);
     context.changes(format_args!("token {}", token.id()));
@@ -196,8 +203,9 @@ pub(super) async fn create(
     grant(&mut row, &roles)?;
     row.roles.iter().for_each(|role| context.changes(format_args!("grant {role}")));
     let first = v1::CreateTokenRequest { user, note: String::new(), lifetime_ms };
-    let token =
-        (!without_token).then(|| add_token(context, &mut row, authority, &first)).transpose()?;
+    let token = (!without_token)
+        .then(|| add_token(context, &mut row, (authority, None), &first))
+        .transpose()?;
     let insert = |stored: &mut Option<UserRow>| match stored.replace(row.clone()) {
         None => Ok(()),
         Some(_) => Err(Failure::new(ErrorCode::UserExists, format!("user '{name}' exists"))
@@ -241,6 +249,8 @@ pub(super) async fn alter(
         row.roles.retain(|role| !revoke.contains(role));
         grant(row, &granted)?;
         if let Some(password) = &password {
+            let creator = created::creator(login_of(context, &name), row)?;
+            row.password_creator = creator.filter(|_| password.is_some());
             row.password.clone_from(password);
         }
         Ok(v1::AlterUserReply { user: Some(describe(&name, row)), changed: *row != before })
@@ -256,6 +266,10 @@ pub(super) async fn remove(
     context.changes(format_args!("user '{name}'"));
     let remove = |row: &mut Option<UserRow>| row.take().ok_or_else(|| Users::not_found(&name));
     Users::change(&context.node, &name, context.deadline, remove).await?;
+    // A certificate that is issued after the response must not have the time of an older one.
+    let dropped_ms = context.node.security().users().dropped_ms(&name).unwrap_or(0);
+    let left_ms = dropped_ms.saturating_sub(context.node.clock().wall_ms()).clamp(0, 1000);
+    tokio::time::sleep(Duration::from_millis(left_ms.cast_unsigned())).await;
     Ok(v1::DropUserReply {})
 }
 
@@ -300,7 +314,11 @@ pub(super) async fn create_token(
         return Err(invalid("a token needs a user").with_hint("specify the user with --user NAME"));
     }
     context.changes(format_args!("user '{}'", request.user));
-    edit(context, &request.user, |row| add_token(context, row, authority, &request)).await
+    let add = |row: &mut UserRow| {
+        let creator = created::creator(login_of(context, &request.user), row)?;
+        add_token(context, row, (authority, creator), &request)
+    };
+    edit(context, &request.user, add).await
 }
 
 pub(super) async fn create_session(context: &Context) -> Result<v1::CreateTokenReply, Failure> {
@@ -322,8 +340,9 @@ pub(super) async fn create_session(context: &Context) -> Result<v1::CreateTokenR
 
 pub(super) async fn revoke_token(
     context: &Context,
-    v1::RevokeTokenRequest { id }: v1::RevokeTokenRequest,
+    request: v1::RevokeTokenRequest,
 ) -> Result<v1::RevokeTokenReply, Failure> {
+    let (choice, id) = (request.created(), request.id);
     // A caller without any right is refused before it learns why the users cannot be read.
     let users = Users::latest(&context.node).await.map_err(|failure| {
         context.permits(Action::Observe, Resource::Cluster).err().unwrap_or(failure)
@@ -337,8 +356,12 @@ pub(super) async fn revoke_token(
     let owner = owner.ok_or_else(unknown)?;
     context.changes(format_args!("user '{owner}', token {id}"));
     let revoke = |user: &mut UserRow| {
+        let (own, now_ms) = (login_of(context, owner), context.node.clock().wall_ms());
+        let also_revoked = created::settle(user, &id, own, (choice, now_ms))?;
         let info = Some(describe_token(owner, &id, &user.tokens.remove(&id).ok_or_else(unknown)?));
-        Ok(v1::RevokeTokenReply { info, has_password: user.password.is_some() })
+        Ok(v1::RevokeTokenReply { info, has_password: user.password.is_some(), also_revoked })
     };
-    edit(context, owner, revoke).await
+    let reply = edit(context, owner, revoke).await?;
+    reply.also_revoked.iter().for_each(|credential| context.changes(credential));
+    Ok(reply)
 }

@@ -64,6 +64,15 @@ impl std::fmt::Debug for Restore<'_> {
 impl Restore<'_> {
     /// Writes and syncs all shards, and returns the catalogue of shard 0.
     pub fn run(&self, plan: &Plan) -> Result<Option<Catalog>> {
+        self.run_if(plan, |_| true)
+    }
+
+    /// As [`Restore::run`], but it stops after shard 0 unless the caller `accepts` its catalogue.
+    pub fn run_if(
+        &self,
+        plan: &Plan,
+        mut accepts: impl FnMut(&Catalog) -> bool,
+    ) -> Result<Option<Catalog>> {
         let mut catalog = None;
         for (number, part) in (0..).zip(&plan.shards) {
             let dir = ReplicaDir::first(self.data_dir, number);
@@ -74,6 +83,9 @@ impl Restore<'_> {
                 let shard = self.open(number, dir, plan.point.time_ms)?;
                 self.replay(&shard, dir, part)?;
                 catalog = catalog.or_else(|| Some(Catalog::clone(&shard.catalog())));
+                if number == 0 && !accepts(&shard.catalog()) {
+                    return Ok(catalog);
+                }
             }
             self.disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
         }

@@ -160,6 +160,9 @@ struct DropArgs {
     /// Succeed if the collection does not exist
     #[arg(long)]
     if_exists: bool,
+    /// Let the next collection with this name start at offset 0. Readers that keep an old offset then skip records
+    #[arg(long)]
+    reuse_offsets: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -238,7 +241,15 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
     let client = session.client().await?;
     let created = session.writing(client.create_collection_with(request)).await;
     let (collection, is_changed) = match created {
-        Ok(reply) => (reply.collection.unwrap_or_default(), reply.changed),
+        Ok(reply) => {
+            if reply.changed && reply.continues_at > 0 {
+                session.stderr.notice(&format!(
+                    "offsets continue at {}, because an earlier collection had this name",
+                    reply.continues_at
+                ));
+            }
+            (reply.collection.unwrap_or_default(), reply.changed)
+        }
         Err(error) if args.if_not_exists && error.code() == ErrorCode::CollectionExists => {
             (existing(&client, &args.name).await?, false)
         }
@@ -418,7 +429,9 @@ async fn drop(session: &mut Session, args: &DropArgs) -> Result {
     let warning = consumers::warning(&client, &args.name).await;
     let client = client.with_deadline(session.deadline());
     let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
-    let is_changed = match session.writing(client.drop_collection(&args.name)).await {
+    let request =
+        wire::DropCollectionRequest { name: args.name.clone(), reuse_offsets: args.reuse_offsets };
+    let is_changed = match session.writing(client.drop_collection_with(request)).await {
         Ok(()) => true,
         Err(error) if args.if_exists && is_missing(&error) => false,
         Err(error) => return Err(session::failure(&error).into()),

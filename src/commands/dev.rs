@@ -162,7 +162,7 @@ impl Node {
         let id = number + 1;
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command
-            .args(["serve", "--config", "none", "--http", "none"])
+            .args(["serve", "--config", "none", "--http", "none", "--all-users-if-unknown"])
             .args(["--node-id", &id.to_string(), "--listen", &own])
             .arg("--data-dir")
             .arg(dir.join(format!("node-{id}")))

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, ClientError, ClientOptions, Get, wire};
+use prkdb_client::{Client, ClientError, ClientOptions, Get, Health, wire};
 use prkdb_documents::{
     failure::{Failure, Result, Stop},
     status, values,
 };
+use prkdb_proto::OPEN_READINESS_SERVICE;
 use prkdb_types::{ErrorCode, ErrorKind};
 use tokio::time::Instant;
 
@@ -134,19 +135,20 @@ async fn ask(
     }
     match probe.readiness().await? {
         Some(true) => return Ok(Answer::Yes),
-        // A secured node would refuse the read, and write that to its audit log.
+        // A secured node would refuse the question, and write that to its audit log.
         Some(false) if matches!(session.settings.credentials.value, Source::None) => {
             return Ok(Answer::Unexplained);
         }
-        _ => {}
+        Some(false) => return why_not_ready(options, &probe).await,
+        None => {}
     }
     let client = Client::connect(options.clone()).await?;
     crate::support::token_expiry::warn(session.stderr, &client);
     match read(session, &client).await {
-        Err(error)
-            if matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) =>
-        {
-            Ok(Answer::Unexplained)
+        Err(error) if error.code() == ErrorCode::Unauthenticated => Ok(Answer::Unexplained),
+        Err(error) if error.code() == ErrorCode::PermissionDenied => {
+            let is_ready = probe.health(OPEN_READINESS_SERVICE).await? == Health::Serving;
+            Ok(if is_ready { Answer::Yes } else { Answer::Unexplained })
         }
         Ok(Answer::Yes) => {
             // The read may have redirected `client` to another node.
@@ -161,6 +163,26 @@ async fn ask(
         }
         answer => answer,
     }
+}
+
+/// Requests the reason from a secured node. It uses `status`, because every user may call that.
+async fn why_not_ready(
+    options: &ClientOptions,
+    probe: &Client,
+) -> std::result::Result<Answer, ClientError> {
+    let asked = async { Client::connect(options.clone()).await?.status().await };
+    let status = match asked.await {
+        Ok(status) => status,
+        Err(error) if error.code() == ErrorCode::Unauthenticated => return Ok(Answer::Unexplained),
+        Err(error) if error.code() == ErrorCode::Unreachable => return Err(error),
+        Err(error) => return Ok(Answer::No(error.to_string())),
+    };
+    if probe.is_catching_up().await? {
+        return Ok(Answer::No(why_not_caught_up(&status.view.unwrap_or_default().aside_because)));
+    }
+    let worst =
+        status.reasons.into_iter().max_by_key(|it| it.severity() == wire::Severity::Critical);
+    Ok(worst.map_or(Answer::Unexplained, |reason| Answer::No(reason.message)))
 }
 
 /// Returns why a node that serves reads cannot stand in for another node.

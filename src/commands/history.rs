@@ -35,7 +35,7 @@ pub(crate) async fn run(session: &mut Session, collection: &str, key: &[u8]) -> 
     let state = State::of(session, &client, collection).await?;
     state.warn_of_hidden_records(session);
     let own = client.partitions(collection).await?.of(key);
-    let mut holes = Holes::new(&state, false);
+    let mut holes = Holes::new(&state);
     let mut spans = state.spans();
     // Otherwise, producers may have sent the key to any partition.
     let is_placed = state.has_key_index() && !state.collection.client_partitioner;

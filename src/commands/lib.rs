@@ -40,6 +40,7 @@ pub mod get;
 pub mod health;
 pub mod help;
 mod history;
+pub mod init;
 pub mod leader;
 pub mod load;
 pub mod lock;

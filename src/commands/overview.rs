@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 /// The headings, each with its commands in the order in which they are listed.
 const GROUPS: [(&str, &str); 9] = [
-    ("Run a server", "serve dev demo"),
+    ("Run a server", "serve init dev demo"),
     ("Keys and values", "put get delete scan watch batch-put revert ttl expire persist lock"),
     ("Events and consumer groups", "produce consume consumer reset-offset transaction"),
     ("Collections and settings", "collection partition apply export"),

@@ -41,6 +41,9 @@ pub struct Args {
     /// partitions
     #[arg(long, value_name = "SHARD,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     give_up: Vec<u32>,
+    /// Recover although the archive has writes that the remaining replicas do not have
+    #[arg(long)]
+    ignore_archive: bool,
     /// Print the plan without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -52,12 +55,19 @@ pub struct Args {
 /// Runs `recover`.
 ///
 /// # Errors
-/// 7 if a lost node answers, another member does not, a shard has no replica left, or a partition is incomplete; 9 without `--confirm`.
+/// 7 if a lost node answers, another member does not, a shard has no replica left, a partition is incomplete, or the archive
+/// has newer writes; 9 without `--confirm`.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     session.output.begin(PLAN)?;
-    let Args { lost, give_up, dry_run, confirm } = args;
-    let mut asks = RecoverRequest { lost, give_up, dry_run: true, ..RecoverRequest::default() };
+    let Args { lost, give_up, ignore_archive, dry_run, confirm } = args;
+    let mut asks = RecoverRequest {
+        lost,
+        give_up,
+        ignore_archive,
+        dry_run: true,
+        ..RecoverRequest::default()
+    };
     let (client, plan) = find_plan(session, &asks).await?;
     Box::pin(check_lost(&session.options, &client.server(), &plan.removed)).await?;
     if !plan.shards.is_empty() {

@@ -103,6 +103,7 @@ pub(super) async fn sign_out(call: Call) -> Result {
     else {
         return Err(invalid("the request has no token that could be revoked").into());
     };
-    let revoked = call.client().revoke_token(wire::RevokeTokenRequest { id }).await?;
+    let revoked =
+        call.client().revoke_token(wire::RevokeTokenRequest { id, ..Default::default() }).await?;
     Ok(call.done(&access::revoked(revoked.info.unwrap_or_default())))
 }

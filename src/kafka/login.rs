@@ -76,6 +76,9 @@ impl Login {
             State::Known(caller) => Ok(caller),
             State::New => {
                 self.identify(node, Credential::Connection, call).await.map_err(|failure| {
+                    if failure.code == ErrorCode::PermissionDenied {
+                        return failure.into();
+                    }
                     Closed::new(format!(
                         "{failure}: Kafka clients log in with SASL_SSL and PLAIN or SCRAM"
                     ))

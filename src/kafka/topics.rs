@@ -224,7 +224,9 @@ pub(super) async fn delete(call: &Call, request: DeleteTopicsRequest) -> DeleteT
             let route =
                 call.topic_of(Action::Manage, name.as_ref().map_or("", |name| name), id).await?;
             (name, id) = (Some(topic_name(&route)), call.topic_id(&route));
-            catalog::change(call.node(), route.collection.name.clone(), Change::Drop).await?;
+            // As in Kafka, the next topic with this name starts at offset 0.
+            let drop = Change::Drop { reuses_offsets: true };
+            catalog::change(call.node(), route.collection.name.clone(), drop).await?;
             Ok(())
         };
         let deleted = deleted.await;

@@ -13,7 +13,7 @@ use prkdb_proto::v1::{
     Severity::{Critical, Degraded},
 };
 
-pub(crate) use self::outage::of_leaderless_start;
+pub(crate) use self::outage::{after_a_move, of_leaderless_start};
 pub use super::security::MaySee;
 use super::{
     Node,
@@ -100,7 +100,6 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("certificate_expiring", "Renew the certificate that `prkdb status` reports."),
     degraded("certificate_refused", "A replaced key or certificate file is unusable, or clients would reject the chain of `serve --tls-cert`. `prkdb status` reports why."),
     degraded("insecure_callers", "Give every client a token and every node the cluster key, and then remove `allow_insecure`."),
-    degraded("users_without_key", "The node serves all data without authentication. Restart it with `--cluster-key`, or with `--allow-insecure` if this is intended."),
     degraded("audit_lines_lost", "Check the file of `serve --audit-log` and its disk. The reason stays until the node restarts."),
 ];
 
@@ -271,11 +270,17 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
             let hint = "the log of the node lists the damaged places; other nodes, the archive or an earlier backup may have the lost records";
             (Critical, "damaged", places(), hint.to_owned())
         }
+        None if handle.is_some_and(|it| it.group.is_truncated()) && node.is_copy() => {
+            let message = format!(
+                "the data directory is a copy: this node does not vote in shard {number} until a leader has brought it up to date"
+            );
+            (Degraded, "cut_tail", message, outage::after_truncation(node))
+        }
         None if handle.is_some_and(|it| it.group.is_truncated()) => {
             let message = format!(
                 "the log of shard {number} was truncated with prkdb wal: this node does not vote until a leader has sent it the removed entries"
             );
-            (Degraded, "cut_tail", message, outage::AFTER_TRUNCATION.to_owned())
+            (Degraded, "cut_tail", message, outage::after_truncation(node))
         }
         None if handle.is_some_and(|it| it.group.is_in_doubt() && !it.group.is_alone()) => {
             let message = format!(
@@ -407,8 +412,7 @@ fn report_node(node: &Node, space: Option<(u64, u64)>, reasons: &mut Vec<v1::Rea
         let hint = "free space on it: writes are refused once it is full";
         reasons.push(node.reason(Degraded, "disk_low", None, message, hint));
     }
-    let without_key = crate::security::users_without_key(node);
-    for warning in node.security().warnings().into_iter().chain(without_key) {
+    for warning in node.security().warnings() {
         reasons.push(node.reason(Degraded, warning.code, None, warning.message, warning.hint));
     }
 }

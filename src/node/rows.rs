@@ -25,7 +25,7 @@ pub(crate) const REPEATS: &str = "__prkdb_repeats";
 /// The internal collection with the last report of each mirror, by the ID of its collection.
 pub(crate) const MIRRORS: &str = "__prkdb_mirrors";
 /// The internal collection of users, tokens and quotas.
-pub(crate) const ACCESS: &str = "__access";
+pub(crate) const ACCESS: &str = prkdb_storage::kv::catalog::ACCESS_COLLECTION;
 
 /// The properties of this collection id, which is never assigned, belong to the cluster. Every node of level 1 keeps them.
 pub(crate) const CLUSTER_ROW: u32 = 0;

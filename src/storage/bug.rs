@@ -35,6 +35,16 @@ pub enum Bug {
     JumpAbortsOneOffset,
     /// A partition that is created after the catalogue was recovered starts at offset 0.
     NewPartitionWithoutGap,
+    /// A collection that is created after a restore starts at offset 0.
+    NewCollectionAfterRestoreWithoutGap,
+    /// A collection starts at offset 0 although an earlier one had its name.
+    UsedNameForgotten,
+    /// A node votes and serves from copied files.
+    CopyTrusted,
+    /// An empty node on a network address bootstraps a cluster without `prkdb init`.
+    BootstrapsWithoutInit,
+    /// A start accepts any time of the clock.
+    ClockTrusted,
     /// A node uses its own copy of the catalogue, however old it is.
     StaleCatalog,
     /// A joining node gets its vote in the metadata shard alone, as if the leader had died at that moment.

@@ -6,19 +6,26 @@
 //! | `LOCK` | see `lock.rs` |
 //! | `IDENTITY` | see `identity.rs` |
 //! | `BALLAST` | see `ballast.rs` |
+//! | `BIRTH` | see `birth.rs` |
 //! | `CLOCK` | see `clock.rs` |
+//! | `LAST_RUN` | see `last_run.rs` |
+//! | `INIT`, `RESTORED`, `DROP_USERS` | see `request.rs` |
 //! | `STARTED`, `shard-*` | see `replica.rs` |
 //!
 //! A foreign directory is left unchanged. A directory is ours if it has an `IDENTITY`, or contains
 //! only leftovers of an interrupted creation. Other files in our directory are ignored.
 
 mod ballast;
+mod birth;
 mod clock;
 mod error;
 mod identity;
+mod last_run;
 mod lock;
 mod offline;
 mod replica;
+mod request;
+mod short_file;
 #[cfg(test)]
 mod tests;
 
@@ -32,12 +39,15 @@ use std::{
 use self::{ballast::Ballast, error::io_error, identity::IDENTITY_TEMP, lock::Lock};
 pub use self::{
     ballast::{BALLAST, BALLAST_BYTES},
+    birth::BIRTH,
     clock::CLOCK,
     error::DirError,
     identity::{ClusterId, FORMAT, IDENTITY, Identity, Kind},
+    last_run::{LAST_RUN, LastRun},
     lock::{Holder, LOCK},
     offline::{OfflineDir, Use},
     replica::{Note, ReplicaDir},
+    request::StartRequest,
 };
 use super::{
     clock::{Clock, Rng},
@@ -45,7 +55,7 @@ use super::{
 };
 
 /// Names that a directory may contain and still count as empty.
-const HARMLESS: [&str; 3] = ["lost+found", LOCK, IDENTITY_TEMP];
+const HARMLESS: [&str; 4] = ["lost+found", LOCK, IDENTITY_TEMP, StartRequest::Init.file_name()];
 
 /// The identity that the caller expects.
 #[derive(Clone, Debug)]

@@ -51,6 +51,9 @@ class Site(Cluster):
         super().__init__(sys.argv[1], count, *OPTIONS, *options, *([f"--archive={self.url}"] if has_archive else []))
         self.env |= variables(endpoint) | {"PRKDB_TIMEOUT": f"{TIME_LIMIT_SECONDS}s"}
         self.push(self.read_logs)
+        if has_archive and count == 1:
+            # An empty node would wait for a bucket that fails from the start.
+            self.run(f"init --data-dir {self.nodes[0].dir}")
 
     def read_logs(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         """Searches the logs for secrets, or adds their ends to an error."""

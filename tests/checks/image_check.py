@@ -53,7 +53,9 @@ def follow_guide(machine: Machine) -> None:
 def override_variables(machine: Machine) -> None:
     """Gives containers a server file and other ports."""
     machine.write("/srv/server.toml", 'data_dir = "/var/lib/prkdb"\nallow_insecure = true')
-    checked = machine.run("docker run --rm -v /srv/server.toml:/s:ro prkdb serve --config /s --check 2>&1")
+    check = "-v /srv/server.toml:/s:ro prkdb serve --config /s --check 2>&1"
+    machine.fails(f"docker run --rm {check}", "PRKDB_DATA_DIR selects /data/node, which is empty")
+    checked = machine.run(f"docker run --rm -v prkdb:/data {check}")
     expect("data_dir is ignored, because the variable PRKDB_DATA_DIR" in checked, checked)
     mounted = "-v /srv/server.toml:/etc/prkdb/server.toml:ro"
     checked = machine.run(f"docker run --rm {OPEN} {mounted} prkdb serve --check 2>&1")

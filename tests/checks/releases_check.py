@@ -116,7 +116,7 @@ def extract_sample(name: str, home: str) -> None:
     path = SAMPLES / f"{name}.tar.xz"
     if not path.exists():
         raise SystemExit(f"FAILED: the sample {path.name} is missing; run: releases_check.py RELEASED-BINARY --record COMMIT")
-    subprocess.run(["tar", "--extract", "--no-same-owner", "--file", path, "--directory", home], check=True)
+    subprocess.run(["tar", "--extract", "--no-same-owner", "--exclude=BIRTH", "-f", path, "-C", home], check=True)
 
 
 def record(binary: str, commit: str) -> None:

@@ -146,7 +146,7 @@ def replace(cluster: Cluster, programs: list[Program], url: str) -> None:
     for node in cluster.nodes:
         node.kill()
         shutil.rmtree(node.dir)
-    print(cluster.run(f"archive restore {url} --data-dir {cluster.nodes[0].dir} --node-id 1 --offset-gap"), end="")
+    print(cluster.run(f"archive restore {url} --data-dir {cluster.nodes[0].dir} --node-id 1"), end="")
     for program in programs:
         program.process.send_signal(signal.SIGSTOP)
     for node in cluster.nodes:

@@ -205,3 +205,28 @@ for expected in record ""; do
   [ "$(cat "$work/records")" = "$expected" ] || fail "the group read '$(cat "$work/records")' instead of '$expected'"
 done
 echo "a file whose sync fails: its record is not committed, and is read again"
+
+# A node without a key serves only the accounts that it was told to.
+chmod 711 "$work"
+cp "$binary" "$work/prkdb"
+as_nobody() { setpriv --reuid 65534 --regid 65534 --clear-groups env -i -C / PATH="$PATH" "$@"; }
+for case in "somebody 6 403" "65534 0 200" "all 0 200"; do
+  read -r accounts expected status <<<"$case"
+  kill -9 "$node"
+  wait "$node" 2>/dev/null || true
+  : >"$work/ready"
+  "$binary" serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --data-dir "$work/accounts" --local-users "$accounts" >"$work/ready" 2>"$work/log" &
+  node=$!
+  until_ready "the node did not start with --local-users $accounts"
+  PRKDB_SERVER=$(sed -n 's/.*grpc=\([^ ]*\).*/\1/p' "$work/ready")
+  http=$(sed -n 's/.*http=\([^ ]*\).*/\1/p' "$work/ready")
+  prkdb put secret classified
+  code=0
+  as_nobody "$work/prkdb" --server "$PRKDB_SERVER" --connect-timeout 100s get secret >/dev/null 2>"$work/error" || code=$?
+  [ "$code" = "$expected" ] || fail "another account gets exit code $code with --local-users $accounts: $(cat "$work/error")"
+  for request in "/v1/collections/default/keys/secret $status" "/readyz 200" "/metrics 200"; do
+    got=$(as_nobody curl --silent --noproxy '*' --max-time 60 --output /dev/null --write-out '%{http_code}' "http://$http${request% *}")
+    [ "$got" = "${request#* }" ] || fail "another account gets status $got for ${request% *} with --local-users $accounts"
+  done
+done
+echo "another account: it is served only with --local-users"

@@ -87,6 +87,18 @@ create collection shop.users split_keys - m
     assert!(node.must("export").contains(r#"split_keys = ["m", "t"]"#));
 }
 
+#[test]
+fn code_for_a_user_is_invalid_after_its_change_was_undone() {
+    let node = Node::secured();
+    let (before, after) = ("[users.ann]\nroles = ['monitor']", "[users.ann]\nroles = []");
+    node.plan(before, "");
+    let said = node.apply(after, "--dry-run").stderr;
+    let code = said.split_once("--confirm ").unwrap().1.split_whitespace().next().unwrap();
+    node.plan(after, &format!("--confirm {code}"));
+    node.plan(before, "");
+    assert_eq!(node.apply(after, &format!("--confirm {code}")).code, 9);
+}
+
 // Helm keeps its values, so `--yes` there confirmed every later plan.
 #[test]
 #[ignore = "slow"]

@@ -160,7 +160,9 @@ fn a_bucket_without_credentials_stops_no_start_and_no_write() {
         ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
         ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
     ];
-    let node = Node::spawned(Home::new(), |dir| {
+    let home = Home::new();
+    assert_eq!(home.run("init --data-dir d").code, 0);
+    let node = Node::spawned(home, |dir| {
         let mut command = Node::command(dir, &["--archive", "s3://bucket/prod"]);
         command.envs(variables);
         command
@@ -255,6 +257,8 @@ fn a_copy_of_the_directory_is_a_conflict_and_adds_no_page() {
             .unwrap()
             .success()
     );
+    // A disk snapshot is not recognised as a copy.
+    let _absent = fs::remove_file(copy.dir.path().join("d/BIRTH"));
     // Both get the same terms and indexes, so only the checksum of an entry tells them apart.
     let other = Node::start_in(copy);
     ok(&other, "put who copy");

@@ -92,12 +92,17 @@ fn outage_keeps_its_lag_across_a_restart_and_leaves_a_gap() {
     assert!(shown["lag_ms"].as_u64() >= Some(3000), "{shown}");
     assert!(shown["to"].as_str() >= Some(last.as_str()), "{shown}");
 
-    // A restore to a moment of the outage does not have the write, and warns.
+    // A restore to a moment of the outage would not have the write.
     let moment = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
     fs::rename(vault.dir().with_extension("away"), vault.dir()).unwrap();
     let (end, url) = (sync(&node), vault.url());
     let said = node.run(&format!("archive restore {url} --data-dir r --dry-run --at {moment}"));
-    assert!(said.code == 0 && said.stderr.contains("has a gap from"), "{}", said.stderr);
+    assert!(said.code == 3 && said.stderr.contains("has a gap from"), "{}", said.stderr);
+    let hint = said.stderr.split_once("hint: ").unwrap().1;
+    for (rest, has_write) in hint.split("--at ").skip(1).zip([false, true]) {
+        let restored = vault.restored(&format!("--at {}", rest.split(' ').next().unwrap()));
+        assert_eq!(restored.run("get unarchived").code == 0, has_write, "{rest}");
+    }
     let gaps = json(&node, &format!("archive list {url}"))["items"][0]["gaps"].clone();
     let ends_in_time = |gap: &Value| gap.as_str().unwrap().split('/').nth(1) <= Some(end.as_str());
     assert!(gaps.as_array().unwrap().iter().any(ends_in_time), "{gaps}");

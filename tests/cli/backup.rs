@@ -87,8 +87,7 @@ fn a_node_is_restored_as_it_was_and_as_a_cluster_of_its_own() {
 
     let dry = ok(&home.run("backup restore b.prkdb --data-dir restored --dry-run"));
     assert!(dry.starts_with("would restore ") && !path(&home, "restored").exists(), "{dry}");
-    let said = home.run("backup restore b.prkdb --data-dir restored");
-    assert!(said.stderr.contains("warning: new records will reuse the offsets"), "{}", said.stderr);
+    let said = home.run("backup restore b.prkdb --data-dir restored --reuse-offsets");
     let said = ok(&said);
     assert!(said.contains(" as cluster ") && !said.contains(&old), "{said}");
     let restored = serve_restored(home);
@@ -125,7 +124,7 @@ fn restores_with_a_gap_reuse_no_offset_or_version() {
         fs::remove_dir_all(path(&home, "d")).unwrap();
         let said = home.run("backup restore b.prkdb --data-dir d --offset-gap --node-id 1 --as x");
         ok(&said);
-        assert!(said.stderr.contains("--as has no effect") && !said.stderr.contains("will reuse"));
+        assert!(said.stderr.contains("--as has no effect"));
         node = Node::start_in(home);
         assert_eq!(ok(&node.run("get -c c k")), "kept\n");
         let version = write(&node, "c");
@@ -136,7 +135,7 @@ fn restores_with_a_gap_reuse_no_offset_or_version() {
         lost = write(&node, "c");
         assert_eq!(lost, version + 1, "only the first start writes a gap");
         ok(&node.run("collection create later --partitions 1"));
-        assert!(write(&node, "later") < 2, "a new collection has no gap");
+        assert!(write(&node, "later") >= version, "a new collection starts after the gap");
     }
 }
 
@@ -315,7 +314,7 @@ fn an_empty_directory_that_is_there_stays_and_is_filled() {
     fs::create_dir_all(place.join("lost+found")).unwrap();
     symlink(&place, path(&home, "restored")).unwrap();
     let inode = fs::metadata(&place).unwrap().ino();
-    ok(&home.run("backup restore b.prkdb --data-dir restored"));
+    ok(&home.run("backup restore b.prkdb --data-dir restored --reuse-offsets"));
     assert_eq!(fs::metadata(&place).unwrap().ino(), inode, "it may be a mount, or somebody's");
     let names = fs::read_dir(&place).unwrap().map(|entry| entry.unwrap().file_name());
     let names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();

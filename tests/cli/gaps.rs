@@ -26,9 +26,7 @@ pub(crate) fn with_gap() -> (Node, String) {
     node.done("backup create b.prkdb");
     let home = node.killed();
     fs::remove_dir_all(home.dir.path().join("d")).unwrap();
-    let refused = home.run("backup restore missing.prkdb --data-dir d");
-    assert!(refused.stderr.contains("--offset-gap"), "the warning comes first: {}", refused.stderr);
-    assert_eq!(home.run("backup restore b.prkdb --data-dir d --offset-gap --node-id 1").code, 0);
+    assert_eq!(home.run("backup restore b.prkdb --data-dir d").code, 0);
     let node = Node::start_in(home);
     node.write("new", lines(5, |number| format!("new-{number}")));
     node.done("produce t new --partition 0");

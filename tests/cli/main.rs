@@ -37,6 +37,7 @@ mod gaps;
 mod generated;
 mod group_warnings;
 mod groups;
+mod guards;
 mod guesses;
 mod help;
 mod input;

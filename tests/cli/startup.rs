@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use prkdb_testkit::{Process, wait_until};
+use prkdb_testkit::Process;
 
 use crate::{
     serve::Node,
@@ -165,71 +165,6 @@ fn listening_for_others_must_be_allowed() {
         2,
         &["advertise must name an address"],
     );
-}
-
-// A restart without the option used to serve all data without authentication.
-#[test]
-#[ignore = "slow"]
-fn node_that_had_a_key_and_a_user_starts_only_with_a_key_or_allow_insecure() {
-    let is_reported = |node: &Node| node.run("status -o json").text().contains("users_without_key");
-    let node = Node::secured();
-    let marker = node.home.dir.path().join("d/SECURED");
-    node.must("user create ann --role admin");
-    let audit_log = marker.with_file_name("audit.log");
-    wait_until("the change is audited", || audit_log.exists());
-    let node = Node::start_with(node.killed(), &["--allow-insecure"]);
-    assert!(!is_reported(&node));
-    let home = node.killed();
-    for line in ["--listen 127.0.0.1:0 --data-dir d", "--check --data-dir d"] {
-        refused(&home, line, 2, &["--cluster-key", "--allow-insecure"]);
-    }
-
-    // A follower can crash after it has stored the first user, and before it has created the file.
-    fs::remove_file(&marker).unwrap();
-    let aside = home.dir.path().join("audit.log");
-    fs::rename(&audit_log, &aside).unwrap();
-    refused(&home, "--listen 127.0.0.1:0 --data-dir d", 2, &["--cluster-key", "--allow-insecure"]);
-
-    // Version 0.1.6 leaves only its audit log.
-    fs::remove_file(marker.with_file_name("KEYED")).unwrap();
-    fs::rename(&aside, &audit_log).unwrap();
-    refused(&home, "--listen 127.0.0.1:0 --data-dir d", 2, &["--cluster-key", "--allow-insecure"]);
-    let checked = home.run("serve --check --data-dir d");
-    assert!(checked.stderr.contains("was used with a cluster key"), "{}", checked.stderr);
-
-    // A restored backup has the users, but has never had a key.
-    fs::remove_file(&audit_log).unwrap();
-    let node = Node::start_in(home);
-    assert!(is_reported(&node) && node.log().contains("users but no cluster key"));
-    node.done("health --wait 100s");
-
-    let node = Node::start_with(node.killed(), &["--cluster-key", "cluster.key"]);
-    assert!(marker.exists());
-    node.must("user drop ann --yes");
-    assert!(!marker.exists());
-}
-
-// Such a node used to serve all data to anybody without a warning.
-#[test]
-#[ignore = "slow"]
-fn open_node_that_has_or_had_a_key_warns_and_stays_healthy() {
-    let warnings = |node: &Node| {
-        let said = node.run("status");
-        assert_eq!(said.code, 0, "{}", said.stderr);
-        said.stderr
-    };
-    let node = Node::secured();
-    assert_eq!(node.admin("status").stderr, "");
-    let node = Node::start_in(node.killed());
-    assert!(warnings(&node).contains("warning: key_removed"));
-    assert!(node.run("status -o json").text().contains(r#""code": "key_removed""#));
-    assert!(node.log().contains("has run with a cluster key"));
-    fs::remove_file(node.home.dir.path().join("d/KEYED")).unwrap();
-    assert_eq!(warnings(&node), "");
-    let node =
-        Node::start_with(node.killed(), &["--cluster-key", "cluster.key", "--allow-insecure"]);
-    assert!(node.log().contains("allow_insecure gives full access"));
-    assert!(node.run("status -o json").text().contains(r#""code": "insecure_allowed""#));
 }
 
 #[test]

@@ -242,7 +242,8 @@ fn ready_node_notifies_the_watchdog() {
 // The image's PRKDB_DATA_DIR used to override a mounted file silently, so the next container started empty.
 #[test]
 fn variable_that_overrides_the_file_with_another_value_causes_a_warning() {
-    let home = Home::new();
+    let home = Node::start().killed();
+    fs::rename(home.dir.path().join("d"), home.dir.path().join("other")).unwrap();
     let file = "data_dir = 'd'\nallow-insecure = false\nkafka_partitions = 2\n";
     fs::write(home.dir.path().join("server.toml"), file).unwrap();
     for (variable, value, option, is_warned) in [

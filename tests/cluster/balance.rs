@@ -230,10 +230,7 @@ async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
     let before = leaders(&cluster, metadata);
     cluster.kill(&[node]);
     let copy = cluster.home().join("copy");
-    let copied = std::process::Command::new("cp")
-        .args(["-r".as_ref(), cluster.data(node).as_os_str(), copy.as_os_str()])
-        .status();
-    assert!(copied.unwrap().success());
+    crate::repair::harm::copy(&cluster.data(node), &copy);
     cluster.start_again(&[node]);
     assert!(cluster.prkdb(node, &["put", &key, "acknowledged by two of three"]).status.success());
     // Its leader has heard that every replica has the write, and has told the others.

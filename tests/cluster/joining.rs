@@ -146,10 +146,7 @@ fn refuses_its_old_copy(cluster: &mut Cluster, leader: usize, is_leader_dead: bo
     let node = (leader + 1) % 3;
     cluster.kill(&[node]);
     let copy = cluster.home().join("copy");
-    let copied = std::process::Command::new("cp")
-        .args(["-a".as_ref(), cluster.data(node).as_os_str(), copy.as_os_str()])
-        .status();
-    assert!(copied.unwrap().success());
+    crate::repair::harm::copy(&cluster.data(node), &copy);
     cluster.start_again(&[node]);
     done(cluster, node, &["put", "k", "acknowledged by two of three"]);
     // It need not be one of the two: it has to have the write, too.

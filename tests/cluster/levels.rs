@@ -60,7 +60,7 @@ fn single_node_stores_level_10_at_its_start_and_can_go_back_to_the_previous_rele
 
 #[test]
 fn restore_raises_the_level_only_to_10() {
-    for options in ["", " --offset-gap"] {
+    for options in [" --reuse-offsets", ""] {
         let mut cluster = running(OLD, 1);
         cluster.must(0, "backup create backup");
         cluster.stop_all(&[0]);

@@ -1,6 +1,6 @@
 //! A node whose files are damaged or lost is rebuilt from the others, and clients notice nothing.
 
-mod harm;
+pub(crate) mod harm;
 
 use std::fs;
 

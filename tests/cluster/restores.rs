@@ -7,13 +7,13 @@ use crate::{nodes::Cluster, shell::WITH_USERS};
 impl Cluster {
     /// Restores the file `backup` to a single node, and starts that. Also returns what the restore has said.
     fn restored(&self, options: &[&str]) -> (Self, String) {
+        self.restored_by("backup restore backup", options)
+    }
+
+    fn restored_by(&self, line: &str, options: &[&str]) -> (Self, String) {
         let mut restored = Self::new(1);
         self.must(0, "backup verify backup");
-        let said = self.says(
-            0,
-            0,
-            &format!("backup restore backup --data-dir {}", restored.data(0).display()),
-        );
+        let said = self.says(0, 0, &format!("{line} --data-dir {}", restored.data(0).display()));
         restored.start_alone(0, options);
         (restored, said)
     }
@@ -60,15 +60,15 @@ fn a_backup_names_a_lost_shard_and_no_group_is_ahead_after_the_restore() {
     cluster.kill(&[1 - kept]);
     let missing = "shard 2 is missing, and with it the records of users:1";
     assert!(cluster.says(kept, 0, "backup create backup --consistency stale").contains(missing));
-    let (restored, said) = cluster.restored(&[]);
-    assert!(said.contains(missing) && said.contains("rebalance --replicas 1"), "{said}");
-    assert!(restored.has_logged(0, "beyond the end of its partition"));
-    restored.must(0, "put -c users z 4");
-    assert_eq!(restored.keys(0, "users"), "a,1 z,4");
-    assert_eq!(
-        restored.must(0, "consume users --group billing --commit-on-write --exit-at-end -f %k"),
-        "z"
-    );
+    for (option, is_ahead) in [("--offset-gap", false), ("--reuse-offsets", true)] {
+        let (restored, said) = cluster.restored_by(&format!("backup restore backup {option}"), &[]);
+        assert!(said.contains(missing) && said.contains("rebalance --replicas 1"), "{said}");
+        assert_eq!(restored.has_logged(0, "beyond the end of its partition"), is_ahead);
+        restored.must(0, "put -c users z 4");
+        assert_eq!(restored.keys(0, "users"), "a,1 z,4");
+        let line = "consume users --group billing --commit-on-write --exit-at-end -f %k";
+        assert_eq!(restored.must(0, line), "z");
+    }
 }
 
 #[test]

@@ -136,3 +136,59 @@ fn a_switch_is_checked_first_survives_a_restart_and_can_be_repeated() {
     assert_eq!(roles(&cluster), "standby\nleader\n");
     assert_eq!(done(&cluster, 0, "get k").trim(), "second");
 }
+
+/// Starts a node and its standby, which share an archive.
+fn with_archive() -> Cluster {
+    let mut cluster = Cluster::new(2);
+    let archive = format!("file://{}", cluster.home().join("archive").display());
+    cluster.start_alone(0, &["--archive", &archive]);
+    cluster.start_alone(1, &["--standby", "--archive", &archive]);
+    done(&cluster, 0, &format!("replication add {} --wait", cluster.addresses[1]));
+    cluster.must(0, "archive sync");
+    cluster
+}
+
+#[test]
+fn recovery_that_would_lose_archived_writes_needs_an_option() {
+    let mut cluster = with_archive();
+    cluster.kill(&[1]);
+    done(&cluster, 0, "put k archived");
+    cluster.must(0, "archive sync");
+    cluster.kill(&[0]);
+    let archive = format!("file://{}", cluster.home().join("archive").display());
+    cluster.spawn_alone(1, &["--standby", "--archive", &archive]);
+    let line = cluster.planned(1, "--lost 1 --ignore-archive");
+    let refused = cluster.says(1, 7, &line.replace(" --ignore-archive", ""));
+    assert!(refused.contains("prkdb archive restore"), "{refused}");
+    cluster.must(1, &line);
+    cluster.says(1, 3, "get k");
+}
+
+#[test]
+fn recovery_needs_no_option_if_the_standby_has_all_archived_writes() {
+    let mut cluster = with_archive();
+    done(&cluster, 0, "put k archived");
+    cluster.must(0, "archive sync");
+    done(&cluster, 0, "replication wait");
+    cluster.kill(&[0]);
+    cluster.must(1, &cluster.planned(1, "--lost 1"));
+    assert_eq!(cluster.must(1, "get k"), "archived");
+}
+
+/// Each node has another directory at the path of the archive, as without a shared mount.
+#[test]
+fn switch_is_refused_if_the_standby_does_not_see_the_archive() {
+    let mut cluster = Cluster::new(2);
+    for (node, options) in [(0, &[][..]), (1, &["--standby"])] {
+        let own = cluster.home().join(format!("machine-{node}"));
+        std::fs::create_dir(&own).unwrap();
+        let mut command = cluster.command_with(node, "");
+        command.args(["--archive", "file:///proc/self/cwd/archive"]).args(options).current_dir(own);
+        cluster.launch(node, &mut command);
+        cluster.await_ready(node);
+    }
+    done(&cluster, 0, &format!("replication add {} --wait", cluster.addresses[1]));
+    cluster.must(0, "archive sync");
+    let refused = cluster.says(0, 7, "member promote 2 --demote 1");
+    assert!(refused.contains("archive"), "{refused}");
+}

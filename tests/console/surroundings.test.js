@@ -41,7 +41,7 @@ test("tail and find work across the gap of a restore", async (t) => {
   const original = await start(t);
   await original.append("c/records?create=1", Array.from({ length: 3000 }, (_, n) => ({ value: `old${n}.` })));
   await original.prkdb("backup create saved");
-  const prepare = (prkdb) => prkdb(`backup restore ${join(original.cwd, "saved")} --data-dir data --offset-gap`);
+  const prepare = (prkdb) => prkdb(`backup restore ${join(original.cwd, "saved")} --data-dir data`);
   const node = await start(t, { prepare });
   const { page, go, complaints } = await browse(t, node);
   const shown = () => page.locator("td.value").allTextContents();

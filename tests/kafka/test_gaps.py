@@ -34,7 +34,7 @@ def test_every_client_gets_each_record_once(node, request):
     node.prkdb("backup create b")
     node.kill(1)
     shutil.rmtree(node.nodes[1].dir)
-    node.prkdb(f"backup restore b --offset-gap --node-id 1 --data-dir {node.nodes[1].dir}")
+    node.prkdb(f"backup restore b --node-id 1 --data-dir {node.nodes[1].dir}")
     node.start(1)
     written += write(node, 0, ["after-the-gap"])
 

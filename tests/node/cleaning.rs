@@ -212,7 +212,8 @@ async fn a_dropped_collection_gives_its_room_back() {
     for round in 0..500 {
         rig.kv().put(put_in("c", &format!("key-{round}"), &value)).await.unwrap();
     }
-    let request = prkdb_proto::v1::DropCollectionRequest { name: "c".to_owned() };
+    let request =
+        prkdb_proto::v1::DropCollectionRequest { name: "c".to_owned(), ..Default::default() };
     rig.collections().drop(request).await.unwrap();
     wait_until_async("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
     rig.stop().await;

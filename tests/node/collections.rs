@@ -173,7 +173,7 @@ async fn a_dropped_collection_is_gone_and_its_name_is_free_for_an_empty_one() {
     let mut kv = rig.kv();
     let first = create(&rig, "c", None).await.unwrap().collection.unwrap();
     kv.put(into("c", "k", "v")).await.unwrap();
-    let drop = || DropCollectionRequest { name: "c".into() };
+    let drop = || DropCollectionRequest { name: "c".into(), ..Default::default() };
     rig.collections().drop(drop()).await.unwrap();
     let error = rig.collections().drop(drop()).await.unwrap_err();
     refused(&error, Code::NotFound, "collection_not_found");
@@ -204,7 +204,10 @@ async fn a_collection_of_the_same_name_is_not_that_of_the_snapshot() {
     let read = ReadTxnRequest { snapshot, collection: "c".into(), keys: vec!["k".into()] };
     let items = transactions.read(read.clone()).await.unwrap().into_inner().items;
     assert_eq!(items[0].found.as_ref().unwrap().value, "v");
-    rig.collections().drop(DropCollectionRequest { name: "c".into() }).await.unwrap();
+    rig.collections()
+        .drop(DropCollectionRequest { name: "c".into(), ..Default::default() })
+        .await
+        .unwrap();
     create(&rig, "c", None).await.unwrap();
 
     let error = transactions.read(read).await.unwrap_err();
@@ -231,7 +234,7 @@ async fn a_collection_of_the_same_name_is_not_that_of_the_snapshot() {
 #[tokio::test]
 async fn the_first_collection_can_be_dropped_and_stays_so() {
     let rig = Rig::start().await;
-    let drop = DropCollectionRequest { name: "default".into() };
+    let drop = DropCollectionRequest { name: "default".into(), ..Default::default() };
     rig.collections().drop(drop).await.unwrap();
     let rig = rig.stop().await.start().await;
     assert!(names(&rig, true).await.is_empty());

@@ -179,7 +179,7 @@ async fn a_failed_read_says_nothing_of_a_write() {
 #[tokio::test]
 async fn names_of_the_system_cannot_be_dropped() {
     let rig = Rig::start().await;
-    let request = DropCollectionRequest { name: "__prkdb_system".to_owned() };
+    let request = DropCollectionRequest { name: "__prkdb_system".to_owned(), ..Default::default() };
     let status = rig.collections().drop(request).await.unwrap_err();
     refused(&status, Code::InvalidArgument, "invalid_argument");
     rig.stop().await;

@@ -208,7 +208,7 @@ async fn list(
     rig: &Rig,
     items: Vec<list_offsets_request::Item>,
 ) -> Result<Vec<list_offsets_reply::Item>, Status> {
-    let request = ListOffsetsRequest { collection: EVENTS.to_owned(), items };
+    let request = ListOffsetsRequest { collection: EVENTS.to_owned(), items, ..Default::default() };
     Ok(rig.streams().list_offsets(request).await?.into_inner().items)
 }
 
@@ -316,7 +316,7 @@ async fn a_reader_that_follows_gets_what_is_appended_and_ends_with_the_node() {
         assert_eq!(got.records(), expected(end - 5, end));
         assert_eq!((reply.next_offset, reply.high_watermark), (end, end));
     }
-    let dropped = DropCollectionRequest { name: EVENTS.to_owned() };
+    let dropped = DropCollectionRequest { name: EVENTS.to_owned(), ..Default::default() };
     rig.collections().drop(dropped).await.unwrap();
     let status = replies.message().await.unwrap_err();
     refused(&status, Code::NotFound, "partition_not_found");

@@ -123,6 +123,8 @@ impl Node {
 
     pub(crate) fn start(&mut self) {
         fs::write(self.data().join("CLOCK"), (BEGAN - self.now).to_string()).unwrap();
+        // The operator confirms that so much time has passed.
+        let _absent = fs::remove_file(self.data().join("LAST_RUN"));
         let Self { grpc, http, kafka, home, .. } = &*self;
         let options = format!(
             "--data-dir data --listen {grpc} --http {http} --kafka {kafka} --shards 2 --segment-bytes 64KiB --scrub-every 0"

@@ -53,7 +53,8 @@ impl Run {
         self.forget_clients();
         self.node.stop(true).await;
         fs::remove_dir_all(self.node.data()).unwrap();
-        self.node.must(&format!("{command} --data-dir data")).await;
+        // The model has no gaps in its offsets. The simulation restores with them.
+        self.node.must(&format!("{command} --data-dir data --reuse-offsets --keep-users")).await;
         self.node.restores += 1;
         self.node.start();
         self.client = self.node.client().await;

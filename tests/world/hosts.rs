@@ -14,7 +14,7 @@ use std::{
 use prkdb::{
     node::{
         self, Config, Machine,
-        config::{ArchiveConfig, HttpListen},
+        config::{ArchiveConfig, HttpListen, LocalUsers, SecurityConfig},
     },
     storage::{
         clock::{Clock, SystemClock},
@@ -115,6 +115,8 @@ fn draw_config() -> Config {
         catch_up_bytes: chance::one_of(&[Some(4 << 10), Some(64 << 10), None]),
         replace_after: Duration::from_secs(chance::one_of(&[0, 6, 900])),
         repairs_per_day: 100,
+        // The kernel does not know the owners of simulated connections.
+        security: SecurityConfig { local_users: LocalUsers::All, ..SecurityConfig::default() },
         ..Config::new(data_dir(), 1 << 30)
     }
 }

@@ -1,4 +1,4 @@
-//! A history with several rewinds: restores with a gap, recoveries and truncations, each from any earlier state.
+//! A history with several rewinds: restores, recoveries and truncations, each from any earlier state.
 //!
 //! The clients remember every offset, version and leader epoch that they have seen in any branch of that history.
 
@@ -9,7 +9,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 use prkdb::{
     node::config::HttpListen,
     storage::{
-        dir::{OfflineDir, ReplicaDir, Use},
+        dir::{OfflineDir, StartRequest, Use},
         disk::{
             Disk,
             sim::{Loss, SimDisk},
@@ -152,7 +152,7 @@ async fn interrupt(run: &Run, situation: &'static str, rewind: impl Future<Outpu
     }
 }
 
-/// Restores a backup with `--offset-gap` on one node. The other nodes start empty at the same time.
+/// Restores a backup on one node. The other nodes start empty at the same time.
 async fn restore(run: &Run, saved: &Saved) {
     let (hosts, first, has_peers) = (&run.hosts, run.hosts.any(), chance::one_in(2));
     log::note(&format!("node {first} gets a restored backup; peers: {has_peers}"));
@@ -163,7 +163,7 @@ async fn restore(run: &Run, saved: &Saved) {
         config.join = (!has_peers && host != first).then(|| hosts::address(first));
     });
     let disk = saved.backup.restore(first);
-    ReplicaDir::set_need_gap(&disk, &hosts::data_dir(), true).unwrap();
+    StartRequest::Gap.set(&disk, &hosts::data_dir(), true).unwrap();
     for host in hosts.all() {
         hosts.set_disk(host, if host == first { disk.clone() } else { SimDisk::new() });
         hosts.start(host, false);

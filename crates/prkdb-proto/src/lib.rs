@@ -32,6 +32,9 @@ pub const DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptor_set.bin");
 /// The service of the gRPC health protocol by which a secured node reports that it takes reads and writes.
 pub const READINESS_SERVICE: &str = "prkdb.ready";
 
+/// The same for a node without a cluster key, for the accounts of its machine that may not read.
+pub const OPEN_READINESS_SERVICE: &str = "prkdb.open-ready";
+
 /// The name in the health service that serves once a node has caught up in all its shards after its start.
 pub const CAUGHT_UP_SERVICE: &str = "prkdb.caught-up";
 

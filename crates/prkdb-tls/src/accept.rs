@@ -15,7 +15,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    CLUSTER_NAME, Certificate, ClusterKey, Holder, Identity, Invalid, Stream, refusal::Witness,
+    CLUSTER_NAME, Certificate, ClusterKey, Holder, Identity, Invalid, Stream,
+    authority::{expiry_ms, issued_ms},
+    refusal::Witness,
     stream::buffered,
 };
 
@@ -70,15 +72,30 @@ impl Acceptor {
         Ok((Stream::new(tls), chain))
     }
 
-    /// Returns the owner of a client's certificates; `None` if they are not valid now.
-    pub fn holder(&self, chain: &[Certificate]) -> Option<Holder> {
+    /// Returns what a client's certificates prove; `None` if they are not valid now.
+    pub fn verify(&self, chain: &[Certificate]) -> Option<Verified> {
         let (own, issuers) = chain.split_first()?;
         let trusts = |verifier: &dyn ClientCertVerifier| {
             verifier.verify_client_cert(own, issuers, UnixTime::now()).is_ok()
         };
         let is_of_cluster = trusts(&*self.cluster);
-        (is_of_cluster || trusts(&*self.all)).then(|| Holder::of(own, is_of_cluster))
+        (is_of_cluster || trusts(&*self.all)).then(|| Verified {
+            holder: Holder::of(own, is_of_cluster),
+            issued_ms: issued_ms(chain, is_of_cluster),
+            expires_ms: expiry_ms(chain),
+        })
     }
+}
+
+/// What the certificate of a client proves. Times are milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verified {
+    /// Its owner.
+    pub holder: Holder,
+    /// When it was issued, rounded down to a second.
+    pub issued_ms: Option<i64>,
+    /// When it expires.
+    pub expires_ms: Option<i64>,
 }
 
 fn verifier(authorities: &[Certificate]) -> Result<Arc<dyn ClientCertVerifier>, Invalid> {

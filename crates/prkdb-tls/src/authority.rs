@@ -52,9 +52,21 @@ impl Holder {
 
 /// Returns the lifetime of the first certificate of a chain, without the day by which our certificates are backdated.
 pub fn lifetime_ms(chain: &[Certificate]) -> Option<i64> {
+    Some(expiry_ms(chain)?.saturating_sub(issued_ms(chain, true)?))
+}
+
+/// Returns when the first certificate of a chain was issued. It is not known by how much other authorities backdate theirs.
+pub(crate) fn issued_ms(chain: &[Certificate], is_of_cluster: bool) -> Option<i64> {
     let (_, parsed) = parse_x509_certificate(chain.first()?).ok()?;
-    let start = parsed.validity().not_before.timestamp().saturating_add_unsigned(DAY.as_secs());
-    Some(expiry_ms(chain)?.saturating_sub(start.saturating_mul(1000)))
+    let backdated = if is_of_cluster { DAY.as_secs() } else { 0 };
+    Some(
+        parsed
+            .validity()
+            .not_before
+            .timestamp()
+            .saturating_add_unsigned(backdated)
+            .saturating_mul(1000),
+    )
 }
 
 /// Returns whether a credential is in the last quarter of its lifetime, and has at most 14 days left.

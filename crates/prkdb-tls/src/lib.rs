@@ -26,7 +26,7 @@ mod token;
 use std::sync::Arc;
 
 #[cfg(feature = "authority")]
-pub use accept::Acceptor;
+pub use accept::{Acceptor, Verified};
 #[cfg(feature = "authority")]
 pub use authority::{ClusterKey, Holder, expires_soon, expiry_ms, lifetime_ms};
 #[cfg(feature = "authority")]

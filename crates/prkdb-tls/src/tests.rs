@@ -38,7 +38,7 @@ async fn meet(
     let accepting = async { server.accept(listener.accept().await.unwrap().0, &[HTTP2]).await };
     let (connected, accepted) = tokio::join!(connector.connect(&address), accepting);
     connected.map_err(|error| error.to_string())?;
-    Ok(server.holder(&accepted.map_err(|error| error.to_string())?.1))
+    Ok(server.verify(&accepted.map_err(|error| error.to_string())?.1).map(|it| it.holder))
 }
 
 #[tokio::test]

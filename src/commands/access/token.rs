@@ -3,7 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use clap::builder::NonEmptyStringValueParser;
-use prkdb_client::wire;
+use prkdb_client::wire::{self, revoke_token_request::Created};
 use prkdb_documents::{
     access::{self, LISTED_TOKENS, TOKENS},
     failure::Result,
@@ -49,13 +49,19 @@ enum Command {
     Revoke {
         /// ID of the token, as shown by token list
         id: String,
+        /// Also revoke the tokens and the password that it has created for its user; use this if it has leaked
+        #[arg(long, conflicts_with = "keep_created")]
+        cascade: bool,
+        /// Keep the tokens and the password that it has created
+        #[arg(long)]
+        keep_created: bool,
     },
 }
 
 /// Runs `token`.
 ///
 /// # Errors
-/// 3 if the user or the token does not exist, 6 if the caller lacks the right.
+/// 3 if the user or the token does not exist, 6 if the caller lacks the right, 7 if a token has created credentials.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     match args.command {
@@ -90,16 +96,24 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let rows = listed.tokens.into_iter().map(row).collect();
             session.output.list_first(LISTED_TOKENS, shown.columns.len(), rows, &session.stderr)
         }
-        Command::Revoke { id } => {
+        Command::Revoke { id, cascade, keep_created } => {
             // People paste the whole token, or the beginning that a log shows.
             let id = id.trim_start_matches("prk_").split('_').next().unwrap_or_default().to_owned();
             let client = session.client().await?;
-            let revoked =
-                session.writing(client.revoke_token(wire::RevokeTokenRequest { id })).await?;
+            let created = match (cascade, keep_created) {
+                (true, _) => Created::Revoke,
+                (_, true) => Created::Keep,
+                _ => Created::Unspecified,
+            };
+            let request = wire::RevokeTokenRequest { id, created: created.into() };
+            let revoked = session.writing(client.revoke_token(request)).await?;
+            if !revoked.also_revoked.is_empty() {
+                session.stderr.notice(&format!("also revoked {}", revoked.also_revoked.join(", ")));
+            }
             let info = revoked.info.unwrap_or_default();
             if revoked.has_password {
                 session.stderr.notice(&format!(
-                    "the password of {0} stays valid, and a leaked token can have set it; to change it: prkdb user password {0}",
+                    "the password of {0} stays valid; to change it: prkdb user password {0}",
                     info.user
                 ));
             }

@@ -1,4 +1,5 @@
-//! Chooses the restore point for `--at`, and warns when it may not be the state of that moment.
+//! Chooses the restore point for `--at`. It refuses a time in a gap, and warns of other reasons why the point may not be the
+//! state of that moment.
 
 use std::time::Duration;
 
@@ -7,10 +8,11 @@ use prkdb_archive::{
     moment::{Doubt, Found},
 };
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_types::ErrorCode;
 
 use super::failure;
 use crate::support::{
-    moment::{Moment, time_text, understood, zone_of},
+    moment::{Moment, time_argument, time_text, understood, zone_of},
     output::readable_duration,
     session::Session,
 };
@@ -36,7 +38,7 @@ impl Wanted {
 }
 
 /// # Errors
-/// 2 for a time in the future, 3 for a time before the oldest point, and the errors of the store.
+/// 2 for a time in the future, 3 for a time before the oldest point or in a gap, and the errors of the store.
 pub(super) async fn point(
     session: &Session,
     folder: &Folder,
@@ -53,7 +55,15 @@ pub(super) async fn point(
     };
     let found = found.map_err(failure)?;
     for doubt in &found.doubts {
-        session.stderr.warning(&explain(session, &found, *doubt));
+        let message = explain(session, &found, *doubt);
+        if let Doubt::Gap(gap) = doubt {
+            let [before, after] = [found.point, gap.end].map(|it| time_argument(it.clock_ms()));
+            let hint = format!(
+                "pass --at {before} for the state without the writes of the gap, or --at {after} for the state with all of them"
+            );
+            return Err(Failure::of(ErrorCode::ArchiveNotFound, message).hint(hint).into());
+        }
+        session.stderr.warning(&message);
     }
     Ok(found)
 }
@@ -86,8 +96,7 @@ fn explain(session: &Session, found: &Found, doubt: Doubt) -> String {
     let point = time(found.point.clock_ms());
     match doubt {
         Doubt::Gap(gap) => format!(
-            "the archive has a gap from {} to {}, in which no restore point was taken. The restore point of {point} does not \
-             have the writes of that gap; the restore point at its end has all of them",
+            "the archive has a gap from {} to {}, in which no restore point was taken, so it does not have the state of that time",
             time(gap.from_ms),
             time(gap.end.clock_ms())
         ),

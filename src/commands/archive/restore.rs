@@ -14,6 +14,7 @@ use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_storage::{
     dir::ClusterId,
     disk::{Disk as _, RealDisk},
+    kv::catalog::Catalog,
 };
 use prkdb_types::ErrorCode;
 
@@ -39,7 +40,7 @@ use crate::{
 /// Arguments of `archive restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
-    prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored --offset-gap\n  \
+    prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored\n  \
     prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored --at 2027-01-04T14:03:00Z --dry-run\n  \
     prkdb archive restore file:///var/lib/prkdb-archive --collection orders --as orders-before --at -10m")]
 pub(super) struct Args {
@@ -64,12 +65,8 @@ pub(super) struct Args {
     /// Name of the restored collection [default: its original name]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
     new_name: Option<String>,
-    /// Continue all partitions after a gap, so that no offset or version is reused. Use it to replace a lost cluster
-    #[arg(long, conflicts_with = "collection")]
-    offset_gap: bool,
-    /// ID of the node that will use the directory
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    node_id: u64,
+    #[command(flatten)]
+    node: NewNode,
     /// Print the restore point and the required disk space without writing anything
     #[arg(long)]
     dry_run: bool,
@@ -94,13 +91,12 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
     directory::check_unused(dir, args.dry_run)?;
     let chosen = choose(session, &args.source, wanted).await?;
-    directory::explain_options(session, "point", args.offset_gap, args.new_name.as_deref());
+    directory::explain_options(session, args.node, args.new_name.as_deref());
     crate::support::owner::warn_of_new_files(session.stderr, dir);
     let mut new = None;
     if !args.dry_run {
-        let node = NewNode { node_id: args.node_id, has_gap: args.offset_gap };
-        let (id, contents) = chosen.restore(session, dir, node).await?;
-        directory::announce(session, ("point", chosen.plan.point.clock_ms()), &contents);
+        let (id, contents) = chosen.restore(session, dir, args.node).await?;
+        directory::announce(session, args.node, ("point", chosen.plan.point.clock_ms()), &contents);
         new = Some(id);
     } else if let Err(Stop::Failed(failure)) = chosen.check_space(dir) {
         session.stderr.warning(&failure.message());
@@ -108,7 +104,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let (mut document, point) = chosen.describe(session, "prkdb.archive-restore/1");
     document
         .add("data_dir", dir.display().to_string())
-        .add("node_id", args.node_id)
+        .add("node_id", args.node.node_id)
         .add("cluster_id", new.map(|id| id.to_string()))
         .add("bytes", chosen.plan.bytes())
         .add("dry_run", args.dry_run);
@@ -116,7 +112,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let text = match new {
         None => format!("would restore {size} to {dir}, {point}"),
         Some(id) => {
-            format!("restored {size} to {dir} as cluster {id}, node {}, {point}", args.node_id)
+            format!("restored {size} to {dir} as cluster {id}, node {}, {point}", args.node.node_id)
         }
     };
     session.output.done(&document, &text)
@@ -127,7 +123,7 @@ async fn copy_collection(
     chosen: &Chosen,
     (name, target): (&str, &str),
 ) -> Result {
-    let node = NewNode { node_id: 1, has_gap: false };
+    let node = NewNode::TEMPORARY;
     let fill =
         async |session: &Session, dir: &Path| chosen.restore(session, dir, node).await.map(drop);
     let records = collection::restore(session, (name, target), "point", fill).await?;
@@ -206,11 +202,18 @@ impl Chosen {
                     progress: &count,
                     stop,
                 };
-                built = restore.run(&plan).map(|catalog| Contents {
+                let mut checked = Ok(());
+                let accepts = |catalog: &Catalog| {
+                    checked = node.check_users("restore point", Some(catalog));
+                    checked.is_ok()
+                };
+                built = restore.run_if(&plan, accepts).map(|catalog| Contents {
                     catalogs: [(0, catalog)].into(),
                     ..Contents::default()
                 });
-                built.as_ref().map(drop).map_err(|error| failure(error.clone()))
+                checked?;
+                built.as_ref().map_err(|error| failure(error.clone()))?;
+                Ok((plan.point.clock_ms(), ()))
             });
             (new, built)
         };

@@ -33,7 +33,7 @@ fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
 }
 
 impl Contents {
-    fn catalog(&self, shard: u32) -> Option<&Catalog> {
+    pub(crate) fn catalog(&self, shard: u32) -> Option<&Catalog> {
         self.catalogs.get(&shard)?.as_ref()
     }
 

@@ -16,8 +16,12 @@ use std::{
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_storage::{
     clock::{Clock as _, OsRng, SystemClock},
-    dir::{ClusterId, DataDir, DirError, IDENTITY, Kind, LOCK, ReplicaDir, Wanted},
+    dir::{
+        ClusterId, DataDir, DirError, IDENTITY, Kind, LOCK, LastRun, ReplicaDir, StartRequest,
+        Wanted,
+    },
     disk::{Disk as _, RealDisk},
+    kv::catalog::Catalog,
 };
 use rustix::{
     fs::{Access, CWD, RenameFlags, renameat_with},
@@ -97,20 +101,61 @@ pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::io(format_args!("{what} {}", path.display()), error)
 }
 
-/// The options of a new data directory.
-#[derive(Clone, Copy, Debug)]
+/// The options of a restore that creates a data directory.
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct NewNode {
+    /// ID of the node that will use the directory
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) node_id: u64,
-    /// `--offset-gap`.
-    pub(crate) has_gap: bool,
+    /// Continue all partitions after a gap, so that no offset or version is reused (default)
+    #[arg(long, conflicts_with_all = ["collection", "reuse_offsets"])]
+    offset_gap: bool,
+    /// Make an exact copy, without the gap. Readers of the original cluster would then skip new records
+    #[arg(long, conflicts_with = "collection")]
+    reuse_offsets: bool,
+    /// Restore the users, including the credentials that were revoked later
+    #[arg(long, conflicts_with_all = ["collection", "drop_users"])]
+    keep_users: bool,
+    /// Drop all users at the first start, so that only the cluster key has access
+    #[arg(long, conflicts_with = "collection")]
+    drop_users: bool,
 }
 
-/// Creates the directory of a node. `fill` writes and syncs its shards, and gets the id of the new cluster.
+impl NewNode {
+    /// The temporary node from which one collection is copied.
+    pub(crate) const TEMPORARY: Self = Self {
+        node_id: 1,
+        offset_gap: false,
+        reuse_offsets: true,
+        keep_users: true,
+        drop_users: false,
+    };
+
+    /// Returns whether an option has decided about the users.
+    pub(crate) fn has_choice_of_users(self) -> bool {
+        self.keep_users || self.drop_users
+    }
+
+    /// Refuses a source with users, unless an option has decided about them.
+    pub(crate) fn check_users(self, source: &str, catalog: Option<&Catalog>) -> Result {
+        if self.has_choice_of_users() || !catalog.is_some_and(Catalog::has_had_users) {
+            return Ok(());
+        }
+        let message = format!(
+            "the {source} has users, whose credentials would be valid again even if they were revoked since; nothing was restored"
+        );
+        let hint = "pass --keep-users, and repeat the later revocations; or pass --drop-users, and create the users again";
+        Err(Failure::usage(message).hint(hint).into())
+    }
+}
+
+/// Creates the directory of a node. `fill` writes and syncs its shards, and gets the id of the new cluster. It returns the time
+/// of their state, beside its own result.
 pub(crate) fn create<T>(
     dir: &Path,
-    NewNode { node_id, has_gap }: NewNode,
+    NewNode { node_id, reuse_offsets, drop_users, .. }: NewNode,
     is_stopped: &AtomicBool,
-    fill: impl FnOnce(&Path, ClusterId) -> Result<T>,
+    fill: impl FnOnce(&Path, ClusterId) -> Result<(i64, T)>,
 ) -> Result<(ClusterId, T)> {
     let is_there = fs::metadata(dir).is_ok();
     let parent = nearest(dir);
@@ -122,20 +167,25 @@ pub(crate) fn create<T>(
     let opened = DataDir::open(&RealDisk, &place, &wanted, &SystemClock::default(), &mut rng);
     let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     let new = data.identity().cluster_id;
-    let filled = fill(&place, new)?;
+    let (time_ms, filled) = fill(&place, new)?;
+    let last = LastRun { time_ms, is_restored: true };
+    last.write(&RealDisk, &place).map_err(|error| failed("write in", &place, &error))?;
     mark_if_complete(&place)
-        .and_then(|()| ReplicaDir::set_need_gap(&RealDisk, &place, has_gap))
+        .and_then(|()| StartRequest::Gap.set(&RealDisk, &place, !reuse_offsets))
+        .and_then(|()| StartRequest::DropUsers.set(&RealDisk, &place, drop_users))
         .map_err(|error| Failure::of(error.code(), error.to_string()))?;
     drop(data);
     if is_stopped.load(Ordering::Relaxed) {
         return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
     }
-    // The lock file is never removed, so it is created only for a complete restore.
-    let reserved = is_there.then(|| DataDir::reserve(&RealDisk, dir)).transpose();
-    let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     if is_there {
-        // The directory may have changed while the source was being read.
-        refuse_entry(dir, entries(dir)?.iter().find(|name| !is_scratch(name)))?;
+        // The directory may have changed while the source was being read. The lock file is never removed, so it is created
+        // only for a restore that will succeed.
+        let check_empty = || refuse_entry(dir, entries(dir)?.iter().find(|name| !is_scratch(name)));
+        check_empty()?;
+        let reserved = DataDir::reserve(&RealDisk, dir);
+        let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
+        check_empty()?;
         move_into(&scratch, dir)?;
     } else {
         rename_unless_taken(&place, dir)?;
@@ -181,36 +231,33 @@ fn move_into(scratch: &Scratch, dir: &Path) -> Result {
 }
 
 /// Describes the offsets of the restored cluster, and warns if `--as` is ignored.
-pub(crate) fn explain_options(
-    session: &Session,
-    source: &str,
-    has_gap: bool,
-    new_name: Option<&str>,
-) {
+pub(crate) fn explain_options(session: &Session, node: NewNode, new_name: Option<&str>) {
     if new_name.is_some() {
         session
             .stderr
             .warning("--as has no effect without --collection: all collections keep their names");
     }
-    if has_gap {
+    if !node.reuse_offsets {
         session.stderr.notice(
             "at its first start, the node makes all partitions continue after a gap in their offsets. Start it with a \
              correct clock, and with this version of prkdb on every node",
         );
-    } else {
-        session.stderr.warning(&format!(
-            "new records will reuse the offsets and versions that were assigned after the time of the {source}, so \
-             consumers of the original cluster would skip records without an error. To replace that cluster, restore with --offset-gap",
-        ));
     }
 }
 
 /// Says which rights return, what the restored node will remove by itself, and how the cluster gets its shape back.
-pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), contents: &Contents) {
-    session.stderr.notice(&format!(
-        "users, roles, passwords and tokens are restored as of the time of the {source}, so anything that was \
-         revoked since is valid again. If the cluster has users, check them with: prkdb user list; prkdb token list",
-    ));
+pub(crate) fn announce(
+    session: &Session,
+    node: NewNode,
+    (source, time_ms): (&str, i64),
+    contents: &Contents,
+) {
+    if node.keep_users && contents.catalog(0).is_some_and(Catalog::has_had_users) {
+        session.stderr.notice(&format!(
+            "users, roles, passwords and tokens are restored as of the time of the {source}, so anything that was \
+             revoked since is valid again. Check them with: prkdb user list; prkdb token list",
+        ));
+    }
     let age_s =
         SystemClock::default().wall_ms().saturating_sub(time_ms).max(0).cast_unsigned() / 1000;
     let age = humantime::format_duration(std::time::Duration::from_secs(age_s));

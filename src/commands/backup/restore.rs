@@ -14,12 +14,12 @@ use std::{
 };
 
 use super::{
-    archive::Archive,
+    archive::{self, Archive},
     collection,
     contents::Contents,
     directory::{self, Guard, NewNode, announce, check_unused, failed, nearest},
     extract::{NotExtracted, cluster_id, extract},
-    inspect::{checked_in, open},
+    inspect::{PIECE_BYTES, checked_in, open},
     records::Records,
 };
 use crate::support::{
@@ -29,13 +29,17 @@ use crate::support::{
     session::Session,
 };
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_storage::dir::{ClusterId, IDENTITY};
+use prkdb_storage::{
+    CopyScan,
+    dir::{ClusterId, IDENTITY},
+    kv::catalog::Catalog,
+};
 use prkdb_types::ErrorCode;
 
 /// Arguments of `backup restore`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb backup restore nightly.backup --data-dir ./restored --offset-gap\n  \
+    after_help = "Examples:\n  prkdb backup restore nightly.backup --data-dir ./restored\n  \
     prkdb backup restore nightly.backup --data-dir ./restored --node-id 2 --dry-run\n  \
     prkdb backup restore nightly.backup --collection flights --as flights-restored"
 )]
@@ -57,12 +61,8 @@ pub(super) struct RestoreArgs {
     /// Name of the restored collection [default: its original name]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
     new_name: Option<String>,
-    /// Continue all partitions after a gap, so that no offset or version is reused. Use it to replace a lost cluster
-    #[arg(long, conflicts_with = "collection")]
-    offset_gap: bool,
-    /// ID of the node that will use the directory
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    node_id: u64,
+    #[command(flatten)]
+    node: NewNode,
     /// Run all checks without writing anything
     #[arg(long)]
     dry_run: bool,
@@ -99,6 +99,7 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     if let Some(name) = &args.collection {
         collection::refuse_directory(args.data_dir.as_deref())?;
         let target = args.new_name.as_deref().unwrap_or(name);
+        let args = &RestoreArgs { node: NewNode::TEMPORARY, ..args.clone() };
         let fill =
             async |session: &Session, dir: &Path| restored(session, args, dir).await.map(drop);
         let records = collection::restore(session, (name, target), "backup", fill).await?;
@@ -108,11 +109,11 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
             .output
             .done(&document, &format!("restored collection {target}, {records} records"));
     }
-    directory::explain_options(session, "backup", args.offset_gap, args.new_name.as_deref());
     let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
     let (archive, contents, new) = restored(session, args, dir).await?;
     let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
-    announce(session, ("backup", archive.about.created_ms), &contents);
+    directory::explain_options(session, args.node, args.new_name.as_deref());
+    announce(session, args.node, ("backup", archive.about.created_ms), &contents);
     crate::support::owner::warn_of_new_files(session.stderr, dir);
     report(session, args, &archive, new, bytes)
 }
@@ -145,6 +146,11 @@ fn restore(
 ) -> Result<Restored> {
     check_unused(dir, args.dry_run)?;
     let file = open_seekable(&args.file, dir, is_stopped)?;
+    if !args.node.has_choice_of_users() {
+        args.node
+            .check_users("backup", catalog_of(Stoppable(&file, Arc::clone(is_stopped))).as_ref())?;
+        (&file).rewind().map_err(|error| failed("read", &args.file, &error))?;
+    }
     let progress = Progress::new(has_progress, file.metadata().ok().map(|it| it.len()));
     let input = || Watched(Stoppable(&file, Arc::clone(is_stopped)), progress.counter());
     let mut records = Records::default();
@@ -159,10 +165,10 @@ fn restore(
         is_checked = !matches!(extracted, Err(NotExtracted::Directory(_)));
         let extracted =
             extracted.map_err(|(NotExtracted::Backup(it) | NotExtracted::Directory(it))| it)?;
-        extracted.adopt(&args.file, place, new)
+        let archive = extracted.adopt(&args.file, place, new)?;
+        Ok((archive.about.created_ms, archive))
     };
-    let node = NewNode { node_id: args.node_id, has_gap: args.offset_gap };
-    let created = directory::create(dir, node, is_stopped, fill);
+    let created = directory::create(dir, args.node, is_stopped, fill);
     if !is_checked {
         // Damage is reported first, because more disk space would not help then.
         (&file).rewind().map_err(|error| failed("read", &args.file, &error))?;
@@ -170,6 +176,22 @@ fn restore(
     }
     let (new, archive) = created?;
     Ok((archive, records.finish(), Some(new)))
+}
+
+/// Returns the catalogue of a backup. It reads only shard 0, which comes first, and leaves it to the restore to report damage.
+fn catalog_of(input: impl Read) -> Option<Catalog> {
+    let (mut scan, mut piece) = (CopyScan::default(), vec![0; PIECE_BYTES]);
+    let _ends_early = archive::read(input, |shard, name, content| {
+        if shard > 0 {
+            return Err(io::Error::other("shard 0 has ended").into());
+        }
+        scan.file(name);
+        while let len @ 1.. = content.read(&mut piece)? {
+            scan.data(piece.get(..len).unwrap_or_default());
+        }
+        Ok(())
+    });
+    scan.finish()
 }
 
 /// Opens a backup so that it can be read again. The copy of a pipe is on the disk of `dir`, and ends with the process.
@@ -203,7 +225,7 @@ fn report(
         let mut document = Object::document("prkdb.backup-restore/1");
         document
             .add("data_dir", dir.to_string())
-            .add("node_id", args.node_id)
+            .add("node_id", args.node.node_id)
             .add("from_cluster_id", archive.about.cluster_id.as_str())
             .add("cluster_id", new.map(|id| id.to_string()))
             .add("bytes", bytes)
@@ -215,7 +237,7 @@ fn report(
         None => session.output.confirmation(&format!("would restore {size} to {dir}")),
         Some(id) => session.output.confirmation(&format!(
             "restored {size} to {dir} as cluster {id}, node {}",
-            args.node_id
+            args.node.node_id
         )),
     }
 }

@@ -17,9 +17,6 @@ pub(super) struct Allowances {
     /// Restore values without their headers
     #[arg(long)]
     pub(super) drop_headers: bool,
-    /// Accept the gap in the offsets after a restore or a recovery; use it only if the collection was never compacted
-    #[arg(long)]
-    pub(super) across_gaps: bool,
     /// Skip the keys that cannot be restored, accept an incomplete plan, and exit with code 8 in either case
     #[arg(long)]
     pub(super) partial: bool,

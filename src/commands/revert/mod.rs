@@ -81,7 +81,7 @@ pub struct Args {
     collection: CollectionArg,
     /// List the last 20 writers that have several records, or as many as --limit
     #[arg(long, conflicts_with_all = [
-        "writers", "between", "prefix", "dry_run", "restart_ttl", "drop_headers", "across_gaps", "partial",
+        "writers", "between", "prefix", "dry_run", "restart_ttl", "drop_headers", "partial",
     ])]
     list: bool,
     /// Select the records whose timestamp is at or after the first time, and before the second

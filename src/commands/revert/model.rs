@@ -582,7 +582,6 @@ async fn run_seed(seed: u64) -> Verdict<(Holes, Ending)> {
     let allowances = Allowances {
         restart_ttl: rng.below(4) > 0,
         drop_headers: rng.below(4) > 0,
-        across_gaps: false,
         partial: rng.below(4) == 0,
     };
     let [first, second] = [usize::MAX, 0].map(|usual| {

@@ -244,19 +244,13 @@ impl Plan {
         if let Some(failure) = obstacle(state.settings(), state.collection.client_partitioner) {
             return Err(failure.into());
         }
-        if allowances.across_gaps && state.is_compacted() {
-            let failure = Failure::revert_refused(
-                "it is compacted, so a gap in its offsets may hide removed records",
-            );
-            return Err(failure.hint("omit --across-gaps").into());
-        }
         let mut plan = Self {
             selection,
             allowances,
             incomplete: None,
             keys: Vec::new(),
             ends: state.bounds.iter().map(|it| it.end).collect(),
-            holes: Holes::new(&state, allowances.across_gaps),
+            holes: Holes::new(&state),
             later_holes: None,
             beginnings: Beginnings::default(),
             totals: BTreeMap::new(),
@@ -270,10 +264,7 @@ impl Plan {
         plan.find_lasting_values(store).await?;
         let is_within_lag = plan.is_within_lag(store).await?;
         let now = store.state().await?;
-        // If a log start has moved during the reads, `--across-gaps` may have taken the removed records for part of a gap.
-        let is_trimmed =
-            plan.state.bounds.iter().zip(&now.bounds).any(|(then, now)| then.start != now.start);
-        if !plan.state.has_same_definition(&now) || allowances.across_gaps && is_trimmed {
+        if !plan.state.has_same_definition(&now) {
             return Err(changed().into());
         }
         if is_within_lag {
@@ -410,8 +401,7 @@ impl Plan {
         self.keys = vec![Key::default(); self.index.len()];
         let spans = self.spans(store).await?;
         if self.state.settings().retention_ms > 0 && !self.state.is_compacted() {
-            self.later_holes =
-                Some(Holes::within(&self.state, self.allowances.across_gaps, &spans));
+            self.later_holes = Some(Holes::within(&self.state, &spans));
         }
         let visit = |entry: &Entry<'_>| {
             let index = self.index_of(entry.key);
@@ -529,11 +519,6 @@ impl Plan {
         let mut counts = Counts::default();
         self.keys.iter().for_each(|key| counts.add(self.action(key)));
         counts
-    }
-
-    /// Returns whether the offsets have jumped, after a restore or a recovery.
-    pub(super) fn has_gap(&self) -> bool {
-        self.ends.iter().copied().any(prkdb_storage::sequencer::is_after_jump)
     }
 
     /// Returns whether a hole after a log start counts against the plan. Only such a hole can be the work of compaction.

@@ -2,7 +2,6 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
-use chrono::{DateTime, Datelike as _, SecondsFormat};
 use prkdb_client::Client;
 use prkdb_documents::failure::Failure;
 use prkdb_types::shell::quoted;
@@ -15,7 +14,7 @@ use super::{
 use crate::{
     collection,
     support::{
-        moment::time_text,
+        moment::{time_argument, time_text},
         output::Object,
         session::Session,
         writer::{Writer, revert_command},
@@ -176,9 +175,6 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
         ways.push("--drop-headers restores values without their headers".to_owned());
     }
     if has(Action::Unknown) || matches!(plan.incomplete, Some(Incomplete::Hole(_))) {
-        if plan.has_gap() && !plan.allowances.across_gaps && !plan.state.is_compacted() {
-            ways.push("--across-gaps accepts the gap of a restore or a recovery, if the collection was never compacted".to_owned());
-        }
         if !plan.has_hole_after_log_start() {
             ways.push("a truncation or a retention has removed the older records".to_owned());
         } else if plan.state.is_compacted() {
@@ -227,15 +223,6 @@ fn for_repeated(session: &Session, plan: &Plan, review: &Review) -> Option<Strin
     ))
 }
 
-/// Returns a time as an argument. A small number would be read as seconds.
-fn time_argument(ms: i64) -> String {
-    let time = DateTime::from_timestamp_millis(ms).filter(|it| (0..=9999).contains(&it.year()));
-    time.map_or_else(
-        || format!("@{ms}"),
-        |it| format!("@{}", it.to_rfc3339_opts(SecondsFormat::Millis, true)),
-    )
-}
-
 /// Returns the command for a selection. Its times are absolute, so that it selects the same records when it runs later.
 pub(super) fn command(
     session: &Session,
@@ -256,7 +243,6 @@ pub(super) fn command(
     let options = [
         ("--restart-ttl", allowances.restart_ttl),
         ("--drop-headers", allowances.drop_headers),
-        ("--across-gaps", allowances.across_gaps),
         ("--partial", allowances.partial),
     ];
     words

@@ -23,6 +23,19 @@ pub struct SecurityArgs {
     /// cluster key]
     #[arg(long, value_name = "FILE")]
     pub audit_log: Option<PathBuf>,
+    /// Further accounts of this machine that a node without a cluster key serves, as names or IDs, or 'all' [default:
+    /// only its own account, root and the members of the group prkdb]
+    #[arg(
+        long,
+        value_name = "USER,...",
+        env = "PRKDB_LOCAL_USERS",
+        hide_env_values = true,
+        value_delimiter = ','
+    )]
+    pub local_users: Option<Vec<String>>,
+    /// Serve all accounts if the system does not report who owns a connection
+    #[arg(long, hide = true)]
+    pub all_users_if_unknown: bool,
 }
 
 impl SecurityArgs {
@@ -34,6 +47,8 @@ impl SecurityArgs {
             tls_key: self.tls_key.or(other.tls_key),
             tls_client_ca: self.tls_client_ca.or(other.tls_client_ca),
             audit_log: self.audit_log.or(other.audit_log),
+            local_users: self.local_users.or(other.local_users),
+            all_users_if_unknown: self.all_users_if_unknown || other.all_users_if_unknown,
         }
     }
 }

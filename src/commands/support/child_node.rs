@@ -84,6 +84,7 @@ impl Node {
                 "127.0.0.1:0",
                 "--http",
                 "none",
+                "--all-users-if-unknown",
                 "--data-dir",
             ])
             .arg(dir.join("data"))

@@ -1,5 +1,6 @@
 //! Points in time in the zone that a command uses.
 
+use chrono::{DateTime, Datelike as _, SecondsFormat};
 use prkdb_documents::failure::{Failure, Result};
 
 use crate::support::{
@@ -63,4 +64,13 @@ pub(crate) const AMBIGUOUS: &str =
 /// Returns a time as the command prints times.
 pub(crate) fn time_text(session: &Session, ms: i64) -> String {
     Cell::Time(ms).text(UnitStyle::Raw, session.output.options.time)
+}
+
+/// Returns a time as an argument. A small number would be read as seconds.
+pub(crate) fn time_argument(ms: i64) -> String {
+    let time = DateTime::from_timestamp_millis(ms).filter(|it| (0..=9999).contains(&it.year()));
+    time.map_or_else(
+        || format!("@{ms}"),
+        |it| format!("@{}", it.to_rfc3339_opts(SecondsFormat::Millis, true)),
+    )
 }

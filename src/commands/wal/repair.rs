@@ -144,9 +144,7 @@ pub(super) fn check_history(shard: u32, report: &LogReport, plan: &CutPlan) -> R
          required"
     );
     let failure = Failure::of(ErrorCode::Corrupt, message);
-    Err(failure
-        .hint("restore a backup: prkdb backup restore FILE --data-dir DIR --offset-gap")
-        .into())
+    Err(failure.hint("restore a backup: prkdb backup restore FILE --data-dir DIR").into())
 }
 
 /// Refuses to cut the catalogue if partitions in other shards would lose their names.

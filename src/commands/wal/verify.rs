@@ -106,10 +106,10 @@ fn hint(place: &OpenDirectory, can_truncate: bool) -> String {
     let last_resort = if can_truncate {
         format!("truncate the log at the damage: prkdb wal repair --data-dir {path} --to DIR")
     } else {
-        "restore a backup: prkdb backup restore FILE --data-dir DIR --offset-gap".to_owned()
+        "restore a backup: prkdb backup restore FILE --data-dir DIR".to_owned()
     };
     format!(
-        "if other nodes have the shard, start this node, which rebuilds it from them. Otherwise, restore a copy of the file, run prkdb archive restore URL --data-dir DIR --offset-gap if there is an archive, or {last_resort}"
+        "if other nodes have the shard, start this node, which rebuilds it from them. Otherwise, restore a copy of the file, run prkdb archive restore URL --data-dir DIR if there is an archive, or {last_resort}"
     )
 }
 

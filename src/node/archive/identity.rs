@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use prkdb_archive::Folder;
 use prkdb_storage::dir::ClusterId;
+use prkdb_types::ErrorCode;
 use tracing::{info, warn};
 
 use super::{
     conflict,
     record::{FolderId, Record},
     settings::{self, Settings},
+    steps::{self, SHARE_HINT},
     unavailable,
 };
 use crate::{Node, outcome::Failure};
@@ -59,4 +61,29 @@ pub async fn accept(node: &Arc<Node>) -> Result<(), Failure> {
     let id = archive.folder(ClusterId(node.cluster_id())).begin().await?;
     info!(id, "an operator accepts the folder of the archive");
     Record::change(node, |record| record.folder = FolderId::Known(id)).await
+}
+
+/// Returns the ID of the cluster's folder at this node's URL; `None` if there is no such folder.
+pub(super) async fn seen(node: &Node) -> Result<Option<String>, Failure> {
+    let Some(archive) = node.config().archive.archive() else { return Ok(None) };
+    Ok(archive.folder(ClusterId(node.cluster_id())).id().await?)
+}
+
+/// Checks that another node sees the folder that the cluster has written, so that it could continue the archive.
+///
+/// # Errors
+/// It sees another folder or none. A store that fails is no error, because it must not prevent a switch.
+pub(crate) async fn check_shared(node: &Node, id: u64) -> Result<(), Failure> {
+    let (FolderId::Known(expected), stored) = (Record::stored(node).folder, Settings::stored(node))
+    else {
+        return Ok(());
+    };
+    let theirs = steps::folder_id_at(node, id).await;
+    let Some(url) = stored.url().filter(|_| theirs.is_some_and(|it| it != Some(expected))) else {
+        return Ok(());
+    };
+    let message = format!("at {url}, node {id} does not see the archive of the cluster");
+    Err(Failure::new(ErrorCode::MemberRefused, message).with_hint(format!(
+        "{SHARE_HINT}: mount the archive on node {id}, and run the command again"
+    )))
 }

@@ -7,7 +7,7 @@
 //!
 //! Shard 0 stores the settings (`settings`) and which folder the cluster writes (`record`, `identity`).
 //!
-//! No write, election or start waits for anything here, except for a hold, which ends by itself.
+//! No write, election or restart waits for anything here, except for a hold, which ends by itself.
 
 mod advice;
 mod backlog;
@@ -37,8 +37,9 @@ use prkdb_types::ErrorCode;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::{
-    advice::advice_for_recovery,
+    advice::check_recovery,
     backlog::keep_backlog,
+    identity::check_shared,
     report::{failed_attempts, hold_time, lag, oldest_point, reasons, traffic},
     settings::{check_options, options},
     steps::answer,

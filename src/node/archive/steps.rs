@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{
     compare, conflict,
     failing::Failing,
+    identity,
     settings::{AGREE_HINT, Settings},
     sync, unavailable, upload,
 };
@@ -23,7 +24,7 @@ use crate::{
     timeouts::PeerTimeout,
 };
 
-const SHARE_HINT: &str = "all nodes must share the directory or the bucket";
+pub(super) const SHARE_HINT: &str = "all nodes must share the directory or the bucket";
 
 /// Time limits of the steps.
 const QUESTION_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
@@ -36,6 +37,8 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) enum Step {
     /// Answered by any node, with its [`Settings`].
     Settings,
+    /// Answered by any node, with the ID of the cluster's folder as that node sees it. Needs feature level 11.
+    FolderId,
     /// Answered by the writer, with the mark of each shard.
     Marks,
     /// Answered by the writer, with the time of a new restore point. Needs feature level 8.
@@ -194,6 +197,7 @@ pub(crate) async fn answer(
 async fn take(node: &Arc<Node>, step: Step) -> Result<bytes::Bytes, Failure> {
     Ok(match step {
         Step::Settings => encode(&Settings::own(node)),
+        Step::FolderId => encode(&identity::seen(node).await?),
         Step::Marks => encode(&node.archive.view.borrow().marks),
         Step::LastPoint => encode(&Box::pin(sync::last_point(node)).await?),
         Step::Ask(ask) => encode(&Box::pin(compare::ask(node, *ask)).await?),
@@ -210,19 +214,15 @@ pub(super) async fn call<T: DeserializeOwned>(
 ) -> Result<T, Failure> {
     let time_max = match step {
         Step::Settings | Step::Marks | Step::Hold { .. } => node.timeouts().of(QUESTION_TIME_MAX),
-        Step::Ask(_) => node.timeouts().of(ASK_TIME_MAX),
+        Step::Ask(_) | Step::FolderId => node.timeouts().of(ASK_TIME_MAX),
         Step::Upload(_) => UPLOAD_TIME_MAX,
         Step::LastPoint => sync::STOP_TIME_MAX * 2,
     };
     let answered = async {
-        let Some(other) = at else { return take(node, step).await };
-        let channel = node.connections().for_requests(&other.address);
-        let channel =
-            channel.map_err(|error| unavailable(format!("{}: {error}", other.address)))?;
-        let cluster_id = node.cluster_id().to_vec().into();
-        let request = v1::ArchiveStepRequest { cluster_id, step: encode(&step) };
-        let reply = of_peer(channel).archive_step(request).await;
-        reply.map(|it| it.into_inner().answer).map_err(|status| failure_of(other.node_id, &status))
+        match at {
+            Some(other) => request(node, other, &step).await,
+            None => take(node, step).await,
+        }
     };
     let Ok(answer) = tokio::time::timeout(time_max, Box::pin(answered)).await else {
         let id = at.map_or(node.node_id(), |other| other.node_id);
@@ -232,6 +232,26 @@ pub(super) async fn call<T: DeserializeOwned>(
         )));
     };
     decode(&answer?)
+}
+
+async fn request(node: &Node, other: &Leader, step: &Step) -> Result<bytes::Bytes, Failure> {
+    let channel = node.connections().for_requests(&other.address);
+    let channel = channel.map_err(|error| unavailable(format!("{}: {error}", other.address)))?;
+    let cluster_id = node.cluster_id().to_vec().into();
+    let request = v1::ArchiveStepRequest { cluster_id, step: encode(step) };
+    let reply = of_peer(channel).archive_step(request).await;
+    reply.map(|it| it.into_inner().answer).map_err(|status| failure_of(other.node_id, &status))
+}
+
+/// Returns the ID of the cluster's folder as a member sees it; `None` if that member or its store does not respond.
+pub(super) async fn folder_id_at(node: &Node, id: u64) -> Option<Option<String>> {
+    let asked = async {
+        match node.other_nodes().into_iter().find(|it| it.node_id == id) {
+            Some(other) => decode(&request(node, &other, &Step::FolderId).await?),
+            None => identity::seen(node).await,
+        }
+    };
+    tokio::time::timeout(node.timeouts().of(ASK_TIME_MAX), Box::pin(asked)).await.ok()?.ok()
 }
 
 /// As [`call`], at the leader of a shard. It does not wait for a node that has ceased to lead.

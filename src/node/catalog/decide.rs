@@ -36,7 +36,7 @@ pub(super) fn decide(
 ) -> Result<Decision, Failure> {
     let is_allowed_for_mirror = matches!(
         change,
-        Change::Mirror(..) | Change::Promote(_) | Change::MarkMovable | Change::Drop
+        Change::Mirror(..) | Change::Promote(_) | Change::MarkMovable | Change::Drop { .. }
     );
     let decision = decide_for_any(node, name, change)?;
     if matches!(decision, Decision::Write(..))
@@ -103,7 +103,7 @@ fn decide_for_any(node: &Node, name: &CollectionName, change: Change) -> Result<
         Change::Mirror(source, original) => mirror::define(node, name, route, source, original),
         Change::Promote(ending) => mirror::promote(node, &*route?, ending),
         Change::Colocate => colocate(node, &route?.collection),
-        Change::Drop => drop_row(&catalog, name, route),
+        Change::Drop { .. } => drop_row(&catalog, name, route),
     }
 }
 

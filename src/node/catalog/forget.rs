@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use prkdb_storage::kv::catalog::{Catalog, CollectionEntry};
 
-use super::{Turn, shards};
+use super::{Turn, names, shards};
 use crate::{Node, outcome::Failure};
 
 /// So many dropped rows are kept, and so many partitions in them.
@@ -50,6 +50,8 @@ pub(super) async fn forget_dropped(node: &Node, turn: &Turn<'_>) -> Result<(), F
     if ids.is_empty() {
         return Ok(());
     }
+    // The shards forget the ends of the partitions too.
+    turn.write(names::before_forgetting(node, &ids).await?).await?;
     let record = catalog.forgetting(&ids).into_record();
     for shard in hosts.into_iter().filter(|shard| *shard != 0) {
         shards::send(node, shard, vec![record.clone()]).await?;

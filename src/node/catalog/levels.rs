@@ -43,6 +43,11 @@ pub(crate) fn has_current_level(node: &Node) -> bool {
     level_of(&node.catalog()) >= LEVEL
 }
 
+/// Returns whether every member runs this release. A single node does, although it stays at the previous level.
+pub(crate) fn all_have_current_level(node: &Node) -> bool {
+    has_current_level(node) || node.is_single().unwrap_or(false)
+}
+
 /// Returns the record that stores a feature level.
 pub(crate) fn level_record(catalog: &Catalog, level: u32) -> bytes::Bytes {
     cluster_record(catalog, PROPERTY, level.to_string())

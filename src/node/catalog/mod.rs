@@ -4,8 +4,8 @@
 //! then the commands for the shards with its partitions (`turn`, `shards`). Each command is idempotent by subject and version,
 //! so a repeated request or the leader's `upkeep` can finish an interrupted change.
 //!
-//! `partitions` checks ranges and chooses shards. `forget` removes the rows of dropped collections. Splits and moves are
-//! in `reshape`, which writes their rows with the same `Turn`.
+//! `partitions` checks ranges and chooses shards. `forget` removes the rows of dropped collections, and `names` keeps their
+//! offsets from being reused. Splits and moves are in `reshape`, which writes their rows with the same `Turn`.
 
 mod decide;
 mod declaration;
@@ -14,6 +14,7 @@ mod forget;
 pub(crate) mod level_gate;
 pub(crate) mod levels;
 mod mirror;
+mod names;
 mod partitions;
 pub(crate) mod shards;
 #[cfg(test)]
@@ -68,7 +69,10 @@ pub enum Change {
     /// Ends a mirror, unless it has ended.
     Promote(Ending),
     Rename(CollectionName),
-    Drop,
+    Drop {
+        /// The next collection with its name does not continue after its offsets.
+        reuses_offsets: bool,
+    },
 }
 
 /// Reads the name of a collection.
@@ -94,11 +98,11 @@ pub async fn change(
     let node = Arc::clone(node);
     to_the_end(async move {
         let mut turn = Turn::take(&node).await?;
+        let reuses_offsets = matches!(change, Change::Drop { reuses_offsets: true });
         match decide::decide(&node, &name, change)? {
             Decision::Write(row, properties) => {
                 partitions::check_layout(&node, &row, properties.as_ref())?;
-                turn.write_change(&row, properties).await?;
-                Ok((row, true))
+                Ok((Box::pin(turn.write_change(row, properties, reuses_offsets)).await?, true))
             }
             Decision::Unchanged(row) => {
                 turn.update_shards(&row).await?;

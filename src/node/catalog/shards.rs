@@ -157,8 +157,7 @@ fn first_offset(node: &Node, row: &CollectionEntry) -> u64 {
     let loss = node.last_loss(|shard| shard == 0);
     if !row.gets_gaps() {
         0
-    } else if loss == node.fencing().get().restored {
-        // Scripts expect a collection that is created after a restore to start at 0.
+    } else if bug!(NewCollectionAfterRestoreWithoutGap) && loss == node.fencing().get().restored {
         row.layout.floor
     } else {
         row.layout.floor.max(fence::offset_after(loss))

@@ -13,7 +13,7 @@ use prkdb_types::{
 };
 use tokio::{sync::MutexGuard, time::Instant};
 
-use super::shards;
+use super::{names, shards};
 use crate::{
     Node,
     outcome::{Failure, Outcome},
@@ -68,11 +68,22 @@ impl<'a> Turn<'a> {
         row: &CollectionEntry,
         properties: Option<BTreeMap<String, String>>,
     ) -> Result<(), Failure> {
+        self.write_row_with(row, properties, Vec::new()).await
+    }
+
+    /// As [`Turn::write_row`], with further records in the same entry.
+    async fn write_row_with(
+        &self,
+        row: &CollectionEntry,
+        properties: Option<BTreeMap<String, String>>,
+        further: Vec<Bytes>,
+    ) -> Result<(), Failure> {
         let record = row.record();
         let mut records = vec![record.clone()];
         if let Some(properties) = properties {
             records.push(CollectionProperties { collection: row.id, properties }.into_record());
         }
+        records.extend(further);
         self.write(records).await?;
         // An earlier change that ran out of time may have taken this version. The shards must learn only the stored row.
         if self
@@ -90,24 +101,44 @@ impl<'a> Turn<'a> {
         ))
     }
 
-    /// Writes a row and its commands. Before a name gets a new meaning, every shard must know that the old one has ended:
-    /// shards refuse requests by that knowledge.
+    /// Writes a row and its commands, and returns the stored row.
     pub(super) async fn write_change(
         &mut self,
-        row: &CollectionEntry,
+        mut row: CollectionEntry,
         properties: Option<BTreeMap<String, String>>,
-    ) -> Result<(), Failure> {
-        let takes_name = !row.is_dropped && self.node.catalog().by_name(&row.name).is_none();
-        if takes_name && *self.finished_in != Some(self.term) {
+        reuses_offsets: bool,
+    ) -> Result<CollectionEntry, Failure> {
+        if !row.is_dropped && self.node.catalog().by_name(&row.name).is_none() {
             // Nothing of this change is written yet.
-            self.finish_changes_of(&row.name)
+            self.prepare_name(&mut row)
                 .await
                 .map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?;
         }
         let finished_in = self.finished_in.take();
-        self.write_row(row, properties).await?;
-        self.update_shards(row).await?;
+        self.write_row_with(&row, properties, names::records(self.node, &row, reuses_offsets))
+            .await?;
+        self.update_shards(&row).await?;
         *self.finished_in = finished_in;
+        Ok(row)
+    }
+
+    /// Prepares a row that takes a free name. Before a name gets a new meaning, every shard must know that the old one has
+    /// ended: shards refuse requests by that knowledge.
+    async fn prepare_name(&mut self, row: &mut CollectionEntry) -> Result<(), Failure> {
+        if *self.finished_in != Some(self.term) {
+            self.finish_changes_of(&row.name).await?;
+        }
+        if names::continue_offsets(self.node, row).await?
+            && let Some(known) = self.node.catalog().collections.get(&row.id)
+        {
+            // The shards write the gap under the old name, so that no record gets a lower offset under the new one.
+            let with_gap = CollectionEntry { name: known.name.clone(), ..row.clone() };
+            let finished_in = self.finished_in.take();
+            self.write_row(&with_gap, None).await?;
+            self.update_shards(&with_gap).await?;
+            *self.finished_in = finished_in;
+            row.version += 1;
+        }
         Ok(())
     }
 

@@ -73,11 +73,13 @@ pub(crate) fn check_advertised(
     Err(NodeError::Config { problems: vec![problem], hint })
 }
 
+/// Returns whether only this machine reaches a `HOST:PORT`.
+pub(super) fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+}
+
 fn is_hidden_by(advertised: &str, logged: &str, others: &[String]) -> bool {
-    let is_loopback = |address: &str| {
-        address.starts_with("localhost:")
-            || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
-    };
     let is_remote = |address: &str| !address.is_empty() && !is_loopback(address);
     is_loopback(advertised) && is_remote(logged) && others.iter().any(|it| is_remote(it))
 }

@@ -1,6 +1,6 @@
 //! The identity that a node presents to its peers.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use prkdb_proto::v1::{self, peer_client::PeerClient};
@@ -88,6 +88,7 @@ impl Cluster<'_> {
             write_options: Some(super::switch::write_options(self.node.config())),
             has_bootstrapped: self.has_bootstrapped(),
             has_client_writes: self.has_client_writes(),
+            doubts_time: self.node.doubts_time.load(Relaxed),
         }
     }
 

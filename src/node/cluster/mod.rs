@@ -41,7 +41,7 @@ pub use changes::{Added, Removal, Voters};
 pub(super) use ends::check_directory;
 pub(super) use join::{
     admission::VOTERS_MAX,
-    bootstrap::{Role, check_peers, meet},
+    bootstrap::{Role, adopt_time_of_member, check_peers, meet},
     duplicates::removal_command,
     intake::admit_candidates,
     joining::stay_member,

@@ -44,7 +44,7 @@ use self::{
     steps::ask,
 };
 use super::{changes::refused, introduction::member_of};
-use crate::{Node, catalog::levels::supported_level, outcome::Failure, raft::Member};
+use crate::{Node, archive, catalog::levels::supported_level, outcome::Failure, raft::Member};
 
 /// Pause before the next round, if a step has to wait.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -133,7 +133,8 @@ impl Recovery<'_> {
             Plan::of(&survivors, (&silent, &rejoining), &self.lost, &self.asks.give_up, wall_ms)?;
         let (node, fence) = (self.node, survivors.fence().number);
         if self.reply.is_none() {
-            let preview = self.preview(&survivors, &plan).await?;
+            let mut preview = self.preview(&survivors, &plan).await?;
+            preview.changes.extend(self.check_archive(&survivors, &plan).await?);
             self.reply = Some(describe(node, &survivors, &plan, preview));
         }
         let reply = self.reply.get_or_insert_default();
@@ -231,6 +232,20 @@ impl Recovery<'_> {
                 )))
             }
         }
+    }
+
+    /// Refuses to begin a recovery that loses archived writes. One that has begun can always be finished.
+    async fn check_archive(
+        &self,
+        survivors: &Survivors,
+        plan: &Plan,
+    ) -> Result<Option<String>, Failure> {
+        let end = |shard| {
+            survivors.best(shard).and_then(|(_, best)| best.state.last).map_or(0, |it| it.index)
+        };
+        let ends = plan.actions.keys().map(|shard| (*shard, end(*shard))).collect();
+        let accepts_loss = self.asks.ignore_archive || plan.fence.is_none();
+        Box::pin(archive::check_recovery(self.node, &ends, accepts_loss)).await
     }
 
     /// Refuses to declare a node lost that some survivor reaches, unless a fence has done so already.

@@ -253,11 +253,11 @@ impl Cluster<'_> {
     }
 
     /// Returns the number of the cluster's shards if a starting node may repair a lost replica; `None` if it must end.
-    /// The number is 0 if no other node says it, unless `needs_number` waits for one.
+    /// The number is 0 if no other node says it, unless shard 0 is lost for the reason in `lost_catalog`: then it waits.
     pub(crate) async fn shards_for_repair(
         self,
         others: &[String],
-        needs_number: bool,
+        lost_catalog: Option<&str>,
     ) -> Option<u32> {
         if !self.node.config().repairs || others.is_empty() {
             return None;
@@ -271,10 +271,10 @@ impl Cluster<'_> {
                 // Only shard 0 is on every node.
                 Some(1..) if peers.iter().any(|peer| peer.is_placed) => return Some(1),
                 Some(data_shards @ 1..) => return Some(data_shards + 1),
-                _ if !needs_number => return Some(0),
-                _ => self
+                _ if let Some(why) = lost_catalog => self
                     .node
-                    .waits("shard 0 is lost here: waiting for a node that has it".to_owned()),
+                    .waits(format!("shard 0 is lost here ({why}): waiting for a node that has it")),
+                _ => return Some(0),
             }
             sleep(BLOCKED_PAUSE).await;
         }

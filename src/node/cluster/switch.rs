@@ -115,6 +115,7 @@ impl Cluster<'_> {
             return Err(refused(message).with_hint("prkdb member list"));
         }
         self.check_switch(new, old, &rest).await?;
+        archive::check_shared(self.node, new).await?;
         self.promote_member(new, is_dry_run).await?;
         if !is_dry_run {
             self.mark_standbys(new, old, &rest).await.map_err(|failure| {

@@ -15,4 +15,23 @@ pub struct SecurityConfig {
     pub audit_log: Option<PathBuf>,
     /// Callers without credentials may do everything, from other machines too.
     pub allow_insecure: bool,
+    /// The further accounts of this machine that a node without a cluster key serves.
+    pub local_users: LocalUsers,
+}
+
+/// The accounts that a node without a cluster key serves, besides its own, root and the members of the group `prkdb`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalUsers {
+    /// The accounts with these names or IDs.
+    Listed(Vec<String>),
+    /// Every account.
+    All,
+    /// No further account; but every account if the system does not report who owns a connection.
+    AllIfUnknown,
+}
+
+impl Default for LocalUsers {
+    fn default() -> Self {
+        Self::Listed(Vec::new())
+    }
 }

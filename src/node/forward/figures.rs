@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
-use prkdb_proto::v1::{FiguresReply, FiguresRequest, figures_reply::Item, figures_request};
+use prkdb_proto::v1::{FiguresReply, FiguresRequest, Gap, figures_reply::Item, figures_request};
 use prkdb_storage::{Bounds, Shard, kv::catalog::CollectionEntry};
 use prkdb_types::{BatchHeader, ErrorCode, command::PartitionPlace};
 use tokio::time::Instant;
@@ -193,7 +193,62 @@ pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<Figures
     Ok(FiguresReply {
         items,
         keys: asks.collections.iter().map(|id| handle.shard.keys(*id)).collect(),
+        gaps: asks.gaps_of.iter().flat_map(|it| gaps_in(&handle.shard, *it)).collect(),
+        highest_end: asks.ends_of.iter().map(|it| handle.shard.last_end(*it)).fold(0, u64::max),
+        term: handle.term(),
     })
+}
+
+fn gaps_in(shard: &Shard, partition: u32) -> impl Iterator<Item = Gap> {
+    shard.gaps(partition).into_iter().map(move |it| Gap { partition, start: it.start, end: it.end })
+}
+
+/// Returns the gaps of some partitions, each with its number in the collection.
+pub(crate) async fn gaps(
+    node: &Node,
+    places: impl Iterator<Item = PartitionPlace>,
+) -> Result<Vec<Gap>, Failure> {
+    let mut by_shard = BTreeMap::<u32, BTreeMap<u32, u32>>::new();
+    for place in places {
+        by_shard.entry(place.shard).or_default().insert(place.partition, place.number);
+    }
+    let mut gaps = Vec::new();
+    for (shard, numbers) in by_shard {
+        let gaps_of = numbers.keys().copied().collect();
+        let reply =
+            of_any_shard(node, FiguresRequest { shard, gaps_of, ..Default::default() }).await?;
+        let numbered = |gap: Gap| Some(Gap { partition: *numbers.get(&gap.partition)?, ..gap });
+        gaps.extend(reply.gaps.into_iter().filter_map(numbered));
+    }
+    Ok(gaps)
+}
+
+/// Returns the highest end of some partitions that a shard has or has dropped, and the shard's term.
+pub(crate) async fn highest_end(
+    node: &Node,
+    shard: u32,
+    ends_of: Vec<u32>,
+) -> Result<(u64, u64), Failure> {
+    let reply = of_any_shard(node, FiguresRequest { shard, ends_of, ..Default::default() }).await?;
+    Ok((reply.highest_end, reply.term))
+}
+
+async fn of_any_shard(node: &Node, asks: FiguresRequest) -> Result<FiguresReply, Failure> {
+    match node.holder_elsewhere(asks.shard)? {
+        None => Box::pin(answer(node, &asks)).await,
+        Some(holder) => Box::pin(request(node, &holder, asks)).await,
+    }
+}
+
+async fn request(
+    node: &Node,
+    holder: &Leader,
+    asks: FiguresRequest,
+) -> Result<FiguresReply, Failure> {
+    let asks = FiguresRequest { cluster_id: node.cluster_id().to_vec().into(), ..asks };
+    let mut client = of_peer(connect(node, holder)?);
+    let deadline = Instant::now() + node.timeouts().of(ANSWER_TIME_MAX);
+    answer_by(deadline, holder, client.figures(asks)).await
 }
 
 /// Measures partitions on a thread that may block: after a start, that reads all their sidecars.
@@ -236,14 +291,7 @@ pub(crate) async fn ask(
     holder: &Leader,
     asks: FiguresRequest,
 ) -> Result<Vec<Item>, Failure> {
-    let asks = FiguresRequest { cluster_id: node.cluster_id().to_vec().into(), ..asks };
-    let mut client = of_peer(connect(node, holder)?);
-    let reply = answer_by(
-        Instant::now() + node.timeouts().of(ANSWER_TIME_MAX),
-        holder,
-        client.figures(asks.clone()),
-    )
-    .await?;
+    let reply = request(node, holder, asks.clone()).await?;
     if reply.items.len() != asks.items.len() {
         let (id, got, wanted) = (holder.node_id, reply.items.len(), asks.items.len());
         let message =

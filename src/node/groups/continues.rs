@@ -4,7 +4,7 @@ use prkdb_storage::bug;
 use prkdb_types::ErrorCode;
 
 use super::{CommitKey, Group};
-use crate::{Node, catalog::levels::has_current_level, outcome::Failure, router::Route};
+use crate::{Node, catalog::levels::all_have_current_level, outcome::Failure, router::Route};
 
 /// Refuses a commit with `code` if the group has an offset in the partition that differs from `continues`.
 pub(super) fn check(
@@ -31,7 +31,7 @@ pub(super) fn check(
 /// Returns whether a reader without a member must state exactly where the group is. A node with version 0.1.9 gives its
 /// HTTP readers an offset for each partition, even if the group has none.
 pub fn is_exact(node: &Node) -> bool {
-    has_current_level(node) || node.is_single().unwrap_or(false)
+    all_have_current_level(node)
 }
 
 /// Refuses a commit without a member if only the group has an offset in the partition, or if only the commit states one.

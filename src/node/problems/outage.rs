@@ -5,6 +5,8 @@
 
 use prkdb_proto::tally::is_quorum;
 use prkdb_proto::v1;
+use prkdb_storage::dir::BIRTH;
+use prkdb_types::shell::quoted;
 
 use super::MaySee;
 use crate::{Node, cluster::shard_list::Voters};
@@ -12,11 +14,27 @@ use crate::{Node, cluster::shard_list::Voters};
 /// Collections in one message; the others are counted.
 const NAMES_MAX: usize = 5;
 
+/// Returns the step for a directory that was moved.
+pub(crate) fn after_a_move(node: &Node) -> String {
+    let file = node.config().data_dir.join(BIRTH);
+    let file = std::path::absolute(&file).unwrap_or(file);
+    format!(
+        "if the files were moved, and the node has not run on the originals since, start it again after: rm {}",
+        quoted(file.as_os_str())
+    )
+}
+
 const WAIT: &str = "wait for the election; if no leader is elected, read the logs of the nodes";
 
-/// The hint for a replica that an operator has truncated.
-pub(super) const AFTER_TRUNCATION: &str =
-    "start the nodes that are down, so that a voter with a complete log can lead";
+/// Returns the hint for a replica that an operator has truncated or copied.
+pub(super) fn after_truncation(node: &Node) -> String {
+    let start = "start the nodes that are down, so that a voter with a complete log can lead";
+    if node.is_copy() {
+        format!("{}. Otherwise {start}", after_a_move(node))
+    } else {
+        start.to_owned()
+    }
+}
 
 /// Returns the reason of a shard that has no leader.
 pub(super) fn of_leaderless(node: &Node, shard: u32, may_see: MaySee<'_>) -> v1::Reason {
@@ -84,7 +102,7 @@ fn remedy_of(node: &Node, shard: u32) -> Option<(String, bool)> {
         return Some((format!("a recovery has not finished; {}", repeat_recovery(node)), false));
     }
     if node.cluster().has_truncated_replica(shard) {
-        return Some((AFTER_TRUNCATION.to_owned(), true));
+        return Some((after_truncation(node), true));
     }
     if let Some(remedy) = remedy(&voters) {
         return Some((remedy, true));

@@ -368,7 +368,12 @@ mod tests {
     };
 
     fn user(name: &str) -> Caller {
-        let login = Login { name: name.to_owned(), proof: Proof::Certificate, expires_ms: None };
+        let login = Login {
+            name: name.to_owned(),
+            proof: Proof::Certificate,
+            expires_ms: None,
+            issued_ms: None,
+        };
         Principal::User(Box::new(login)).into()
     }
 

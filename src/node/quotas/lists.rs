@@ -103,7 +103,12 @@ pub async fn list_quotas(
     let mut rates = rates(context, &users.quotas, only);
     if !request.with_use {
         rates.iter_mut().for_each(|it| (it.write_use_bytes, it.read_use_bytes) = (0, 0));
-        return Ok(v1::ListQuotasReply { rates, spaces, silent_nodes: Vec::new() });
+        return Ok(v1::ListQuotasReply {
+            rates,
+            spaces,
+            silent_nodes: Vec::new(),
+            access_version: users.version,
+        });
     }
     let patterns: Vec<&str> = spaces.iter().map(|it| it.collections.as_str()).collect();
     let call = |mut client: AccessClient<Channel>, it| async move { client.list_quotas(it).await };
@@ -122,7 +127,7 @@ pub async fn list_quotas(
             own.read_use_bytes = own.read_use_bytes.max(other.read_use_bytes);
         }
     }
-    Ok(v1::ListQuotasReply { rates, spaces, silent_nodes })
+    Ok(v1::ListQuotasReply { rates, spaces, silent_nodes, access_version: users.version })
 }
 
 /// Returns the rates of all users or of one, in the order of their names, with their use on this node.

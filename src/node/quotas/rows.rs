@@ -276,11 +276,14 @@ pub(super) async fn write_space(
     (before, row): (Option<Stored<SpaceRow>>, Option<SpaceRow>),
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let changes = RowChanges {
+    let mut changes = RowChanges {
         expected: vec![(space_key(pattern), before.map(|it| it.version))],
         values: vec![(space_key(pattern), row.map(|row| row.encode_to_vec().into()))],
         is_revocation: false,
     };
+    if before.map(|it| it.row.bytes) != row.map(|row| row.bytes) {
+        changes.values.push(Users::next_version());
+    }
     write(node, changes, deadline).await
 }
 

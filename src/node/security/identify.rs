@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use prkdb_tls::{Holder, Token};
+use prkdb_tls::{Holder, Token, Verified};
 use prkdb_types::ErrorCode;
 use tokio::time::timeout;
 
@@ -20,6 +20,7 @@ impl Users {
     ///
     /// # Errors
     /// [`ErrorCode::Unauthenticated`], which is written to the audit log; [`ErrorCode::Overloaded`];
+    /// [`ErrorCode::PermissionDenied`] for an account that a node without a key does not serve;
     /// [`ErrorCode::Replaying`] and [`ErrorCode::NoLeader`] if this node may not have the credential yet.
     pub async fn identify(
         node: &Node,
@@ -31,10 +32,8 @@ impl Users {
         let here = |principal| Caller { principal, address: Some(origin.address) };
         let claimed = credential.claimed_user().map(str::to_owned);
         let found = match (security.keys.load_full(), credential) {
-            (None, _) => Ok(here(Principal::Anonymous)),
-            (_, Credential::Forwarded(caller))
-                if matches!(origin.certificate, Some((Holder::Node, _))) =>
-            {
+            (None, _) => security.check_account(origin).map(|()| here(Principal::Anonymous)),
+            (_, Credential::Forwarded(caller)) if origin.is_node() => {
                 if let Some(login) = caller.principal.login()
                     && security.users.load().find(login, security.now_ms()).is_err()
                 {
@@ -85,7 +84,11 @@ async fn principal(
         )
         .with_hint("connect with TLS: set PRKDB_TOKEN, and use a client that supports tokens"));
     }
-    let is_user = has_secret || matches!(origin.certificate, Some((Holder::User(_), _)));
+    let is_user =
+        has_secret || matches!(origin.certificate, Some(Verified { holder: Holder::User(_), .. }));
+    if is_user && node.security().drops_users() {
+        return Err(node.not_open());
+    }
     // This makes a role that was granted a moment ago valid on every node.
     let is_first = is_user && !origin.has_caught_up.swap(true, Ordering::Relaxed);
     let caught_up = if is_first { Some(catch_up(node).await) } else { None };
@@ -104,11 +107,14 @@ async fn principal(
         (_, _) if is_user && node.phase() == Phase::Replaying => return Err(node.not_open()),
         (Credential::Password(name, password), _) => by_password(node, name, &password).await?,
         (Credential::Scram(proof), _) => proof.login(node).await?,
-        (_, Some((Holder::User(name), expires_ms))) => {
-            Login { name: name.clone(), proof: Proof::Certificate, expires_ms: *expires_ms }
-        }
-        (_, Some((Holder::Node, _))) => return Ok(Principal::Node),
-        (_, Some((Holder::Admin, _))) => return Ok(Principal::KeyHolder),
+        (_, Some(Verified { holder: Holder::User(name), issued_ms, expires_ms })) => Login {
+            name: name.clone(),
+            proof: Proof::Certificate,
+            expires_ms: *expires_ms,
+            issued_ms: *issued_ms,
+        },
+        (_, Some(Verified { holder: Holder::Node, .. })) => return Ok(Principal::Node),
+        (_, Some(Verified { holder: Holder::Admin, .. })) => return Ok(Principal::KeyHolder),
         (_, None) => return Ok(Principal::Anonymous),
     };
     Ok(Principal::User(Box::new(login)))
@@ -140,6 +146,7 @@ fn by_token(node: &Node, keys: &Keys, token: &Token) -> Option<Login> {
         name: name.to_string(),
         proof: Proof::Token(token.id().to_owned()),
         expires_ms: row.expires_ms,
+        issued_ms: None,
     })
 }
 
@@ -150,7 +157,12 @@ async fn by_password(node: &Node, name: String, password: &str) -> Result<Login,
     let is_right = checked.inspect_err(|_| node.metrics().limit(names::PASSWORD_CHECKS))?;
     let stored = stored.filter(|_| is_right);
     let stored = stored.ok_or_else(|| unauthenticated("the user or the password is wrong"))?;
-    Ok(Login { name, proof: Proof::Password(stored.salt.clone()), expires_ms: None })
+    Ok(Login {
+        name,
+        proof: Proof::Password(stored.salt.clone()),
+        expires_ms: None,
+        issued_ms: None,
+    })
 }
 
 #[cfg(test)]
@@ -200,7 +212,11 @@ mod tests {
         .unwrap();
         let cluster_key = Some(file.path().to_owned());
         node.security().load(Some(SecurityConfig { cluster_key, ..Default::default() })).unwrap();
-        let peer = Origin::new([127, 0, 0, 1].into(), true, Some((Holder::Node, None)));
+        let peer = Origin::new(
+            [127, 0, 0, 1].into(),
+            true,
+            Some(Verified { holder: Holder::Node, issued_ms: None, expires_ms: None }),
+        );
         let login = Login {
             name: "ann".to_owned(),
             proof: Proof::Token("id".to_owned()),

@@ -17,7 +17,7 @@ use tracing::{error, info, warn};
 use super::{Security, lock};
 use crate::{
     Config,
-    config::{HttpListen, SecurityConfig},
+    config::{HttpListen, LocalUsers, SecurityConfig},
 };
 
 const NODE_LIFETIME: Duration = Duration::from_hours(90 * 24);
@@ -172,10 +172,13 @@ impl Security {
         let Some(config) = new.or_else(|| Some(old.as_ref()?.config.clone())) else {
             return Ok(());
         };
+        let local_users =
+            if config.allow_insecure { LocalUsers::All } else { config.local_users.clone() };
+        self.local_users.store(Arc::new(local_users));
         let Some(path) = config.cluster_key.clone() else {
             if old.is_some() {
                 error!(
-                    "cluster_key was removed: the node stays secured, and needs the key at its next start if it has users"
+                    "cluster_key was removed: the node stays secured, and needs the key at its next start"
                 );
             }
             return Ok(());

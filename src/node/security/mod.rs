@@ -4,18 +4,21 @@
 //! credentials, and [`Policy::authorise`], through the context of a request, for each action.
 
 mod audit;
+pub mod created;
 mod expiry;
 mod identify;
 mod keys;
-mod marker;
+mod local_users;
 mod password;
 mod policy;
 mod principal;
 mod rights;
 mod role;
 mod scram;
+mod secured;
 pub mod sessions;
 mod socket;
+mod socket_owner;
 mod store;
 mod transport;
 pub(super) mod upkeep;
@@ -36,8 +39,6 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 pub(crate) use audit::Subject;
 pub use keys::Keys;
-pub use marker::{check_key, missing_key};
-pub(crate) use marker::{check_key_after_replay, record_key};
 pub use password::{Passwords, Verifier};
 pub use policy::{Action, AllowAll, DenyAll, MaySee, Policy, Resource};
 pub use principal::{Caller, Credential, Login, Origin, Principal, Proof};
@@ -46,12 +47,13 @@ use prkdb_storage::clock::Clock;
 use prkdb_types::ErrorCode;
 pub use rights::no_credentials;
 pub use scram::{Scram, ScramHash, ScramProof};
+pub use secured::check_backup;
+pub(crate) use secured::{check_key, keep as keep_secured};
 pub use store::{COLLECTION, TokenRow, User, UserRow, Users};
 use tokio::sync::watch;
-pub(crate) use warnings::users_without_key;
 pub use warnings::{Warning, open_access};
 
-pub use super::config::SecurityConfig;
+pub use super::config::{LocalUsers, SecurityConfig};
 use super::{Config, outcome::Failure, threads::resolver::Resolver};
 
 /// The keys, the users and the audit log of a node.
@@ -70,9 +72,10 @@ pub struct Security {
     keys_changed: watch::Sender<()>,
     users: ArcSwap<Users>,
     users_read: Mutex<Option<store::ReadUpTo>>,
-    marker: Arc<tokio::sync::Mutex<marker::Marker>>,
-    /// The file `KEYED` has existed since the start.
-    was_keyed: AtomicBool,
+    /// A restore has requested that all users are dropped, and that has not happened yet.
+    drops_users: AtomicBool,
+    /// The further accounts of this machine that a node without a key serves.
+    local_users: ArcSwap<LocalUsers>,
     /// Changes of users that have had a conflict retry one at a time.
     retry_turn: tokio::sync::Mutex<()>,
     rights_changed: watch::Sender<()>,
@@ -83,7 +86,7 @@ pub struct Security {
     resolver: Resolver,
     /// Why other nodes are not trusted, by address.
     mismatches: Mutex<BTreeMap<String, String>>,
-    /// When refused certificates were last logged, by the client's address.
+    /// When refused certificates and accounts were last logged, by the client's address.
     refusals_logged: Mutex<BTreeMap<(IpAddr, String), Duration>>,
 }
 
@@ -99,10 +102,10 @@ impl Security {
             loading: Mutex::default(),
             refused_files: Mutex::default(),
             keys_changed: watch::Sender::default(),
-            was_keyed: AtomicBool::new(false),
+            drops_users: AtomicBool::new(false),
+            local_users: ArcSwap::default(),
             users: ArcSwap::default(),
             users_read: Mutex::default(),
-            marker: Arc::default(),
             retry_turn: tokio::sync::Mutex::default(),
             rights_changed: watch::Sender::default(),
             passwords: Passwords::default(),
@@ -133,6 +136,16 @@ impl Security {
     /// Returns whether callers without credentials are refused.
     pub fn needs_credentials(&self) -> bool {
         self.needs_credentials.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the stored users are about to be dropped.
+    pub(crate) fn drops_users(&self) -> bool {
+        self.drops_users.load(Ordering::Acquire)
+    }
+
+    /// Sets the result of [`Security::drops_users`].
+    pub(crate) fn set_drops_users(&self, drops_users: bool) {
+        self.drops_users.store(drops_users, Ordering::Release);
     }
 
     /// Returns whether the node has a key, and still admits callers without credentials.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use prkdb_tls::{Holder, Token};
+use prkdb_tls::{Holder, Token, Verified};
 use serde::{Deserialize, Serialize};
 use tonic::codegen::http::HeaderValue;
 
@@ -38,6 +38,9 @@ pub struct Login {
     pub proof: Proof,
     /// When the credential expires, in milliseconds since 1970.
     pub expires_ms: Option<i64>,
+    /// When the credential was issued, if it is a certificate.
+    #[serde(default)]
+    pub issued_ms: Option<i64>,
 }
 
 /// Identifies a credential without its secret.
@@ -165,8 +168,9 @@ impl fmt::Debug for Credential {
 pub struct Origin {
     pub(super) address: IpAddr,
     pub(super) is_encrypted: bool,
-    /// The owner of its certificate, and when that expires.
-    pub(super) certificate: Option<(Holder, Option<i64>)>,
+    pub(super) certificate: Option<Verified>,
+    /// Set if a node without a cluster key does not serve the account that has opened it.
+    pub(super) refused_account: OnceLock<Failure>,
     /// Its first call that was admitted without credentials.
     pub(super) anonymous_call: OnceLock<String>,
     /// Whether the node has asked the leader for the newest users since the connection was opened.
@@ -175,15 +179,12 @@ pub struct Origin {
 }
 
 impl Origin {
-    pub fn new(
-        address: IpAddr,
-        is_encrypted: bool,
-        certificate: Option<(Holder, Option<i64>)>,
-    ) -> Arc<Self> {
+    pub fn new(address: IpAddr, is_encrypted: bool, certificate: Option<Verified>) -> Arc<Self> {
         Arc::new(Self {
             address: address.to_canonical(),
             is_encrypted,
             certificate,
+            refused_account: OnceLock::new(),
             anonymous_call: OnceLock::new(),
             has_caught_up: AtomicBool::new(false),
             socket: OnceLock::new(),
@@ -233,7 +234,7 @@ impl Origin {
 
     /// Returns whether it has shown the certificate of a node.
     pub(crate) fn is_node(&self) -> bool {
-        matches!(self.certificate, Some((Holder::Node, _)))
+        matches!(self.certificate, Some(Verified { holder: Holder::Node, .. }))
     }
 
     /// Returns whether the connection is protected from eavesdropping on the network.

@@ -44,7 +44,7 @@ impl Users {
 
     /// Returns the user of a login whose credential is still valid.
     pub(super) fn find(&self, login: &Login, now_ms: i64) -> Result<&User, Failure> {
-        let Login { name, proof, expires_ms } = login;
+        let Login { name, proof, expires_ms, issued_ms } = login;
         let user = self.by_name.get(name).map(|user| &**user);
         let user = match proof {
             Proof::Token(id) => user
@@ -57,6 +57,12 @@ impl Users {
                 unauthenticated(format!("the certificate is for '{name}', who is not a user"))
             }),
         }?;
+        if issued_ms.zip(self.dropped_ms(name)).is_some_and(|(issued, dropped)| issued < dropped) {
+            let message =
+                format!("the certificate is from before an earlier user '{name}' was dropped");
+            return Err(unauthenticated(message)
+                .with_hint(format!("an admin can issue another: prkdb user certificate {name}")));
+        }
         let Some(expired) = expires_ms.filter(|at| *at <= now_ms).map(date) else {
             return Ok(user);
         };

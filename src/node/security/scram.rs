@@ -192,7 +192,12 @@ impl ScramProof {
                 }
             })
         })?;
-        Ok(Login { name: self.user, proof: Proof::Password(salt), expires_ms: None })
+        Ok(Login {
+            name: self.user,
+            proof: Proof::Password(salt),
+            expires_ms: None,
+            issued_ms: None,
+        })
     }
 }
 

@@ -109,7 +109,8 @@ mod tests {
 
     /// Opens a session whose ID is its time, and returns its expiry.
     fn sign_in(user: &mut UserRow, proof: Proof, now_ms: i64) -> Result<i64, ErrorCode> {
-        let login = Login { name: "ann".to_owned(), proof, expires_ms: Some(20 * HOUR) };
+        let login =
+            Login { name: "ann".to_owned(), proof, expires_ms: Some(20 * HOUR), issued_ms: None };
         let token = TokenRow { created_ms: now_ms, ..TokenRow::default() };
         let opened = open(Some(user), &login, &now_ms.to_string(), token);
         opened.map(|session| session.expires_ms.unwrap()).map_err(|failure| failure.code)

@@ -1,12 +1,13 @@
 //! Users as rows of the internal collection `__access`, in the metadata shard.
 //!
 //! One row has a user with their roles, tokens and password, so each change is a single write. The rows of quotas
-//! are read here too.
+//! are read here too, and so are the times at which users were dropped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{
-    Verifier, lock, marker,
+    Verifier, lock,
     sessions::{self, Parent},
 };
 use crate::{
@@ -32,6 +33,14 @@ use crate::{
 /// The name of the collection.
 pub const COLLECTION: &str = crate::rows::ACCESS;
 const USER_PREFIX: &str = "user/";
+const DROPPED_PREFIX: &str = "dropped/";
+/// A row without a value. It is written with each change that `apply` may have to confirm, so its version rises.
+const VERSION_KEY: &[u8] = b"version";
+/// So many names of dropped users are kept (`dropped-users`).
+const DROPPED_MAX: usize = 10_000;
+/// So many users are dropped in one write.
+const DROPS_AT_ONCE: usize = 256;
+const DROP_TIME_MAX: Duration = Duration::from_secs(10);
 /// After more changes than fit into this, all rows are read.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
 
@@ -50,13 +59,16 @@ pub struct UserRow {
     /// The password, if the user has one.
     #[prost(message, optional, tag = "4")]
     pub password: Option<Verifier>,
+    /// The ID of this user's token that has [created](super::created) the password.
+    #[prost(string, optional, tag = "5")]
+    pub password_creator: Option<String>,
 }
 
 impl UserRow {
     /// Returns whether the row has no role, token or password that `other` lacks.
     fn is_within(&self, other: &Self) -> bool {
         self.roles.iter().all(|role| other.roles.contains(role))
-            && self.tokens.iter().all(|(id, token)| other.tokens.get(id) == Some(token))
+            && self.tokens.keys().all(|id| other.tokens.contains_key(id))
             && (self.password.is_none() || self.password == other.password)
     }
 }
@@ -82,6 +94,9 @@ pub struct TokenRow {
     /// Set only for a session.
     #[prost(oneof = "Parent", tags = "6, 7, 8")]
     pub parent: Option<Parent>,
+    /// The ID of the same user's token that has [created](super::created) this one.
+    #[prost(string, optional, tag = "9")]
+    pub creator: Option<String>,
 }
 
 /// A user's row, parsed.
@@ -102,6 +117,10 @@ pub struct Users {
     /// The name of each token's user, by the token's id.
     pub by_token: PagedMap<String, Arc<str>>,
     pub(crate) quotas: quotas::Rows,
+    /// For each name of a dropped user, the time from which certificates are accepted again.
+    dropped: PagedMap<String, i64>,
+    /// It rises when a user is created or dropped, and when a role or a space quota is changed.
+    pub(crate) version: u64,
 }
 
 /// How far the users were read.
@@ -135,6 +154,7 @@ impl Users {
         let (mut values, mut has_changed) = (snapshot.values(), false);
         for key in keys {
             has_changed |= self.quotas.update(snapshot, collection, key);
+            has_changed |= self.update_history(snapshot, collection, key);
             let Some(name) = key.strip_prefix(USER_PREFIX.as_bytes()) else { continue };
             let (name, leaf) =
                 (String::from_utf8_lossy(name).into_owned(), snapshot.leaf(collection, key));
@@ -157,6 +177,74 @@ impl Users {
             }
         }
         has_changed
+    }
+
+    /// Reads the row of a key again, if it is the version or a dropped user. Returns whether it is.
+    fn update_history(&mut self, snapshot: &ShardSnapshot, collection: u32, key: &[u8]) -> bool {
+        if key == VERSION_KEY {
+            self.version = snapshot.leaf(collection, key).map_or(0, |leaf| leaf.version + 1);
+            return true;
+        }
+        let Some(name) = key.strip_prefix(DROPPED_PREFIX.as_bytes()) else { return false };
+        let name = String::from_utf8_lossy(name).into_owned();
+        let Some(leaf) = snapshot.leaf(collection, key) else {
+            return self.dropped.remove(&name).is_some();
+        };
+        let time_ms =
+            snapshot.values().read(leaf).ok().and_then(|found| i64::decode(found.value).ok());
+        // If the row is damaged, no certificate for the name is accepted until its user is dropped again.
+        self.dropped.insert(name, time_ms.unwrap_or(i64::MAX));
+        true
+    }
+
+    /// Returns the time before which certificates for a name were issued to a user who has been dropped.
+    pub fn dropped_ms(&self, name: &str) -> Option<i64> {
+        self.dropped.get(name).copied()
+    }
+
+    /// Returns the change that raises [`Users::version`].
+    pub(crate) fn next_version() -> (Bytes, Option<Bytes>) {
+        (Bytes::from_static(VERSION_KEY), Some(Bytes::new()))
+    }
+
+    /// Adds what must change together with the rows of some users who are dropped.
+    fn add_drops(&self, changes: &mut RowChanges, names: &[&str], now_ms: i64) {
+        let key = |name: &str| Bytes::from(format!("{DROPPED_PREFIX}{name}"));
+        // A certificate has its time in seconds.
+        let time_ms = (now_ms / 1000 + 1) * 1000;
+        for name in names {
+            // A later user of this name must not inherit the rates.
+            let version = self.quotas.rate_version(name);
+            changes.expected.push((quotas::rate_key(name), version));
+            changes.values.extend(version.map(|_| (quotas::rate_key(name), None)));
+            changes.values.push((key(name), Some(time_ms.encode_to_vec().into())));
+        }
+        let mut others: Vec<_> =
+            self.dropped.entries().filter(|it| !names.contains(&&**it.0)).collect();
+        others.sort_unstable_by_key(|(_, time_ms)| **time_ms);
+        others.truncate((others.len() + names.len()).saturating_sub(DROPPED_MAX));
+        changes.values.extend(others.into_iter().map(|(name, _)| (key(name), None)));
+    }
+
+    /// Drops every user. It can be repeated after a failure.
+    pub(crate) async fn drop_all(node: &Node) -> Result<(), Failure> {
+        loop {
+            let users = Self::latest(node).await?;
+            let names: Vec<&str> =
+                users.by_name.keys().take(DROPS_AT_ONCE).map(String::as_str).collect();
+            if names.is_empty() {
+                return Ok(());
+            }
+            let rows = names.iter().map(|name| (format!("{USER_PREFIX}{name}").into(), None));
+            let values = rows.chain([Self::next_version()]).collect();
+            let mut changes = RowChanges { expected: Vec::new(), values, is_revocation: true };
+            users.add_drops(&mut changes, &names, node.clock().wall_ms());
+            changes.write(node, COLLECTION, "", Instant::now() + DROP_TIME_MAX).await?;
+            tracing::warn!(
+                users = names.len(),
+                "dropped the restored users, as the restore has requested"
+            );
+        }
     }
 
     fn set(&mut self, name: String, user: Option<Arc<User>>) {
@@ -200,7 +288,9 @@ impl Users {
             let stored = snapshot.range(collection, Bound::Unbounded, Bound::Unbounded);
             let known =
                 users.by_name.keys().map(|name| format!("{USER_PREFIX}{name}").into_bytes());
-            let known = known.chain(users.quotas.keys());
+            let dropped =
+                users.dropped.keys().map(|name| format!("{DROPPED_PREFIX}{name}").into_bytes());
+            let known = known.chain(dropped).chain(users.quotas.keys());
             let all: BTreeSet<_> = stored.map(|(key, _)| key).chain(known).collect();
             all.into_iter().collect()
         });
@@ -211,16 +301,6 @@ impl Users {
             security.rights_changed.send_replace(());
         }
         Ok(security.users.load_full())
-    }
-
-    /// Returns whether this node's replica has a user. Unlike [`Users::refresh`], it does not put quotas into effect.
-    pub(super) fn are_stored(node: &Node) -> bool {
-        let (Ok(handle), Ok(route)) = (node.shard(0), node.route(COLLECTION)) else { return false };
-        let snapshot = handle.shard.snapshot();
-        let prefix = USER_PREFIX.as_bytes();
-        let mut rows =
-            snapshot.range(route.collection.id, Bound::Included(prefix), Bound::Unbounded);
-        rows.next().is_some_and(|(key, _)| key.starts_with(prefix))
     }
 
     /// Returns the users with every change that was acknowledged.
@@ -285,15 +365,14 @@ impl Users {
                 is_revocation: before
                     .is_some_and(|user| row.as_ref().is_none_or(|row| row.is_within(&user.row))),
             };
-            // A later user of this name must not inherit the rates.
+            if row.as_ref().map(|row| &row.roles) != before.map(|user| &user.row.roles) {
+                changes.values.push(Self::next_version());
+            }
             if row.is_none() {
-                let version = users.quotas.rate_version(name);
-                changes.expected.push((quotas::rate_key(name), version));
-                changes.values.extend(version.map(|_| (quotas::rate_key(name), None)));
+                users.add_drops(&mut changes, &[name], node.clock().wall_ms());
             }
             if attempts.is_applied(changes.write(node, COLLECTION, name, deadline).await)? {
                 Self::refresh(node)?;
-                Box::pin(marker::update(node)).await;
                 return Ok(result);
             }
             if turn.is_none() {

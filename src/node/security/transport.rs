@@ -1,11 +1,9 @@
 //! Accepts and opens connections, encrypted or not, and closes those that new settings do not allow.
 
-use std::{collections::btree_map::Entry, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use prkdb_tls::{
-    Certificate, ConnectError, Fingerprint, Refusal, Stream, connect_plain, expiry_ms,
-};
+use prkdb_tls::{Certificate, ConnectError, Fingerprint, Refusal, Stream, connect_plain};
 use tokio::{
     io::AsyncWriteExt as _,
     net::TcpStream,
@@ -21,7 +19,7 @@ use crate::{limits::HANDSHAKE_TIME_MAX, raft::Dial};
 const TLS_HANDSHAKE: u8 = 0x16;
 /// While a cluster is being secured, each connection without credentials is checked at this interval.
 const INSECURE_CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A client's refused certificate is logged once in this time, and only so many are.
+/// A client's refused certificate or account is logged once in this time, and only so many are.
 const REFUSAL_LOGGED_EVERY: Duration = Duration::from_mins(1);
 const REFUSALS_LOGGED_MAX: usize = 64;
 
@@ -49,6 +47,8 @@ impl Security {
         let tcp = TcpStream::from_std(tcp.into_std()?)?;
         tcp.set_nodelay(true)?;
         let address = tcp.peer_addr()?.ip();
+        // Before the first read, because a socket that its client has closed has no owner.
+        let refused_account = self.refusal_of_account(&tcp).await?;
         let mut first = [0];
         tcp.peek(&mut first).await?;
         let (is_encrypted, keys) = (first == [TLS_HANDSHAKE], self.keys());
@@ -66,9 +66,11 @@ impl Security {
                 ));
             }
         };
-        let holder = keys.as_ref().and_then(|keys| keys.acceptor.holder(&chain));
-        let origin =
-            Origin::new(address, is_encrypted, holder.map(|holder| (holder, expiry_ms(&chain))));
+        let holder = keys.as_ref().and_then(|keys| keys.acceptor.verify(&chain));
+        let origin = Origin::new(address, is_encrypted, holder);
+        if let Some(failure) = refused_account {
+            origin.refused_account.get_or_init(|| failure);
+        }
         origin.socket.get_or_init(|| observer);
         let key = keys.map(|keys| keys.cluster_key().fingerprint());
         let closing = Arc::clone(self).distrusts(Arc::clone(&origin), key, chain);
@@ -89,14 +91,21 @@ impl Security {
             }
             Refusal::ByClient(_) => String::new(),
         };
-        let (mut logged, now) = (lock(&self.refusals_logged), self.clock.monotonic());
-        logged.retain(|_, at| now.saturating_sub(*at) < REFUSAL_LOGGED_EVERY);
-        if logged.len() < REFUSALS_LOGGED_MAX
-            && let Entry::Vacant(entry) = logged.entry((address, subject))
-        {
-            entry.insert(now);
+        if self.is_new_refusal(address, subject) {
             tracing::warn!(client = %address, reason, "a TLS handshake failed");
         }
+    }
+
+    /// Returns whether a refusal is to be logged, and notes that.
+    pub(super) fn is_new_refusal(&self, address: IpAddr, subject: String) -> bool {
+        let (mut logged, now) = (lock(&self.refusals_logged), self.clock.monotonic());
+        logged.retain(|_, at| now.saturating_sub(*at) < REFUSAL_LOGGED_EVERY);
+        let is_new =
+            logged.len() < REFUSALS_LOGGED_MAX && !logged.contains_key(&(address, subject.clone()));
+        if is_new {
+            logged.insert((address, subject), now);
+        }
+        is_new
     }
 
     /// Completes when an accepted connection must be closed.
@@ -110,7 +119,7 @@ impl Security {
         loop {
             let is_revoked = self.keys().is_some_and(|keys| {
                 key.is_some_and(|key| !keys.trusted.contains(&key))
-                    || (!chain.is_empty() && keys.acceptor.holder(&chain).is_none())
+                    || (!chain.is_empty() && keys.acceptor.verify(&chain).is_none())
             });
             let anonymous_call = origin.anonymous_call.get();
             if is_revoked || (anonymous_call.is_some() && self.needs_credentials()) {

@@ -4,12 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{SecurityConfig, Users, marker, open_access, users_without_key};
+use super::{SecurityConfig, Users, open_access, secured};
 use crate::Node;
 
 const USERS_EVERY: Duration = Duration::from_millis(100);
 const AUDIT_EVERY: Duration = Duration::from_secs(1);
 const FILES_EVERY: Duration = Duration::from_mins(1);
+/// How long a start or a reload waits for the record that the cluster is secured.
+const STORE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped. Does nothing while the node has no cluster key.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -18,13 +20,6 @@ pub(crate) async fn run(node: Arc<Node>) {
         loop {
             let _shards_are_not_open_yet = Users::refresh(&node).is_err();
             sleep(USERS_EVERY).await;
-        }
-    };
-    // This loop can wait for a quorum, which must not delay revocations.
-    let marking = async {
-        loop {
-            sleep(USERS_EVERY).await;
-            marker::update(&node).await;
         }
     };
     let audit = async {
@@ -39,28 +34,28 @@ pub(crate) async fn run(node: Arc<Node>) {
             reload(&node, None).await;
         }
     };
-    tokio::join!(users, marking, audit, files);
+    tokio::join!(users, audit, files);
 }
 
 /// Reads the users and quotas before a node starts to serve. The last periodic read may have seen a partly replayed log.
 pub(crate) async fn read_users(node: &Arc<Node>) {
     warn_if_open(node);
-    mark_if_secured(node).await;
+    if node.security().keys().is_some() {
+        let _read_again_soon = Users::refresh(node).is_err();
+        store_secured(node).await;
+    }
 }
 
-/// Logs a warning if the node admits callers without credentials, although it has users or has had a key.
+/// Logs a warning if the node admits callers without credentials, although it has a key.
 pub(crate) fn warn_if_open(node: &Node) {
-    if let Some(warning) = users_without_key(node).or_else(|| open_access(node)) {
+    if let Some(warning) = open_access(node) {
         tracing::warn!(hint = warning.hint, "{}", warning.message);
     }
 }
 
-/// Reads the users of a node that has a key, and marks its data directory if there are any.
-pub(crate) async fn mark_if_secured(node: &Arc<Node>) {
-    let has_key = node.security().keys().is_some();
-    if has_key && Users::refresh(node).is_ok_and(|users| !users.by_name.is_empty()) {
-        marker::update(node).await;
-    }
+/// Records at once that the cluster is secured. A task repeats a failed attempt, and reports it.
+async fn store_secured(node: &Arc<Node>) {
+    let _or_later = tokio::time::timeout(STORE_TIME_MAX, secured::store(node)).await;
 }
 
 /// Writes all remaining lines of the audit log, when the node stops.
@@ -78,14 +73,9 @@ async fn write_events(node: &Node, is_last: bool) {
 
 /// Applies new settings, or reads the files of the present ones again.
 pub(crate) async fn reload(node: &Arc<Node>, config: Option<SecurityConfig>) {
-    let is_first_key = node.security().keys().is_none()
-        && config.as_ref().is_some_and(|it| it.cluster_key.is_some());
-    // A node that has not claimed its data directory yet records the key when it does.
-    if is_first_key && node.identity().is_some() {
-        marker::record_key(node).await;
-    }
     let security = Arc::clone(node.security());
     if let Ok(Err(error)) = spawn_blocking(move || security.load(config)).await {
         tracing::error!(%error, "security settings not reloaded: the previous ones stay");
     }
+    store_secured(node).await;
 }

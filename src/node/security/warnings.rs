@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-use super::{Security, Users, audit::shortened, date, keys::RefusedFile, lock, marker};
+use super::{Security, audit::shortened, date, keys::RefusedFile, lock};
 use crate::Node;
 
 /// `status` warns this long before a certificate expires: 14 days.
@@ -108,32 +108,14 @@ impl Security {
     }
 }
 
-/// Returns a warning if the node has users but cannot authenticate them, as after the restore of a backup.
-pub(crate) fn users_without_key(node: &Node) -> Option<Warning> {
-    let is_open = node.security().keys().is_none() && !node.config().security.allow_insecure;
-    (is_open && Users::are_stored(node)).then(|| Warning {
-        code: "users_without_key",
-        message: "the node has users but no cluster key, so it serves all data without authentication".to_owned(),
-        hint: "restart the node with --cluster-key FILE, or with --allow-insecure if this is intended",
-    })
-}
-
-/// Returns a warning if the node admits callers without credentials, although it has a cluster key or once had one.
+/// Returns a warning if the node admits callers without credentials, although it has a cluster key.
 ///
-/// Both states can be intended, so this warning does not change the health of the node.
+/// That can be intended, so this warning does not change the health of the node.
 pub fn open_access(node: &Node) -> Option<Warning> {
-    let security = node.security();
-    if security.is_in_transition() {
-        return Some(Warning {
-            code: "insecure_allowed",
-            message: "the node has a cluster key, but allow_insecure gives full access to callers without credentials".to_owned(),
-            hint: "when all clients have credentials, remove allow_insecure and reload the node, or restart it without --allow-insecure and PRKDB_ALLOW_INSECURE",
-        });
-    }
-    (security.keys().is_none() && marker::has_had_key(node)).then(|| Warning {
-        code: "key_removed",
-        message: "the node has run with a cluster key, but now has none, so it serves all data without authentication".to_owned(),
-        hint: "restart the node with --cluster-key FILE; if this is intended, delete the file KEYED in its data directory",
+    node.security().is_in_transition().then(|| Warning {
+        code: "insecure_allowed",
+        message: "the node has a cluster key, but allow_insecure gives full access to callers without credentials".to_owned(),
+        hint: "when all clients have credentials, remove allow_insecure and reload the node, or restart it without --allow-insecure and PRKDB_ALLOW_INSECURE",
     })
 }
 

@@ -1,12 +1,15 @@
 //! Starts and stops the work of a node: its shards, and the tasks that maintain the cluster.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 use prkdb_storage::dir::DataDir;
 use tokio::runtime::Handle;
 
-use super::sync_time;
+use super::{copied, sync_time, time_jump};
 use crate::{
     Node, NodeError,
     catalog::{
@@ -16,6 +19,7 @@ use crate::{
     clock_offset, cluster,
     fatal::Fatal,
     scrub::Scrubber,
+    security,
     shards::{
         Host, own_replica,
         recovery::{Found, Open},
@@ -89,6 +93,8 @@ pub(crate) async fn start(
     };
     let awaits_level = level < required_level() && !begins && !is_only_member;
     node.shards().start_all(node, host, opened, awaits_level).await?;
+    node.doubts_time.store(false, Ordering::Relaxed);
+    time_jump::record(node).await;
     crate::budget::warn_at_start(node);
     if begins || is_alone {
         for handle in node.shards().local().filter(|it| !it.group.is_truncated()) {
@@ -130,6 +136,9 @@ fn start_tasks(
     tasks.spawn(crate::reshape::finish_splits_and_moves);
     crate::transactions::keep(&mut tasks);
     tasks.spawn(crate::archive::keep);
+    copied::accept_when_confirmed(&mut tasks, Arc::clone(directory));
+    time_jump::record_daily(&mut tasks);
+    security::keep_secured(&mut tasks, fatal.clone());
     clock_offset::keep(&mut tasks, Arc::clone(directory), crate::archive::is_used);
     tasks
 }

@@ -123,7 +123,7 @@ async fn let_in(
     let identified = Users::identify(node, &origin, Credential::of_header(header.as_ref()), call);
     let caller = identified.await.map_err(|failure| match header {
         // The calling node prints this after this node's address.
-        None if is_for_nodes => {
+        None if is_for_nodes && node.security().keys().is_some() => {
             Failure::new(failure.code, "it has a cluster key, and this node has no cluster key")
         }
         _ => failure,

@@ -18,7 +18,7 @@ use futures_util::{
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prkdb_proto::{
-    CAUGHT_UP_SERVICE, DESCRIPTOR_SET, READINESS_SERVICE,
+    CAUGHT_UP_SERVICE, DESCRIPTOR_SET, OPEN_READINESS_SERVICE, READINESS_SERVICE,
     v1::{
         kv_server::KvServer, peer_server::PeerServer, stream_server::StreamServer,
         txn_server::TxnServer, watch_server::WatchServer,
@@ -195,7 +195,9 @@ async fn report_health(
         }
     }
     // Notify watchers and end their streams, which would keep the node from stopping.
-    for service in SERVICES.into_iter().chain([READINESS_SERVICE, CAUGHT_UP_SERVICE]) {
+    for service in
+        SERVICES.into_iter().chain([READINESS_SERVICE, OPEN_READINESS_SERVICE, CAUGHT_UP_SERVICE])
+    {
         health.set_service_status(service, ServingStatus::NotServing).await;
         health.clear_service_status(service).await;
     }
@@ -203,14 +205,15 @@ async fn report_health(
 
 /// Reports the answer of `/readyz` as a service, for probes that have no credentials for a read. Never returns.
 async fn report_readiness(node: &Node, health: &tonic_health::server::HealthReporter) {
-    node.security().gets_key().await;
     let mut reported = None;
     loop {
         let is_ready =
             not_ready(node).is_none() && !node.shards().local().any(|shard| shard.lacks_quorum());
         let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-        if reported.replace(status) != Some(status) {
-            health.set_service_status(READINESS_SERVICE, status).await;
+        let has_key = node.security().keys().is_some();
+        let service = if has_key { READINESS_SERVICE } else { OPEN_READINESS_SERVICE };
+        if reported.replace((service, status)) != Some((service, status)) {
+            health.set_service_status(service, status).await;
         }
         sleep(READINESS_EVERY).await;
     }

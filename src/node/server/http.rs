@@ -140,6 +140,10 @@ async fn admit_monitor(
     request: &Request<Incoming>,
 ) -> Result<(), Failure> {
     const CALL: &str = "GET /metrics";
+    if node.security().keys().is_none() {
+        // Every account of the machine may read the metrics.
+        return Ok(());
+    }
     let credential = Credential::of_header(request.headers().get(AUTHORIZATION));
     let caller = Users::identify(node, origin, credential, CALL).await?;
     let context = Admission::of_node(node).admit(caller, None, None).named(CALL);

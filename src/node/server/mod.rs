@@ -5,6 +5,7 @@
 pub(super) mod boot;
 mod call_tasks;
 mod check;
+pub(crate) mod copied;
 pub(super) mod directory;
 mod gate;
 mod grpc;
@@ -20,6 +21,7 @@ mod restored;
 mod run;
 mod signals;
 mod sync_time;
+mod time_jump;
 mod truncated;
 
 pub use check::{Checked, CheckedLog, check, check_fence};

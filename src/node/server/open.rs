@@ -9,10 +9,11 @@ use prkdb_storage::{
 };
 use tracing::warn;
 
-use super::{directory, truncated};
+use super::{directory, time_jump, truncated};
 use crate::{
     Node, NodeError,
     cluster::{self, Role},
+    security,
     shards::{
         Cause, Finding, files,
         recovery::{Found, Loss, Open, Replicas},
@@ -121,6 +122,10 @@ pub(crate) async fn open_replicas(
         judged.settle(site)
     });
     let mut replicas = settled.await?;
+    if let Some(metadata) = replicas.sound().first().filter(|found| found.dir.shard() == 0) {
+        security::check_key(node, &metadata.log.shard.catalog())?;
+    }
+    time_jump::confirm(node, replicas.sound(), &others).await;
     expect_catalogued(node, directory, &mut replicas).await?;
     let is_member =
         |found: &Found<Open>| found.filling.is_some() || found.log.shard.applied().1.is_some();
@@ -148,9 +153,10 @@ async fn check_losses<L>(
     others: &[String],
     replicas: &mut Replicas<L>,
 ) -> Result<(), NodeError> {
-    let Some(first) = replicas.lost().next() else { return Ok(()) };
+    let Some((first, finding)) = replicas.first_loss() else { return Ok(()) };
     // Only the catalogue or another node knows how many shards there are.
-    match node.cluster().shards_for_repair(others, first == 0).await {
+    let lost_catalog = (first == 0).then_some(finding.detail.as_str());
+    match node.cluster().shards_for_repair(others, lost_catalog).await {
         Some(shards) => replicas.expect(&node.config().data_dir, shards),
         None => replicas.take_error().map_or(Ok(()), Err)?,
     }
@@ -192,7 +198,7 @@ async fn retire_old_copies(
     let mut short = cluster::check_directory(node, others, replicas.sound()).await?;
     let truncated = truncated::shards(node, replicas.sound())?;
     if truncated::overrules_standbys(node, replicas.sound()) {
-        short.retain(|short| !truncated.contains(&short.shard));
+        short.retain(|short| !node.is_copy() && !truncated.contains(&short.shard));
     }
     let of = |found: &Found<Open>| {
         short.iter().find(|short| (short.shard, short.replica) == (found.dir.shard(), found.id))

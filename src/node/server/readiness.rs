@@ -22,20 +22,14 @@ const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 ///
 /// Cancel safety: nothing is lost.
 pub(super) async fn serves(node: &Node) {
-    // Secured peers look like lost nodes to a node without the key.
-    let missing_key = crate::security::missing_key(node.disk(), node.config());
-    let waits = |reason| match missing_key {
-        Some(warning) => node.waits(format!("{warning}. Otherwise, {reason}")),
-        None => node.waits(reason),
-    };
     while let Some(reason) = missing(node) {
-        waits(distrusted(node).unwrap_or(reason));
+        node.waits(distrusted(node).unwrap_or(reason));
         tokio::time::sleep(PAUSE).await;
     }
     for number in node.shards().numbers_everywhere() {
         // Catch up on missed writes before serving requests. A repair may exchange the replica meanwhile.
         while let Some(reason) = lag(node, number).await {
-            waits(lost(node).unwrap_or(reason));
+            node.waits(lost(node).unwrap_or(reason));
             tokio::time::sleep(PAUSE).await;
         }
     }

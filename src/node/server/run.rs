@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 
 use prkdb_storage::{
     bug::bug,
-    dir::{DataDir, DirError, ReplicaDir},
+    dir::{DataDir, DirError, ReplicaDir, StartRequest},
 };
 use tokio::{
     runtime::{Builder, Handle, Runtime},
@@ -16,18 +16,18 @@ use tracing::{info, warn};
 
 use super::{
     boot::{self, Booted},
-    directory,
+    copied, directory,
     listeners::{Listeners, Serving, Sockets},
     machine, open, readiness, restored,
     signals::{Reload, Signals, dump_on_signal, exit_at_once, listen, reload_on_signal},
-    truncated,
+    time_jump, truncated,
 };
 use crate::{
     Config, Machine, NodeError, catalog,
     cluster::{self, Role},
     core::{Node, Phase},
     fatal::Fatal,
-    security::{SecurityConfig, check_key, check_key_after_replay, record_key, upkeep},
+    security::{self, SecurityConfig, upkeep},
     timeouts::PeerTimeout,
 };
 
@@ -179,7 +179,6 @@ async fn live(
         process;
     let mut signals = Signals::listen()?;
     let (dump, hangup) = (listen(SignalKind::user_defined1())?, listen(SignalKind::hangup())?);
-    check_key(machine.disk.as_ref(), &config)?;
     let sockets = Sockets::bind(&config).await?;
     machine::check(&config, machine.clock.as_ref())?;
     let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc.1.to_string());
@@ -191,6 +190,8 @@ async fn live(
     node.on_aside = on_aside;
     let node = Arc::new(node);
     node.security().load(Some(node.config().security.clone()))?;
+    node.security().check_local_users(grpc)?;
+    time_jump::doubt_clock(&node);
     let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));
     let _quotas = AbortOnDropHandle::new(tokio::spawn(crate::quotas::keep(Arc::clone(&node))));
     let _history =
@@ -217,7 +218,7 @@ async fn live(
             }
         }
     };
-    check_key_after_replay(&node)?;
+    security::check_key(&node, &node.catalog())?;
     upkeep::read_users(&node).await;
     node.enter(Phase::Serving);
     announce(&node, (grpc, http, kafka), on_ready)?;
@@ -269,9 +270,8 @@ pub(crate) async fn boot(
     machine::check_file_system(directory.path());
     // The clone needs its own copy.
     node.adopt(directory.identity().clone());
-    if node.security().keys().is_some() {
-        record_key(node).await;
-    }
+    copied::detect(node, &directory);
+    node.security().set_drops_users(StartRequest::DropUsers.is_set(node.disk(), path)?);
     if crate::shards::files::is_begun(node.disk(), directory.path())? {
         node.open_fence().await?;
     }
@@ -279,6 +279,7 @@ pub(crate) async fn boot(
         cluster::check_peers(node).await?;
     }
     let (mut opened, begins) = open::open_replicas(node, &directory, role).await?;
+    copied::renew(node, &directory).await;
     if begins {
         node.cluster().note_bootstrap();
     }
@@ -297,9 +298,12 @@ pub(crate) async fn boot(
     if recovers {
         truncated::finish_recovery(node).await?;
     }
+    Box::pin(restored::drop_users(node)).await?;
     readiness::serves(node).await;
+    copied::accept_if_confirmed(node, &directory).await;
+    StartRequest::Init.set(node.disk(), path, false)?;
     Box::pin(cluster::check_lone(node)).await?;
-    Box::pin(cluster::warn_of_ignored_option(node)).await;
+    cluster::warn_of_ignored_option(node);
     readiness::catches_up(node).await;
     if is_restored
         && let Err(failure) =
@@ -354,7 +358,6 @@ async fn stop(node: &Arc<Node>, serving: Serving, booted: Booted) -> Result<(), 
     if is_alone {
         crate::archive::take_last_point(node).await;
     }
-    let _late = tokio::time::timeout(limit, upkeep::mark_if_secured(node)).await;
     let _late = tokio::time::timeout(limit, upkeep::write_audit_log(node)).await;
     if tokio::time::timeout(limit.max(STOP_TIME_MIN), booted.stop()).await.is_err() {
         return Err(NodeError::ShutdownTimeout { limit });

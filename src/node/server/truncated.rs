@@ -1,4 +1,5 @@
-//! The first start after `wal repair` or `wal truncate` has removed acknowledged entries from a log.
+//! The first start after `wal repair` or `wal truncate` has removed acknowledged entries from a log, and a start
+//! from [copied files](super::copied).
 //!
 //! If the shard has other voters, they provide the entries again (`raft/group/cut_tail.rs`). Otherwise the records are lost, and their
 //! offsets must not be used again, because consumers and conditional writes may still refer to them.
@@ -46,12 +47,27 @@ pub(super) async fn begin_recovery(
     node: &Arc<Node>,
     replicas: &mut [Found<Open>],
 ) -> Result<bool, NodeError> {
-    let shards = shards(node, replicas)?;
+    let mut shards = shards(node, replicas)?;
+    shards.extend(replicas.iter().map(|found| found.dir.shard()).filter(|_| node.is_copy()));
     let (Some(first), Some(metadata)) = (shards.first(), replicas.first()) else {
         return Ok(false);
     };
     let Some(standbys) = standbys_of_only_voter(node, replicas) else { return Ok(false) };
     let config = node.config();
+    if node.is_copy() && !config.trusts_log {
+        return Err(NodeError::Cluster {
+            code: ErrorCode::IdentityMismatch,
+            reason: format!(
+                "{} is a copy of a data directory, and may be missing acknowledged writes",
+                config.data_dir.display()
+            ),
+            hint: format!(
+                "{}. If it is an earlier copy, run prkdb recover at a standby, or start once with --trust-log, which continues \
+                 the offsets after a gap and declares all other nodes lost",
+                crate::problems::after_a_move(node)
+            ),
+        });
+    }
     let has_peers = !standbys.is_empty() || config.has_other_peers() || config.join.is_some();
     // The recovery shuts out every other node, and truncated logs may have forgotten some.
     if (has_peers || shards.len() == replicas.len()) && !config.trusts_log {

@@ -141,7 +141,9 @@ impl StreamService {
                 age_ms,
             });
         }
-        Ok(v1::ListOffsetsReply { items })
+        let places = places.iter().map(|(place, _)| *place).filter(|_| request.with_gaps);
+        let gaps = Box::pin(crate::forward::figures::gaps(&context.node, places)).await?;
+        Ok(v1::ListOffsetsReply { items, gaps })
     }
 }
 

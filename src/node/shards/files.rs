@@ -36,6 +36,7 @@ pub(crate) async fn on_site<T: Send + 'static>(
             clock: node.clock(),
             rng: &mut random(directory.path())?,
             trusts_log: node.config().trusts_log,
+            is_copy: node.is_copy(),
         })
     };
     off_runtime("open", run).await?

@@ -34,6 +34,8 @@ pub(crate) struct Site<'a> {
     pub(crate) rng: &'a mut dyn Rng,
     /// The operator says that no tail that was cut had been acknowledged.
     pub(crate) trusts_log: bool,
+    /// The files are an unconfirmed copy, so the logs that it had at the start count as truncated.
+    pub(crate) is_copy: bool,
 }
 
 /// A replica whose log was read. `L` is the log: first unchanged, then [`Open`].
@@ -133,7 +135,7 @@ impl Site<'_> {
     }
 
     /// Makes a log ready for writes. The doubt about a tail is durable before the tail is cut.
-    fn settle(&self, found: Found<JudgedShard>) -> Result<Found<Open>, NodeError> {
+    fn settle(&self, found: Found<JudgedShard>, is_copy: bool) -> Result<Found<Open>, NodeError> {
         let Found { dir, id, filling, log, took } = found;
         let (disk, shard, started) = (self.disk.as_ref(), dir.shard(), self.clock.monotonic());
         if let Some(file) = log.damaged_checkpoint() {
@@ -146,7 +148,8 @@ impl Site<'_> {
         } else if log.cuts_tail() {
             dir.write(disk, Note::CutTail, "")?;
         }
-        let is_truncated = dir.has(disk, Note::Truncated)? && !bug!(TruncatedReplicaVotes);
+        let is_truncated =
+            is_copy || (dir.has(disk, Note::Truncated)? && !bug!(TruncatedReplicaVotes));
         let cut_tail = (is_truncated || (was_cut && !self.trusts_log)).then(|| CutTail {
             disk: Arc::clone(&self.disk),
             dir: dir.clone(),
@@ -171,7 +174,7 @@ impl Site<'_> {
     ) -> Result<Found<Open>, NodeError> {
         let shard = dir.shard();
         let judged = self.judge(dir, filling);
-        self.settle(judged.map_err(|source| NodeError::Shard { shard, source })?)
+        self.settle(judged.map_err(|source| NodeError::Shard { shard, source })?, false)
     }
 
     /// Creates and opens an empty replica that is to take the place of an old one.
@@ -224,6 +227,12 @@ impl<L> Replicas<L> {
     /// Returns the shards that have no replica that may run.
     pub(crate) fn lost(&self) -> impl Iterator<Item = u32> {
         self.losses.keys().copied().filter(|shard| !self.has(*shard))
+    }
+
+    /// Returns the first lost shard, and what is wrong with it.
+    pub(crate) fn first_loss(&self) -> Option<(u32, Finding)> {
+        let first = self.lost().next()?;
+        Some((first, self.losses.get(&first)?.finding.clone()))
     }
 
     /// Returns the error of the first lost shard, for a node that does not repair it.
@@ -359,7 +368,7 @@ impl Replicas<JudgedShard> {
         let mut sound = Vec::new();
         for found in judged {
             let (dir, is_filling) = (found.dir.clone(), found.filling.is_some());
-            match site.settle(found) {
+            match site.settle(found, site.is_copy) {
                 Ok(open) => sound.push(open),
                 Err(NodeError::Shard { shard, source }) => {
                     let loss = Loss::of(shard, source)?;

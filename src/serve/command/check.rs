@@ -8,11 +8,8 @@ use prkdb_commands::support::{
     owner,
 };
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_node::{
-    Checked, CheckedLog, Config, check, check_fence,
-    security::{check_key, missing_key},
-};
-use prkdb_storage::disk::RealDisk;
+use prkdb_node::{Checked, CheckedLog, Config, check, check_fence};
+use prkdb_storage::{dir::DataDir, disk::RealDisk};
 use prkdb_types::ErrorCode;
 
 use super::config;
@@ -26,9 +23,10 @@ pub(super) fn run(node: &Config, global: &Global) -> Result {
     if let Some(mismatch) = owner::files_of_root(&node.data_dir) {
         tracing::warn!("{mismatch}");
     }
-    check_key(&RealDisk, node).map_err(failed)?;
-    if let Some(warning) = missing_key(&RealDisk, node) {
-        tracing::warn!("{warning}");
+    if DataDir::is_copy(&RealDisk, &node.data_dir) {
+        tracing::warn!(
+            "the data directory is a copy, so the node waits for a leader, or exits if it is the only voter; after a move, delete its file BIRTH"
+        );
     }
     let dir = node.data_dir.display();
     let (state, text, logs) = match check(node).map_err(failed)? {
@@ -90,7 +88,7 @@ fn judge(dir: &Path, logs: &[CheckedLog]) -> Result {
     }
     let message = format!("{}: damaged at {count} places; a node serves the rest", dir.display());
     Err(Failure::of(ErrorCode::Corrupt, message)
-        .hint("an earlier backup may have them: prkdb backup restore FILE --data-dir DIR --offset-gap")
+        .hint("an earlier backup may have them: prkdb backup restore FILE --data-dir DIR")
         .into())
 }
 

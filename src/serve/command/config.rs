@@ -34,9 +34,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
         let message = "--join and --standby need --data-dir or --node-id, because the default data directory depends on the node ID";
         return Err(Failure::usage(message).into());
     }
-    let new_id = args.node_id.unwrap_or(u64::from(!joins));
-    let data_dir =
-        args.data_dir.clone().unwrap_or_else(|| format!("./prkdb-data/node-{new_id}").into());
+    let (new_id, data_dir) = (args.new_node_id(), args.data_dir_or_default());
     // A directory that is already in use stores the id of its node.
     let known_id = args.node_id.or_else(|| owner(&data_dir));
     let mut config = Config::new(data_dir, args.memory.unwrap_or_else(memory::bytes));

@@ -8,7 +8,10 @@ use std::{
 };
 
 use prkdb_commands::serve::Args;
-use prkdb_node::{Config, security::SecurityConfig};
+use prkdb_node::{
+    Config,
+    security::{LocalUsers, SecurityConfig},
+};
 use toml::Value;
 
 use super::{logging::Refilter, recent};
@@ -151,6 +154,14 @@ fn others(args: &Args, config: &Config) -> Keys {
         ("tls_client_ca", path(security.client_authorities.as_ref())),
         ("audit_log", audit_log.filter(|_| security.cluster_key.is_some())),
         ("allow_insecure", Some(security.allow_insecure.into())),
+        (
+            "local_users",
+            match &security.local_users {
+                LocalUsers::Listed(names) => list(names),
+                LocalUsers::All => text("all"),
+                LocalUsers::AllIfUnknown => None,
+            },
+        ),
         ("log_format", text(format!("{:?}", args.log_format.unwrap_or_default()).to_lowercase())),
         ("log_level", list(&args.log_level)),
         ("ready_file", path(args.ready_file.as_ref())),

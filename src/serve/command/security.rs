@@ -4,12 +4,22 @@ use std::{io, path::Path};
 
 use prkdb_commands::serve::SecurityArgs;
 use prkdb_documents::failure::{Failure, Result, reason};
-use prkdb_node::{Config, security::SecurityConfig};
+use prkdb_node::{
+    Config,
+    security::{LocalUsers, SecurityConfig},
+};
 use rustix::fs::{Access, access};
 
 /// The keys of the configuration file that SIGHUP applies, besides the log level.
-pub(super) const KEYS: [&str; 6] =
-    ["cluster_key", "tls_cert", "tls_key", "tls_client_ca", "audit_log", "allow_insecure"];
+pub(super) const KEYS: [&str; 7] = [
+    "cluster_key",
+    "tls_cert",
+    "tls_key",
+    "tls_client_ca",
+    "audit_log",
+    "allow_insecure",
+    "local_users",
+];
 
 /// Logs an error if the node could not write its audit log. It would otherwise notice only when it loses a line.
 pub(super) fn check_audit_log(node: &Config) {
@@ -36,7 +46,8 @@ pub(super) fn config(
     data_dir: &Path,
     allow_insecure: bool,
 ) -> Result<SecurityConfig> {
-    let SecurityArgs { cluster_key, tls_cert, tls_key, tls_client_ca, audit_log } = args.clone();
+    let SecurityArgs { cluster_key, tls_cert, tls_key, tls_client_ca, audit_log, .. } =
+        args.clone();
     let is_audited = audit_log.as_deref() != Some(Path::new("none"));
     let audit_log = audit_log.filter(|_| is_audited);
     for (name, given, needs, needed) in [
@@ -55,5 +66,18 @@ pub(super) fn config(
         client_authorities: tls_client_ca,
         audit_log: is_audited.then(|| audit_log.unwrap_or_else(|| data_dir.join("audit.log"))),
         allow_insecure,
+        local_users: local_users(args),
     })
+}
+
+fn local_users(args: &SecurityArgs) -> LocalUsers {
+    let names: Vec<String> =
+        args.local_users.iter().flatten().map(|it| it.trim().to_owned()).collect();
+    if names.iter().any(|name| name == "all") {
+        LocalUsers::All
+    } else if args.all_users_if_unknown {
+        LocalUsers::AllIfUnknown
+    } else {
+        LocalUsers::Listed(names)
+    }
 }

@@ -9,7 +9,8 @@ use prkdb_commands::{
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_node::{Process, security::SecurityConfig};
 use prkdb_storage::dir::IDENTITY;
-use rustix::process::geteuid;
+use prkdb_types::shell::quoted;
+use rustix::process::{Signal, geteuid, getpid, kill_process};
 
 use super::{
     announce::{Facts, announce},
@@ -51,7 +52,7 @@ fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
     let config = config::config(&args)?;
     let refilter = logging::server(args.log_format.unwrap_or_default(), args.log_level.as_deref())?;
     security::check_audit_log(&config);
-    warn_if_nested(&config.data_dir);
+    refuse_nested(&config.data_dir)?;
     if args.check {
         args.warnings.iter().for_each(|warning| Stderr::plain().warning(warning));
         return check::run(&config, global);
@@ -71,6 +72,7 @@ fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
     let mut announced = Announced::default();
     let (flags, file) = (flags.clone(), file.map(Path::to_path_buf));
     let started_with = file.as_deref().map(Args::file_keys).transpose()?.unwrap_or_default();
+    let (read_file, read_keys) = (file.clone(), started_with.clone());
     let names = args.http_name.iter().flatten().chain(&args.http).chain(&args.advertise);
     let api = prkdb_http::Settings { is_on: args.http_api, names: names.cloned().collect() };
     let process = Process::new(|ready| {
@@ -83,6 +85,13 @@ fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
         logging::flush();
         announce(&facts, &args, &mut announced)?;
         supervisor::ready();
+        // systemd does not pass on a reload that is requested during the start.
+        if read_file
+            .as_deref()
+            .is_some_and(|it| Args::file_keys(it).is_ok_and(|keys| keys != read_keys))
+        {
+            kill_process(getpid(), Signal::HUP)?;
+        }
         Ok(())
     })
     .on_waiting(supervisor::waiting)
@@ -108,14 +117,22 @@ fn exit_with_stdin() -> Result {
     Ok(started.map(drop).map_err(|error| Failure::io("start a thread", &error))?)
 }
 
-/// A restore into the parent of the data directory would otherwise be followed silently by an empty cluster.
-fn warn_if_nested(data_dir: &Path) {
-    if let Some(parent) = data_dir.parent().filter(|it| it.join(IDENTITY).is_file()) {
-        tracing::warn!(
-            parent = %parent.display(),
-            "the data directory is inside another data directory, whose data this node does not serve"
-        );
-    }
+/// Refuses a new data directory inside another one. A restore into the parent would otherwise be followed by an empty cluster.
+fn refuse_nested(data_dir: &Path) -> Result {
+    let Ok(dir) = std::path::absolute(data_dir) else { return Ok(()) };
+    let parent = dir.ancestors().skip(1).find_map(|it| it.canonicalize().ok()).unwrap_or_default();
+    let outer = parent.ancestors().find(|it| prkdb_node::owner(it).is_some());
+    let Some(outer) = outer.filter(|_| !dir.join(IDENTITY).exists()) else { return Ok(()) };
+    let message = format!(
+        "refusing to create the data directory {} inside the data directory {}",
+        dir.display(),
+        outer.display()
+    );
+    let hint = format!(
+        "to serve that data, pass --data-dir {}, or move its files; for a new node, choose a directory outside of it",
+        quoted(outer.as_os_str())
+    );
+    Err(Failure::usage(message).hint(hint).into())
 }
 
 fn log_warnings(args: &Args) {

@@ -9,16 +9,21 @@ use std::{
 };
 
 use super::{
-    CLOCK, DirError, Holder, Identity, Kind, Note, ReplicaDir, check_ours, io_error, lock,
-    lock::Lock,
-    names,
-    replica::{RESTORED, STARTED},
-    sync_name,
+    CLOCK, DirError, Holder, Identity, Kind, LAST_RUN, Note, ReplicaDir, StartRequest, check_ours,
+    io_error, lock, lock::Lock, names, replica::STARTED, sync_name,
 };
 use crate::disk::{Access, Disk};
 
 /// The small files beside the identity that restrict what a node may do. The node writes the last two during a recovery.
-const STATE_FILES: [&str; 7] = [STARTED, RESTORED, CLOCK, "KEYED", "SECURED", "FENCE", "FENCED"];
+const STATE_FILES: [&str; 7] = [
+    STARTED,
+    StartRequest::Gap.file_name(),
+    StartRequest::DropUsers.file_name(),
+    CLOCK,
+    LAST_RUN,
+    "FENCE",
+    "FENCED",
+];
 
 /// The purpose for which a directory is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,8 +20,6 @@ const PREFIX: &str = "shard-";
 const PLACED: &str = "PLACED";
 /// The file in a data directory whose logs have all had entries. Releases before 0.1.6 neither write nor read it.
 pub(super) const STARTED: &str = "STARTED";
-/// The file in a restored data directory whose partitions must continue after a gap.
-pub(super) const RESTORED: &str = "RESTORED";
 /// The longest text of a note that is read.
 const NOTE_BYTES_MAX: usize = 4096;
 
@@ -135,24 +133,6 @@ impl ReplicaDir {
         if disk.exists(&path).unwrap_or(false) { Ok(()) } else { write_once(disk, &path, "") }
     }
 
-    /// Returns whether a restore has requested a gap in the offsets, and no start has begun to write it.
-    ///
-    /// # Errors
-    /// `Io`.
-    pub fn need_gap(disk: &dyn Disk, data_dir: &Path) -> Result<bool, DirError> {
-        let path = data_dir.join(RESTORED);
-        disk.exists(&path).map_err(|source| io_error("look for", &path, source))
-    }
-
-    /// Sets the result of [`ReplicaDir::need_gap`], durably.
-    ///
-    /// # Errors
-    /// `Io`.
-    pub fn set_need_gap(disk: &dyn Disk, data_dir: &Path, is_needed: bool) -> Result<(), DirError> {
-        let path = data_dir.join(RESTORED);
-        if is_needed { write_once(disk, &path, "") } else { remove(disk, &path) }
-    }
-
     /// Returns whether an empty log in this directory means that its files were lost.
     ///
     /// # Errors
@@ -261,7 +241,7 @@ impl ReplicaDir {
 }
 
 /// Removes a file durably, if it exists.
-fn remove(disk: &dyn Disk, path: &Path) -> Result<(), DirError> {
+pub(super) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), DirError> {
     match disk.remove(path) {
         Ok(()) => sync_name(disk, path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -270,7 +250,7 @@ fn remove(disk: &dyn Disk, path: &Path) -> Result<(), DirError> {
 }
 
 /// Makes a file durable. One that exists keeps its text.
-fn write_once(disk: &dyn Disk, path: &Path, why: &str) -> Result<(), DirError> {
+pub(super) fn write_once(disk: &dyn Disk, path: &Path, why: &str) -> Result<(), DirError> {
     let written = match disk.create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),

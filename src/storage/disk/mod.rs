@@ -132,6 +132,15 @@ pub trait Disk: Send + Sync + Debug {
     /// # Errors
     /// The system's error.
     fn space(&self, dir: &Path) -> io::Result<Space>;
+
+    /// Returns when a file or directory was created, in nanoseconds. `None` unless the file system is known to keep that time
+    /// for as long as the file exists.
+    ///
+    /// # Errors
+    /// The system's error.
+    fn birth(&self, _path: &Path) -> io::Result<Option<u128>> {
+        Ok(None)
+    }
 }
 
 /// One open file. Positions and lengths are bytes from its start.

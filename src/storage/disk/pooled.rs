@@ -217,6 +217,10 @@ impl Disk for PooledDisk {
     fn space(&self, dir: &Path) -> io::Result<Space> {
         self.inner.space(dir)
     }
+
+    fn birth(&self, path: &Path) -> io::Result<Option<u128>> {
+        self.inner.birth(path)
+    }
 }
 
 #[derive(Debug)]

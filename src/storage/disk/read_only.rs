@@ -66,6 +66,10 @@ impl Disk for ReadOnlyDisk {
     fn space(&self, dir: &Path) -> io::Result<Space> {
         self.inner.space(dir)
     }
+
+    fn birth(&self, path: &Path) -> io::Result<Option<u128>> {
+        self.inner.birth(path)
+    }
 }
 
 #[cfg(test)]

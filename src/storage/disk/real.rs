@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
     sync::Arc,
+    time::UNIX_EPOCH,
 };
 
 use rustix::{
@@ -25,6 +26,8 @@ const SLICES_PER_CALL_MAX: usize = 1024;
 
 /// The number of btrfs in `statfs(2)`.
 const BTRFS: u32 = 0x9123_683e;
+/// The numbers of ext4, XFS, btrfs, ZFS and tmpfs. Network and layered file systems may change a birth time without a copy.
+const KEEP_BIRTH_TIMES: [u32; 5] = [0xef53, 0x5846_5342, BTRFS, 0x2fc1_2fc1, 0x0102_1994];
 
 /// How much the fall-back for file systems without `fallocate` writes at once.
 const ZEROS: &[u8] = &[0; 64 * 1024];
@@ -123,6 +126,13 @@ impl Disk for RealDisk {
             total: found.f_blocks.saturating_mul(found.f_frsize),
             free: found.f_bavail.saturating_mul(found.f_frsize),
         })
+    }
+
+    fn birth(&self, path: &Path) -> io::Result<Option<u128>> {
+        let kind = retry_on_intr(|| rustix::fs::statfs(path))?.f_type;
+        let is_kept = u32::try_from(kind).is_ok_and(|kind| KEEP_BIRTH_TIMES.contains(&kind));
+        let created = fs::metadata(path)?.created().ok().filter(|_| is_kept);
+        Ok(created.and_then(|it| it.duration_since(UNIX_EPOCH).ok()).map(|it| it.as_nanos()))
     }
 }
 

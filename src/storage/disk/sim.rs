@@ -160,6 +160,14 @@ impl SimDisk {
         self.image().to_disk()
     }
 
+    /// As [`SimDisk::clone_image`], but each file has a new birth time, as after `cp`.
+    #[must_use]
+    pub fn copy_files(&self) -> Self {
+        let copy = self.clone_image();
+        copy.lock().state.copies += 1;
+        copy
+    }
+
     /// Returns the disk as a power cut at this moment leaves it.
     #[must_use]
     pub fn crash_image(&self, loss: Loss) -> Self {
@@ -339,5 +347,11 @@ impl Disk for SimDisk {
             let total = state.capacity.unwrap_or(UNLIMITED_BYTES);
             Ok(Space { total, free: total.saturating_sub(state.used) })
         })
+    }
+
+    fn birth(&self, path: &Path) -> io::Result<Option<u128>> {
+        self.wait_for(Calls::Names);
+        let birth = |state: &State, inode| u128::from(state.copies) << 64 | u128::from(inode);
+        self.lock().observe(|state| Ok(Some(birth(state, state.find(path)?))))
     }
 }

@@ -4,6 +4,7 @@
 //! above the one applied) changes nothing.
 
 mod forgotten;
+mod names;
 mod saved;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -18,7 +19,8 @@ use prkdb_types::{
 
 use prost::Message as _;
 
-pub use self::forgotten::Forgotten;
+pub(super) use self::names::DroppedEnds;
+pub use self::{forgotten::Forgotten, names::UsedName};
 use super::{
     layout::{Extension, Layout},
     lineage::{Lineage, is_annex},
@@ -28,6 +30,8 @@ use super::{
 
 /// The partition of every shard that holds its metadata records.
 pub const CONTROL_PARTITION: u32 = 0;
+/// The internal collection of users, tokens and quotas.
+pub const ACCESS_COLLECTION: &str = "__access";
 /// The property that says which nodes have each shard, with its collection id, which is never assigned.
 pub const SHARD_LAYOUT: (u32, &str) = (u32::MAX, "layout");
 
@@ -146,6 +150,10 @@ pub struct Catalog {
     by_name: PagedMap<String, u32>,
     versions: PagedMap<Subject, u64>,
     forgotten: Arc<Forgotten>,
+    /// By name in lower case. Only the metadata shard has them.
+    used_names: PagedMap<String, UsedName>,
+    /// The ends of the partitions that this shard has dropped, until they are forgotten.
+    dropped_ends: PagedMap<u32, u64>,
     /// The highest partition number that a row has had; [`CONTROL_PARTITION`] if there is none.
     last_partition: u32,
 }
@@ -195,6 +203,11 @@ impl Catalog {
     /// Returns the collection of that name, ignoring case.
     pub fn by_name(&self, name: &CollectionName) -> Option<&CollectionEntry> {
         self.collections.get(self.by_name.get(&name.folded())?)
+    }
+
+    /// Returns whether a user or a quota was ever created, which needs a cluster key.
+    pub fn has_had_users(&self) -> bool {
+        self.by_name.contains_key(&ACCESS_COLLECTION.to_owned())
     }
 
     /// Returns the collections that are not dropped, by name.
@@ -356,10 +369,18 @@ impl Catalog {
     fn apply_with(
         &mut self,
         command: &ShardCommand,
-        Extension { layout, role, forgotten, .. }: Extension,
+        Extension { layout, role, forgotten, used_name, dropped_ends, .. }: Extension,
     ) -> Result<Hosting, CommandError> {
         if let Some(forgotten) = forgotten {
             self.forget(forgotten);
+            return Ok(Hosting::Unchanged);
+        }
+        if let Some(used) = used_name {
+            self.set_used_name(used);
+            return Ok(Hosting::Unchanged);
+        }
+        if let Some(DroppedEnds { ends }) = dropped_ends {
+            ends.into_iter().for_each(|(partition, end)| self.set_dropped_end(partition, end));
             return Ok(Hosting::Unchanged);
         }
         let Some(change) = &command.change else { return Ok(Hosting::Unchanged) };

@@ -6,7 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use prkdb_types::{KeyIndex, Placement, ShardCommand, command::PartitionPlace};
+use prkdb_types::{
+    KeyIndex, Placement, ShardCommand,
+    command::{PartitionPlace, ShardChange, Trim},
+};
 use prost::Message;
 
 use super::{
@@ -51,6 +54,9 @@ pub struct Layout {
     /// Its source, if it is a mirror or was one.
     #[prost(message, optional, boxed, tag = "9")]
     pub mirror: Option<Box<Mirror>>,
+    /// The lowest offset of a new record, because an earlier collection with its name has used lower ones; otherwise 0.
+    #[prost(uint64, tag = "10")]
+    pub continues_at: u64,
 }
 
 /// The keys of one partition.
@@ -125,11 +131,23 @@ pub(super) struct Extension {
     pub(super) lineage: Option<Lineage>,
     #[prost(message, optional, tag = "17")]
     pub(super) forgotten: Option<super::catalog::Forgotten>,
+    #[prost(message, optional, tag = "18")]
+    pub(super) used_name: Option<super::catalog::UsedName>,
+    /// Only in a checkpoint.
+    #[prost(message, optional, tag = "19")]
+    pub(super) dropped_ends: Option<super::catalog::DroppedEnds>,
 }
 
 impl Extension {
     fn after(&self, command: &ShardCommand) -> Bytes {
         [command.encode_to_vec(), self.encode_to_vec()].concat().into()
+    }
+
+    /// Encodes it as a metadata record of its own, whose command is a trim that removes nothing.
+    pub(super) fn into_record(self) -> Bytes {
+        let change = Some(ShardChange::Trim(Trim { partition: 0, log_start: 0, bytes: 0 }));
+        // A command of version 0 counts as applied, and is not passed on to a shard.
+        self.after(&ShardCommand { id: 0, version: 1, change })
     }
 }
 
@@ -316,7 +334,7 @@ impl CollectionEntry {
             epoch_base: self.epoch_base(number),
             given: layout.given_by(number),
             is_mirror: self.is_mirror(),
-            resumes_at: promotion.map_or(0, |promotion| promotion.resumes_at),
+            resumes_at: promotion.map_or(0, |it| it.resumes_at).max(layout.continues_at),
         }
     }
 

@@ -61,7 +61,7 @@ pub struct Role {
     /// Whether only the appends of a [mirror](super::mirror) write to it. This field and the next need level 10.
     #[prost(bool, tag = "10")]
     pub is_mirror: bool,
-    /// When it stops being a mirror, it skips the offsets below this one.
+    /// It skips the offsets below this one, when it stops being a mirror or gets a name that was used before.
     #[prost(uint64, tag = "11")]
     pub resumes_at: u64,
 }

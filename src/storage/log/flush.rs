@@ -13,7 +13,7 @@ use super::{
     header::Lsn,
     index::LogPosition,
     job::FlushJob,
-    segment::{HardState, SEGMENT_HEADER_BYTES, SegmentHeader},
+    segment::{HardState, SEGMENT_HEADER_BYTES, SEGMENT_MARGIN_BYTES, SegmentHeader},
     writer::{Active, Log},
 };
 use crate::{StorageError, bug::bug};
@@ -68,7 +68,9 @@ impl Log {
 
     /// Continues in the next prepared segment that has room for an entry.
     fn roll(&mut self, entry_bytes: u64) -> Option<()> {
-        let next = self.preparation.take(SEGMENT_HEADER_BYTES as u64 + entry_bytes)?;
+        let next = self
+            .preparation
+            .take(SEGMENT_HEADER_BYTES as u64 + entry_bytes + SEGMENT_MARGIN_BYTES)?;
         if let Some(full) = self.active.take() {
             full.segment.seal(full.position);
             self.preparation.has_rolled = true;
@@ -175,6 +177,6 @@ impl Log {
 impl Active {
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let start = self.position.max(SEGMENT_HEADER_BYTES as u64);
-        start + bytes <= self.capacity
+        start + bytes + SEGMENT_MARGIN_BYTES <= self.capacity
     }
 }

@@ -31,6 +31,8 @@ use super::{
 
 /// Size of the page.
 pub const SEGMENT_HEADER_BYTES: usize = 4096;
+/// The last bytes of a segment stay unused. Every full segment is therefore shortened, which proves that it has a successor.
+pub(super) const SEGMENT_MARGIN_BYTES: u64 = 8;
 
 /// The newest format of a page that this version knows.
 pub(crate) const PAGE_FORMAT: u8 = 2;

@@ -1,4 +1,4 @@
-//! Gaps: the ranges of offsets that a restore or a recovery skips, so that the offsets of lost records are not used again.
+//! Gaps: the ranges of offsets that a restore, a recovery or the reuse of a name skips, so that no offset is used twice.
 //!
 //! The log stores a gap as a run of aborted offsets, so only its size tells it from an aborted transaction.
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prkdb_types::{Batch, DecompressLimit, ErrorCode, ShardCommand, command::ShardChange};
 
 use super::{
-    Sequencer, Transaction, Verdict,
+    GAP_MIN, Sequencer, Transaction, Verdict,
     frames::{Frames, invalid, outdated},
     refused,
 };
@@ -198,13 +198,12 @@ impl Sequencer {
                 let mut frames = Frames::new(partition, 0);
                 frames.skip_to(first_offset, true)?;
                 children.push(frames);
-            } else if state.catalog().is_mirror(partition)
-                && let Some(end) =
-                    self.overlay.next_offset(state, partition).filter(|end| *end < resumes_at)
+            } else if let Some(end) =
+                self.overlay.next_offset(state, partition).filter(|end| *end < resumes_at)
             {
-                // The entry that promotes a mirror also writes its gap, so that no client writes before it.
+                // The entry that sets the role also writes the gap, so that no client writes before it.
                 let mut frames = Frames::new(partition, end);
-                frames.skip_to(resumes_at, true)?;
+                frames.skip_to(resumes_at.max(end + GAP_MIN), true)?;
                 children.push(frames);
             }
         }

@@ -1,5 +1,7 @@
 //! Questions about the Kafka transactions of a shard.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use prkdb_types::batch::Batches;
 
@@ -7,6 +9,7 @@ use super::Shard;
 use crate::{
     StorageError,
     kv::{transactions::OpenTransaction, window::Remembered},
+    sequencer::is_gap,
 };
 
 impl Shard {
@@ -26,6 +29,20 @@ impl Shard {
     pub fn start_of_hidden(&self, partition: u32, end: u64) -> u64 {
         let runs = self.stream().visibility.runs(partition, (end.saturating_sub(1), end));
         runs.first().map_or(end, |(from, _)| *from)
+    }
+
+    /// Returns the gaps that a partition has in its offsets, in ascending order.
+    pub fn gaps(&self, partition: u32) -> Vec<Range<u64>> {
+        let runs = self.stream().visibility.runs(partition, (0, u64::MAX));
+        runs.into_iter().map(|(from, to)| from..to).filter(|run| is_gap(run.clone())).collect()
+    }
+
+    /// Returns the end of a partition that this shard has, or has dropped.
+    pub fn last_end(&self, partition: u32) -> u64 {
+        let state = self.state();
+        state
+            .partition(partition)
+            .map_or_else(|| state.catalog().dropped_end(partition), |it| it.next_offset)
     }
 
     /// Returns the offsets that can be read, and how many follow them behind an open transaction.

@@ -14,8 +14,10 @@ use crate::{nodes::Cluster, shell::text};
 /// The value of the key `victim`, and the name of a collection: so both shards have it in their logs.
 pub(super) const MARKER: &str = "this-will-be-damaged";
 
-pub(super) fn copy(from: &Path, to: &Path) {
+/// Copies a data directory so that its node cannot tell, as with a disk snapshot.
+pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    assert!(Command::new("rm").arg("-f").arg(to.join("BIRTH")).status().unwrap().success());
 }
 
 impl Cluster {

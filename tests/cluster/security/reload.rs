@@ -54,8 +54,6 @@ async fn an_open_cluster_is_secured_without_a_failed_operation() {
     assert_eq!(warnings.matches("warning: insecure_allowed").count(), 3, "{warnings}");
     cluster.refused(NOBODY, "user create me --role admin", 6, "requires authentication");
     let token = cluster.user("shop", "writer:default");
-    let is_marked = |node| cluster.data(node).join("SECURED").exists();
-    wait_until("every node needs its key to start", || (0..3).all(is_marked));
     let with = load(cluster.connect(Some(&token)).await, "with");
     wait_until("nodes encrypt among themselves", || !cluster.ok(ADMIN, STATUS).contains("Peer/"));
     assert!(cluster.ok(ADMIN, STATUS).contains("callers without credentials: 127.0.0.1 ("));

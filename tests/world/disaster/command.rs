@@ -97,6 +97,11 @@ impl Disaster<'_> {
                         asks.give_up.push(shard.parse().unwrap());
                         asks.dry_run = true;
                     }
+                    if error.hint().is_some_and(|hint| hint.contains("--ignore-archive")) {
+                        self.run.count("refused_for_the_archive");
+                        assert!(!fates.are_up_to_date, "the survivors were up to date: {said}");
+                        (asks.ignore_archive, asks.dry_run) = (true, true);
+                    }
                     self.renew_strays(fates);
                     sleep(Duration::from_millis(200)).await;
                 }

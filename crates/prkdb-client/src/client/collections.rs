@@ -98,11 +98,23 @@ impl Client {
         collection: &str,
         items: Vec<wire::list_offsets_request::Item>,
     ) -> Result<Vec<wire::list_offsets_reply::Item>, ClientError> {
+        let collection = collection.to_owned();
+        let message = wire::ListOffsetsRequest { collection, items, ..Default::default() };
+        Ok(self.list_offsets_with(message).await?.items)
+    }
+
+    /// As [`Client::list_offsets`], with every field of the request and of the reply.
+    ///
+    /// # Errors
+    /// `NotFound` if the collection or a partition does not exist.
+    pub async fn list_offsets_with(
+        &self,
+        message: wire::ListOffsetsRequest,
+    ) -> Result<wire::ListOffsetsReply, ClientError> {
         let attempts = self.attempts("list offsets", Effect::None);
-        let message = wire::ListOffsetsRequest { collection: collection.to_owned(), items };
         let call =
             |link: Arc<Link>, request| async move { link.stream().list_offsets(request).await };
-        Ok(self.shared.call(attempts, message, call).await?.items)
+        self.shared.call(attempts, message, call).await
     }
 
     /// Returns the ID of the client's cluster in hexadecimal, once a node has reported it. It is not part of the stable API.
@@ -156,8 +168,20 @@ impl Client {
     /// # Errors
     /// `NotFound` if the collection does not exist.
     pub async fn drop_collection(&self, name: &str) -> Result<(), ClientError> {
-        let attempts = self.attempts("drop collection", Effect::Once);
-        let message = wire::DropCollectionRequest { name: name.to_owned() };
+        let message = wire::DropCollectionRequest { name: name.to_owned(), ..Default::default() };
+        self.drop_collection_with(message).await
+    }
+
+    /// As [`Client::drop_collection`], with every field of the request.
+    ///
+    /// # Errors
+    /// `NotFound` if the collection does not exist.
+    pub async fn drop_collection_with(
+        &self,
+        message: wire::DropCollectionRequest,
+    ) -> Result<(), ClientError> {
+        let (attempts, name) =
+            (self.attempts("drop collection", Effect::Once), &message.name.clone());
         let call = |link: Arc<Link>, request| async move { link.collections().drop(request).await };
         let _reply: wire::DropCollectionReply = self.shared.call(attempts, message, call).await?;
         if let Some(dropped) = self.shared.routes.known(name) {

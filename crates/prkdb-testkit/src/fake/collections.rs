@@ -117,7 +117,7 @@ impl collections_server::Collections for Fake {
         let changed = state.create(&request.name, request.settings.unwrap_or_default())?;
         state.changes += 1;
         let collection = Some(self.created(&state, &request.name)?);
-        Ok(Response::new(v1::CreateCollectionReply { collection, changed }))
+        Ok(Response::new(v1::CreateCollectionReply { collection, changed, ..Default::default() }))
     }
 
     async fn describe(

@@ -324,6 +324,6 @@ impl stream_server::Stream for Fake {
             offset: stream.find(item.partition, item.position.and_then(|at| at.place)),
             ..Default::default()
         });
-        Ok(Response::new(v1::ListOffsetsReply { items: items.collect() }))
+        Ok(Response::new(v1::ListOffsetsReply { items: items.collect(), gaps: Vec::new() }))
     }
 }

@@ -164,12 +164,8 @@ fn run(seed: u64, disturbance: Disturbance) -> (Outcome, Counters) {
 /// Reverts the wrong records of a log, and checks the numbers of writes that the revert reports.
 fn run_on(log: Log, mut rng: Rng, disturbance: Disturbance) -> (Outcome, Counters) {
     let selection = draw_selection(&log, &mut rng);
-    let allowances = Allowances {
-        restart_ttl: true,
-        drop_headers: true,
-        across_gaps: false,
-        partial: rng.below(2) == 0,
-    };
+    let allowances =
+        Allowances { restart_ttl: true, drop_headers: true, partial: rng.below(2) == 0 };
     let world = World { log: log.into(), rng: rng.into(), is_busy: false.into() };
     let writer = Writer::of_revert(1 << 8);
     let connection = Connection { world: &world, writer, requests_left: usize::MAX.into() };

@@ -1,6 +1,6 @@
 //! Finds the holes of a log: ranges of offsets without records, where earlier values of a key may have been.
 
-use prkdb_storage::sequencer::is_jump;
+use std::ops::Range;
 
 use super::{Span, State};
 
@@ -8,7 +8,8 @@ use super::{Span, State};
 struct Partition {
     /// The offset after the last record that was read.
     next: u64,
-    log_start: u64,
+    /// These offsets never had a record, so they are not a hole.
+    gaps: Vec<Range<u64>>,
     parent: Option<u32>,
     /// The partitions that were split from it, each with the offset of that split.
     children: Vec<(u32, u64)>,
@@ -22,15 +23,16 @@ struct Partition {
 #[derive(Clone, Debug)]
 pub(crate) struct Holes {
     partitions: Vec<Partition>,
-    /// The gap after a restore or a recovery is not a hole.
-    ignores_gaps: bool,
 }
 
 impl Holes {
-    pub(crate) fn new(state: &State, ignores_gaps: bool) -> Self {
-        let new =
-            |bounds: &super::Bounds| Partition { log_start: bounds.start, ..Partition::default() };
-        let mut partitions: Vec<_> = state.bounds.iter().map(new).collect();
+    pub(crate) fn new(state: &State) -> Self {
+        let mut partitions = vec![Partition::default(); state.bounds.len()];
+        for gap in &state.gaps {
+            if let Some(it) = partitions.get_mut(gap.partition as usize) {
+                it.gaps.push(gap.start..gap.end);
+            }
+        }
         for (number, range) in (0..).zip(&state.collection.ranges) {
             let parent = range.parent.filter(|parent| *parent < number);
             if let Some(child) = partitions.get_mut(number as usize) {
@@ -42,12 +44,12 @@ impl Holes {
                 parent.children.push((number, split));
             }
         }
-        Self { partitions, ignores_gaps }
+        Self { partitions }
     }
 
     /// As [`Holes::new`], but the offsets before the start of each span are not a hole.
-    pub(crate) fn within(state: &State, ignores_gaps: bool, spans: &[Span]) -> Self {
-        let mut holes = Self::new(state, ignores_gaps);
+    pub(crate) fn within(state: &State, spans: &[Span]) -> Self {
+        let mut holes = Self::new(state);
         for (it, (_, offsets)) in holes.partitions.iter_mut().zip(spans) {
             it.next = it.next.max(offsets.start);
         }
@@ -56,7 +58,7 @@ impl Holes {
 
     /// Returns only the holes below the log starts of `state`, as if the log had been read up to `ends`.
     pub(crate) fn below_log_starts(state: &State, ends: &[u64]) -> Self {
-        let mut holes = Self::new(state, false);
+        let mut holes = Self::new(state);
         (0..).zip(&state.bounds).for_each(|(partition, it)| holes.skip_to(partition, it.start));
         holes.partitions.iter_mut().zip(ends).for_each(|(it, end)| it.next = it.next.max(*end));
         holes
@@ -77,8 +79,9 @@ impl Holes {
             return;
         };
         let start = std::mem::replace(&mut it.next, end);
-        let is_gap = start >= it.log_start && is_jump(start..end);
-        if is_gap && self.ignores_gaps || prkdb_storage::bug!(RevertIgnoresHoles) {
+        let before_gap = it.gaps.iter().find(|gap| gap.contains(&(end - 1)));
+        let end = before_gap.map_or(end, |gap| gap.start);
+        if end <= start || prkdb_storage::bug!(RevertIgnoresHoles) {
             return;
         }
         it.own = end;
@@ -108,8 +111,7 @@ impl Holes {
 
 #[cfg(test)]
 mod tests {
-    use prkdb_client::wire::PartitionRange;
-    use prkdb_storage::sequencer::JUMP_OFFSET_MIN;
+    use prkdb_client::wire::{Gap, PartitionRange};
 
     use super::*;
     use crate::support::log::Bounds;
@@ -124,7 +126,7 @@ mod tests {
                 ..PartitionRange::default()
             })
             .into();
-        let mut holes = Holes::new(&state, false);
+        let mut holes = Holes::new(&state);
         for (partition, offset) in [(0, 0), (0, 3), (0, 4), (0, 9), (1, 5), (1, 8), (2, 6)] {
             holes.add_record(partition, offset);
         }
@@ -132,15 +134,19 @@ mod tests {
     }
 
     #[test]
-    fn gap_is_ignored_only_on_request_and_after_the_log_start() {
-        for (start, ignores_gaps, end) in
-            [(0, true, 0), (0, false, JUMP_OFFSET_MIN), (1, true, JUMP_OFFSET_MIN)]
-        {
-            let state =
-                State { bounds: vec![Bounds { start, ..Bounds::default() }], ..State::default() };
-            let mut holes = Holes::new(&state, ignores_gaps);
-            holes.add_record(0, JUMP_OFFSET_MIN);
-            assert_eq!(holes.end(0), end);
+    fn gap_is_not_a_hole_but_missing_records_beside_it_are() {
+        let gaps = vec![Gap { partition: 1, start: 2, end: 100 }];
+        let state = State { bounds: vec![Bounds::default(); 2], gaps, ..State::default() };
+        for (partition, offsets, end) in [
+            (1, &[0, 1, 100, 101][..], 0),
+            (1, &[0, 100], 2),
+            (1, &[100], 2),
+            (1, &[0, 1, 101], 101),
+            (0, &[0, 1, 100], 100),
+        ] {
+            let mut holes = Holes::new(&state);
+            offsets.iter().for_each(|offset| holes.add_record(partition, *offset));
+            assert_eq!(holes.end(partition), end, "{offsets:?}");
         }
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct State {
     pub(crate) collection: wire::Collection,
     /// By partition.
     pub(crate) bounds: Vec<Bounds>,
+    /// The offsets that never had a record. Those of one partition are in ascending order.
+    pub(crate) gaps: Vec<wire::Gap>,
 }
 
 /// A partition, and the offsets to read there.
@@ -45,7 +47,13 @@ impl State {
     pub(crate) async fn of(session: &Session, client: &Client, name: &str) -> Result<Self> {
         let client = client.with_deadline(session.deadline());
         let metadata = client.metadata(&[name]).await?;
-        let mut offsets = client.list_offsets(name, Vec::new()).await?;
+        let request = wire::ListOffsetsRequest {
+            collection: name.to_owned(),
+            items: Vec::new(),
+            with_gaps: true,
+        };
+        let wire::ListOffsetsReply { items: mut offsets, gaps } =
+            client.list_offsets_with(request).await?;
         offsets.sort_unstable_by_key(|it| it.partition);
         let bounds =
             offsets.iter().map(|it| Bounds { start: it.log_start, end: it.log_end, held: it.held });
@@ -54,6 +62,7 @@ impl State {
             last_recovery: metadata.last_recovery,
             collection: metadata.collections.into_iter().next().unwrap_or_default(),
             bounds: bounds.collect(),
+            gaps,
         })
     }
 

@@ -286,7 +286,9 @@ impl Cluster<'_> {
     /// Returns which entry this leader cannot send, and why; empty if it can send all.
     fn unreadable(self) -> String {
         let met = self.node.shards().local().find_map(|handle| {
-            Some(format!("shard {}: {}", handle.number, handle.group.unreadable()?))
+            // A snapshot passes on damage that replication itself never reads.
+            let known = || Some(handle.damage()).filter(|it| it.places > 0).map(|it| it.first);
+            Some(format!("shard {}: {}", handle.number, handle.group.unreadable().or_else(known)?))
         });
         met.unwrap_or_default()
     }

@@ -1,10 +1,11 @@
 //! The first start of a cluster: nodes meet before any of them has a directory.
 //!
 //! The node with the smallest id creates the cluster, once every peer has answered that it has none, unless a member
-//! of some cluster [calls](crate::cluster::join::callers). The others wait for it and take its cluster's id. If a peer already belongs to a
+//! of some cluster [calls](crate::cluster::join::callers). It may also need [`prkdb init`](super::init).
+//! The others wait for it and take its cluster's id. If a peer already belongs to a
 //! cluster, the node joins that one, whatever list of peers either was given.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use prkdb_proto::v1;
 use prkdb_storage::{
@@ -19,6 +20,7 @@ use crate::{
         introduction::{PROTOCOL, data_shards_everywhere},
         join::{
             duplicates::replacement_hint,
+            init::InitGate,
             joining::{find_cluster, wait_for_adoption},
             twins::Claim,
         },
@@ -93,16 +95,27 @@ async fn ask(node: &Node, peers: Vec<(u64, String)>) -> Vec<Met> {
         (*id, address.clone(), reply)
     });
     let met: Vec<Met> = futures_util::future::join_all(asked).await;
-    let said = replies(&met).filter_map(|reply| reply.from.as_ref());
+    let said = replies(&met).filter_map(|reply| reply.from.as_ref()).filter(|it| !it.doubts_time);
     let now_ms = node.clock().wall_ms();
     let mut ahead: Vec<i64> = said.map(|peer| now_ms.saturating_sub(peer.wall_ms)).collect();
-    if !ahead.is_empty() {
+    if !ahead.is_empty() && !node.doubts_time.load(Relaxed) {
         // Use the median of all clocks, including this node's. Of two clocks, trust the earlier.
         ahead.push(0);
         ahead.sort_unstable();
         let _first = ahead.get(ahead.len() / 2).map(|middle| node.clock_ahead_ms.set(*middle));
     }
     met
+}
+
+/// Takes the time from a member whose shards run, for a node that doubts its own clock. Returns whether one has responded.
+pub(crate) async fn adopt_time_of_member(node: &Node, members: &[String]) -> bool {
+    let asked = members.iter().map(|address| node.cluster().node_at(address));
+    let said = futures_util::future::join_all(asked).await.into_iter().flatten();
+    let running =
+        said.filter(|it| it.replica != 0 && !it.doubts_time && *it.cluster_id == node.cluster_id());
+    let Some(earliest_ms) = running.map(|it| it.wall_ms).min() else { return false };
+    let _first = node.clock_ahead_ms.set(node.clock().wall_ms().saturating_sub(earliest_ms));
+    true
 }
 
 /// Asks the peers for their time, if none reported it at the start.
@@ -152,12 +165,14 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
         let hint = "specify a running member with --join HOST:PORT".to_owned();
         return Err(refuse(ErrorCode::IdentityMismatch, reason.to_owned(), hint));
     }
+    let mut gate = InitGate::default();
     loop {
         let peers = ask_all(node).await;
         match decide(&Own::of(node), &peers)? {
             Decision::Go(Role::Begin) => {
+                let obstacle = gate.obstacle(node).await;
                 node.cluster().listen_for_members().await;
-                let Some(reason) = node.cluster().expected_by_member() else {
+                let Some(reason) = node.cluster().expected_by_member().or(obstacle) else {
                     return Ok(Role::Begin);
                 };
                 node.cluster().note_no_member_peer();

@@ -174,11 +174,11 @@ impl Cluster<'_> {
         let is_final = (is_empty || self.is_unused()) && !bug!(CallersForgotten);
         if is_calling {
             Some(format!(
-                "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node with --offset-gap; to run a separate cluster here, remove that member there or stop that node, and restart this node"
+                "node {id} ({address}) has data, and expects a member of its cluster at this address: start with --join {address} and an empty data directory, or restore a backup of that node; to run a separate cluster here, remove that member there or stop that node, and restart this node"
             ))
         } else {
             is_final.then(|| format!(
-                "node {id} ({address}) had data, and expected a member of its cluster at this address: stop this node, or start it with --join and an empty data directory; a restart with the same options creates a separate cluster"
+                "node {id} ({address}) had data, and expected a member of its cluster at this address: stop this node, or start it with --join and an empty data directory; to create a separate cluster, run prkdb init and restart this node"
             ))
         }
     }

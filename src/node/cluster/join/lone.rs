@@ -1,4 +1,4 @@
-//! Refuses `--join` and `--standby` for a data directory that has always been a cluster of its own.
+//! Refuses `--join` and `--standby` for a data directory that is a cluster of its own.
 //!
 //! Such a node would otherwise ignore the option, and acknowledge writes that the intended cluster never sees.
 
@@ -32,14 +32,14 @@ pub(in crate::cluster) fn origin(node: &Node) -> Option<Origin> {
 /// Checks that the options do not ask a cluster of one node to be a part of another cluster.
 ///
 /// # Errors
-/// [`ErrorCode::IdentityMismatch`]. It is not an error if the address of `--join` is silent, or has no cluster yet.
+/// [`ErrorCode::IdentityMismatch`]. A node keeps its usual `--join` when it restores or recovers its cluster, or when
+/// the other members are removed. For such a node, it is not an error if that address is silent, or has no cluster yet.
 pub(crate) async fn check_lone(node: &Node) -> Result<(), NodeError> {
     let config = node.config();
-    let (purpose, option) = match (origin(node), &config.join) {
-        (Some(Origin::Bootstrap), _) if config.is_standby => {
-            ("become a standby".to_owned(), "--standby")
-        }
-        (Some(_), Some(address)) if has_separate_cluster(node, address).await => {
+    let is_new = origin(node) == Some(Origin::Bootstrap);
+    let (purpose, option) = match &config.join {
+        _ if is_new && config.is_standby => ("become a standby".to_owned(), "--standby"),
+        Some(address) if is_only_member(node) && is_separate(node, address, is_new).await => {
             (format!("join the cluster at {address}"), "--join")
         }
         _ => return Ok(()),
@@ -54,28 +54,27 @@ pub(crate) async fn check_lone(node: &Node) -> Result<(), NodeError> {
     Err(refuse(ErrorCode::IdentityMismatch, reason, hint))
 }
 
-/// Warns that the only member of a cluster ignores an option that [`check_lone`] has accepted. It is not an error, because a
-/// node keeps its usual options when it restores or recovers its cluster, or when the other members are removed.
-pub(crate) async fn warn_of_ignored_option(node: &Node) {
-    let config = node.config();
-    if !node.is_alone() || !node.other_replicas().is_empty() {
-        return;
+/// Warns that the only member of a cluster ignores `--standby`. It is not an error, because a promoted standby keeps the option.
+pub(crate) fn warn_of_ignored_option(node: &Node) {
+    if is_only_member(node) && node.config().is_standby {
+        tracing::warn!(
+            hint = "to continue with this data, remove the option; to join another cluster, use an empty data directory",
+            "--standby has no effect: this data directory is a cluster of its own"
+        );
     }
-    let option = match &config.join {
-        _ if config.is_standby => "--standby",
-        Some(address) if has_separate_cluster(node, address).await => "--join",
-        _ => return,
-    };
-    tracing::warn!(
-        hint = "to continue with this data, remove the option; to join another cluster, use an empty data directory",
-        "{option} has no effect: this data directory is a cluster of its own"
-    );
 }
 
-/// Returns whether an address belongs to another cluster, or to the node from which this data directory was copied.
-async fn has_separate_cluster(node: &Node, address: &str) -> bool {
-    node.cluster().node_at(address).await.is_some_and(|there| {
-        let is_original = there.node_id == node.node_id() && there.address != node.advertised();
-        !there.cluster_id.is_empty() && (*there.cluster_id != node.cluster_id() || is_original)
-    })
+fn is_only_member(node: &Node) -> bool {
+    node.is_alone() && node.other_replicas().is_empty()
+}
+
+/// Returns whether an address belongs to another cluster, or to the node from which this data directory was copied. A cluster
+/// that `is_new` has never had a member there, so only its own address is not separate.
+async fn is_separate(node: &Node, address: &str, is_new: bool) -> bool {
+    let Some(there) = node.cluster().node_at(address).await else { return is_new };
+    if there.cluster_id.is_empty() {
+        return is_new;
+    }
+    let is_original = there.node_id == node.node_id() && there.address != node.advertised();
+    *there.cluster_id != node.cluster_id() || is_original
 }

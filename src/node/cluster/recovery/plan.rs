@@ -278,7 +278,7 @@ impl Survivors {
             return Err(refused(
                 "no replica of shard 0 is left, which has the catalogue".to_owned(),
             )
-            .with_hint("start a node that has its data, or: prkdb backup restore --offset-gap"));
+            .with_hint("start a node that has its data, or: prkdb backup restore"));
         }
         let is_new = self.best(0).is_some_and(|(node, _)| node.state.new_shards.contains(&shard));
         if !is_new && !give_up.contains(&shard) {

@@ -17,7 +17,7 @@ use super::{
     contents::{self, Contents},
     steps::ask,
 };
-use crate::{Node, archive, outcome::Failure, raft::Member};
+use crate::{Node, outcome::Failure, raft::Member};
 
 pub(super) async fn preview(node: &Arc<Node>, request: Preview) -> Result<Reply, Failure> {
     let forced = BTreeSet::from_iter(request.forced);
@@ -43,7 +43,6 @@ pub(super) async fn preview(node: &Arc<Node>, request: Preview) -> Result<Reply,
     let incomplete = agreement.incomplete.into_iter().map(|(name, shard)| Placed { name, shard });
     let mut changes = agreement.changes;
     changes.extend(transactions);
-    changes.extend(archive::advice_for_recovery(node).await);
     Ok(Reply {
         changes,
         incomplete: incomplete.collect(),

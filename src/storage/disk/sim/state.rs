@@ -86,6 +86,8 @@ pub(super) struct State {
     pub(super) next_inode: Inode,
     pub(super) used: u64,
     pub(super) capacity: Option<u64>,
+    /// How often the files were copied. With the inode, it gives a file's birth time.
+    pub(super) copies: u64,
 }
 
 impl State {
@@ -96,6 +98,7 @@ impl State {
             next_inode: ROOT + 1,
             used: 0,
             capacity: None,
+            copies: 0,
         }
     }
 

@@ -6,11 +6,6 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_types::{
-    ShardCommand,
-    command::{ShardChange, Trim},
-};
-use prost::Message as _;
 
 use super::{Catalog, Subject};
 use crate::kv::{layout::Extension, lineage::owner_of};
@@ -79,13 +74,9 @@ impl Forgotten {
         self.collections.last().map(|run| run.last)
     }
 
-    /// Encodes it as a metadata record for any shard. Its command is a trim that removes nothing.
+    /// Encodes it as a metadata record for any shard.
     pub fn into_record(self) -> Bytes {
-        let change = Some(ShardChange::Trim(Trim { partition: 0, log_start: 0, bytes: 0 }));
-        // A command of version 0 counts as applied, and is not passed on to a shard.
-        let command = ShardCommand { id: 0, version: 1, change };
-        let extension = Extension { forgotten: Some(self), ..Extension::default() };
-        [command.encode_to_vec(), extension.encode_to_vec()].concat().into()
+        Extension { forgotten: Some(self), ..Extension::default() }.into_record()
     }
 }
 
@@ -115,6 +106,7 @@ impl Catalog {
         self.last_partition =
             all.partitions.iter().fold(self.last_partition, |n, it| n.max(it.last));
         self.collections.retain(|id, row| !row.is_dropped || !all.has_collection(*id));
+        self.dropped_ends.retain(|partition, _| !all.has_partition(*partition));
         let (rows, hosted) = (&self.collections, &self.partitions);
         let is_there = |subject: Subject| match subject {
             Subject::Collection(id) => u32::try_from(id).is_ok_and(|id| rows.contains_key(&id)),

@@ -9,7 +9,9 @@ use crate::checkpoint::codec::{Malformed, Put as _, Take};
 impl Catalog {
     /// Adds the catalogue to a section.
     pub(crate) fn save(&self, to: &mut Vec<u8>) {
-        let records = self.collections.len() + self.leaders.len() + self.properties.len();
+        let names = self.name_records();
+        let records =
+            self.collections.len() + self.leaders.len() + self.properties.len() + names.len();
         let forgotten = Some(&*self.forgotten).filter(|it| **it != Forgotten::default());
         to.put_number((records + self.roles.len() + usize::from(forgotten.is_some())) as u64);
         for (partition, role) in self.roles.entries() {
@@ -25,6 +27,7 @@ impl Catalog {
         if let Some(forgotten) = forgotten {
             to.put_bytes(&forgotten.clone().into_record());
         }
+        names.iter().for_each(|record| to.put_bytes(record));
         for (shard, node) in &self.leaders {
             to.put_bytes(&PreferredLeader { shard: *shard, node: *node }.to_record());
         }

@@ -67,7 +67,11 @@ impl State {
                         self.add_index(collection, Index::default());
                     }
                 }
-                Hosting::Removed(partition) => self.remove_partition(partition),
+                Hosting::Removed(partition) => {
+                    let end = self.partitions.get(&partition).map_or(0, |it| it.next_offset);
+                    self.catalog.set_dropped_end(partition, end);
+                    self.remove_partition(partition);
+                }
                 Hosting::Trimmed(trim) => self.trim(trim),
             }
         }

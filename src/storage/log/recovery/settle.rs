@@ -20,7 +20,7 @@ use crate::{
         entry::{Control, Item, Stamp},
         header::Seed,
         index::LogPosition,
-        segment::{HardState, SEGMENT_HEADER_BYTES, SegmentHeader},
+        segment::{HardState, SEGMENT_HEADER_BYTES, SEGMENT_MARGIN_BYTES, SegmentHeader},
         segments::{Segment, segment_path},
         writer::{Active, Log},
         zeros,
@@ -206,7 +206,8 @@ impl Log {
         let used: u64 = copies.iter().map(|above| above.item.encoded_bytes()).sum();
         let header_bytes = SEGMENT_HEADER_BYTES as u64;
         let sync_bytes = Item::Control(Control::Sync).encoded_bytes();
-        let capacity = (header_bytes + used + sync_bytes).max(self.options.segment_bytes_first);
+        let capacity = (header_bytes + used + sync_bytes + SEGMENT_MARGIN_BYTES)
+            .max(self.options.segment_bytes_first);
         let file = self.disk.create(&path).map_err(StorageError::io("create segment", &path))?;
         let seed = Seed::new(self.log_id, number);
         let segment = Arc::new(Segment::new(number, path, file, seed));

@@ -10,7 +10,11 @@ use prkdb_storage::{
     StorageError,
     clock::SeededRng,
     disk::{Access, Disk, sim::SimDisk},
-    log::{Log, entry::Vote, options::LogOptions},
+    log::{
+        Log,
+        entry::{Entry, LogId, Payload, Vote},
+        options::LogOptions,
+    },
 };
 use prkdb_types::ErrorCode;
 
@@ -87,6 +91,28 @@ fn a_missing_segment_is_refused_by_name() {
         let disk = disk.clone_image();
         disk.lose_file(&path(name)).unwrap();
         assert_names(&refused(&disk, options()), ErrorCode::Corrupt, name);
+    }
+}
+
+#[test]
+fn lost_newest_segment_is_noticed_however_full_the_previous_one_is() {
+    let first_bytes = usize::try_from(options().segment_bytes_first).unwrap();
+    for bytes in (first_bytes - 4600..first_bytes).step_by(8) {
+        let disk = new_disk();
+        let mut rig = Rig::open(&disk, clear(&disk), LogModel::default()).unwrap();
+        rig.give(Op::Vote(Vote { term: 1, replica: 1, is_committed: true })).unwrap();
+        for (index, bytes) in (0..).zip([bytes, 5000]) {
+            let (id, payload) =
+                (LogId { term: 1, index }, Payload::Membership(vec![3; bytes].into()));
+            rig.give(Op::Entry(Entry { id, is_void: false, payload })).unwrap();
+            rig.drive().unwrap();
+        }
+        let mut files = files_of(&disk);
+        files.retain(|(name, bytes)| Segment::decode(name, bytes).unwrap().page.is_some());
+        assert!(files.len() > 1, "{bytes}");
+        let disk = disk.clone_image();
+        disk.lose_file(&path(&files.last().unwrap().0)).unwrap();
+        assert_eq!(refused(&disk, options()).code(), ErrorCode::Corrupt, "{bytes}");
     }
 }
 

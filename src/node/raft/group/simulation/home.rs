@@ -93,6 +93,7 @@ impl Home {
             clock: self.clock.as_ref(),
             rng: &mut self.rng,
             trusts_log: false,
+            is_copy: false,
         }
     }
 

@@ -1,0 +1,154 @@
+//! Starts on copied, empty or misplaced directories, and with a wrong time.
+
+use std::{
+    fs,
+    io::Write as _,
+    process::Command,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use prkdb_testkit::{Process, wait_until};
+
+use crate::{
+    archive::{Vault, sync},
+    serve::Node,
+    support::{Home, NOBODY, said},
+};
+
+/// Sets the time in the file `LAST_RUN` to some days from now.
+fn set_last_run(home: &Home, days: i64) {
+    let now_ms = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis());
+    let line = fs::read_to_string(home.file("d/LAST_RUN")).unwrap();
+    let rest = line.trim_start_matches(|it: char| it.is_ascii_digit());
+    let time_ms = now_ms.unwrap() + days * 86_400_000;
+    fs::write(home.file("d/LAST_RUN"), format!("{time_ms}{rest}")).unwrap();
+}
+
+/// Replaces the data directory with a copy of another directory.
+fn copy_back(home: &Home) {
+    let script = "rm -rf d && cp -a original d";
+    assert!(
+        Command::new("sh")
+            .args(["-c", script])
+            .current_dir(home.file(""))
+            .status()
+            .unwrap()
+            .success()
+    );
+    // The file system of the test may have no birth times.
+    if !home.file("d/BIRTH").exists() {
+        fs::write(home.file("d/BIRTH"), "").unwrap();
+    }
+}
+
+#[test]
+fn only_voter_starts_on_a_copy_only_after_a_decision() {
+    let node = Node::start();
+    let first = node.next_offset("a");
+    let home = node.killed();
+    fs::rename(home.file("d"), home.file("original")).unwrap();
+    copy_back(&home);
+    (0..2).for_each(|_| home.refuses("", 7, "is a copy of a data directory"));
+
+    fs::remove_file(home.file("d/BIRTH")).unwrap();
+    let moved = Node::start_in(home);
+    let second = moved.next_offset("a");
+    assert_eq!(second, first + 1, "a move leaves no gap");
+
+    let home = moved.killed();
+    copy_back(&home);
+    let node = Node::start_in(Node::start_with(home, &["--trust-log"]).killed());
+    assert!(node.next_offset("a") > second);
+}
+
+#[test]
+fn empty_node_waits_for_init_if_its_archive_has_a_cluster() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &[]);
+    node.done("put old v");
+    sync(&node);
+    let home = node.lost();
+    let mut process = home.waits(&["--archive", &vault.url()], "already has a cluster");
+    assert!(home.run("init --data-dir d").text().contains("may bootstrap"));
+    let address = process.ready();
+    home.ends(3, &format!("get old -s {address}"));
+    assert!(home.run("init --data-dir d").text().contains("nothing was changed"));
+    assert!(!home.file("d/INIT").exists());
+}
+
+#[test]
+fn node_refuses_an_empty_directory_beside_the_one_with_its_data() {
+    let home = Node::start().killed();
+    fs::write(home.file("s.toml"), "data_dir = 'd'").unwrap();
+    let check = |dir| {
+        said(home.command(["serve", "--check", "--config", "s.toml"]).env("PRKDB_DATA_DIR", dir))
+    };
+    let refused = check("other");
+    assert!(refused.code == 2 && refused.stderr.contains("which is empty"), "{}", refused.stderr);
+    assert_eq!(check("d").code, 0);
+    let refused = home.ends(2, "serve --listen 127.0.0.1:0 --http none --data-dir d/node");
+    assert!(refused.contains("inside the data directory") && !home.file("d/node").exists());
+    let mut beside =
+        prkdb_testkit::serve(env!("CARGO_BIN_EXE_prkdb"), &home.file(""), &home.file("log"));
+    beside.args(["--listen", "127.0.0.1:0", "--http", "none", "--data-dir", "d/../beside"]);
+    Process::spawn(&mut beside).ready();
+}
+
+#[test]
+fn node_that_has_always_been_alone_refuses_to_join_a_silent_address() {
+    Node::start().killed().refuses(&format!("--join {NOBODY}"), 7, "--join");
+}
+
+#[test]
+fn restored_node_waits_while_its_clock_is_behind_the_backup() {
+    let node = Node::start();
+    node.done("backup create b");
+    let home = node.lost();
+    home.ends(0, "backup restore b --data-dir d");
+    set_last_run(&home, 1);
+    let mut process = home.waits(&[], "is behind the restored backup");
+    set_last_run(&home, 0);
+    process.ready();
+}
+
+#[test]
+#[ignore = "slow"]
+fn old_backup_with_a_retention_waits_until_its_age_is_confirmed() {
+    let node = Node::start();
+    node.done("backup create without");
+    node.done("collection create a --retention 7d");
+    node.done("backup create with");
+    let home = node.lost();
+    home.ends(0, "backup restore without --data-dir d");
+    set_last_run(&home, -8);
+    let home = Node::start_in(home).lost();
+
+    home.ends(0, "backup restore with --data-dir d");
+    set_last_run(&home, -8);
+    drop(home.waits(&[], "more than 7 days older"));
+    let home = Node::start_with(home, &["--pause-retention"]).killed();
+    let mut process = home.waits(&[], "more than 7 days older");
+    fs::remove_file(home.file("d/LAST_RUN")).unwrap();
+    process.ready();
+    wait_until("the time is stored", || home.file("d/LAST_RUN").exists());
+}
+
+#[test]
+fn restore_that_finds_its_directory_filled_leaves_no_lock() {
+    let node = Node::start();
+    node.done("backup create b");
+    let home = node.lost();
+    fs::create_dir(home.file("d")).unwrap();
+    assert!(Command::new("mkfifo").arg(home.file("pipe")).status().unwrap().success());
+    let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home.dir.path());
+    let mut restore =
+        Process::spawn(command.args(["backup", "restore", "pipe", "--data-dir", "d"]));
+    // The restore opens its input after its first check of the directory.
+    let mut pipe = fs::File::create(home.file("pipe")).unwrap();
+    fs::write(home.file("d/other"), "").unwrap();
+    pipe.write_all(&fs::read(home.file("b")).unwrap()).unwrap();
+    drop(pipe);
+    assert_ne!(restore.wait(), Some(0));
+    let names = fs::read_dir(home.file("d")).unwrap().map(|it| it.unwrap().file_name());
+    assert_eq!(names.collect::<Vec<_>>(), ["other"]);
+}
