@@ -79,6 +79,10 @@ pub(crate) async fn take(client: &Client, is_stale: bool) -> Result<Backup, Clie
 }
 
 impl Backup {
+    pub(crate) fn time_ms(&self) -> i64 {
+        self.begin.created_ms
+    }
+
     /// Writes a data directory for a host, as `backup restore` does.
     pub(crate) fn restore(&self, host: u8) -> SimDisk {
         let (disk, data_dir) = (SimDisk::new(), hosts::data_dir());

@@ -7,6 +7,7 @@
 
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
+mod accidents;
 mod archive;
 mod backups;
 mod bucket;
@@ -99,10 +100,12 @@ const SWITCHES: &str = "switches-";
 const HALF: &str = "half-";
 /// Long round trips, and links that a load saturates.
 const DISTANT: &str = "distant-";
+/// Reused names, restores, copied directories, emptied nodes and wrong clocks.
+const ACCIDENTS: &str = "accidents-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 17] = [
+    const KINDS: [&str; 18] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -120,6 +123,7 @@ fn kind_of(seed: u64) -> &'static str {
         SWITCHES,
         HALF,
         DISTANT,
+        ACCIDENTS,
     ];
     KINDS[usize::try_from(seed).unwrap() % KINDS.len()]
 }
@@ -163,6 +167,7 @@ fn one_seed() {
         SWITCHES => Story::Switches,
         HALF => Story::Half,
         DISTANT => Story::Distant,
+        ACCIDENTS => Story::Accidents,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -225,6 +230,11 @@ fn leader_keeps_its_heartbeats_at_the_longest_round_trip_and_a_full_queue() {
     for seed in [910_084, 910_190] {
         simulate(DISTANT, seed, None).unwrap();
     }
+}
+
+#[test]
+fn accidents_lose_no_write_and_reuse_no_offset() {
+    assert_seeds_pass(ACCIDENTS, 10).assert_counted(ACCIDENTS, &accidents::SITUATIONS);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ARCHIVE, DISTANT, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS, RUNBOOKS,
-    SWITCHES, WIDE, print, run, second_failure,
+    ACCIDENTS, ARCHIVE, DISTANT, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS,
+    RUNBOOKS, SWITCHES, WIDE, print, run, second_failure,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -196,6 +196,11 @@ planted! {
     planted_recovery_that_trusts_one_node_is_caught: HALF, "LostNodesNotAsked", "", ["declares working nodes lost"];
     planted_short_heartbeat_timeout_is_caught_by_the_voters: DISTANT, "HeartbeatTimesOutEarly", "", ["causes an election"];
     planted_short_heartbeat_timeout_is_caught_by_the_members: DISTANT, "HeartbeatTimesOutEarly", "", ["counts as unreachable"];
+    planted_new_collection_without_the_gap_of_a_restore_is_caught: ACCIDENTS, "NewCollectionAfterRestoreWithoutGap", "", ["an offset is reused in third"];
+    planted_name_that_is_forgotten_is_caught: ACCIDENTS, "UsedNameForgotten", "", ["an offset is reused"];
+    planted_copy_that_votes_is_caught: ACCIDENTS, "CopyTrusted", "", ["the acknowledged key"];
+    planted_bootstrap_without_init_is_caught: ACCIDENTS, "BootstrapsWithoutInit", "", ["a second cluster has acknowledged"];
+    planted_start_that_trusts_its_clock_is_caught: ACCIDENTS, "ClockTrusted", "", ["the acknowledged key"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

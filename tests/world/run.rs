@@ -14,6 +14,7 @@ use tokio::{
 };
 
 use crate::{
+    accidents,
     archive::{self, Archived},
     bursts::Bursts,
     chance, disaster, disks, distant, faults, half,
@@ -64,6 +65,8 @@ pub(crate) enum Story {
     Distant,
     /// An archive, and the mistakes of an operator.
     Mistakes,
+    /// Reused names, restores, copies, emptied nodes and wrong clocks.
+    Accidents,
     /// Fixed steps.
     Scenario(&'static Scenario),
 }
@@ -138,6 +141,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Members { .. } => roles::sizes(seed),
             Story::Rewinds | Story::Mirrors => rewinds::sizes(seed),
             Story::Runbooks => &[3],
+            Story::Accidents => &[1, 3, 3],
             Story::Half => half::sizes(seed),
             Story::Distant => distant::sizes(seed),
             Story::Switches => roles::switches::sizes(seed),
@@ -161,6 +165,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Switches => roles::switches::live(&run).boxed_local(),
             Story::Half => half::live(&run, seed).boxed_local(),
             Story::Distant => distant::live(&run, seed).boxed_local(),
+            Story::Accidents => accidents::live(&run, seed).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),
