@@ -46,6 +46,8 @@ services:
     environment:
       PRKDB_LISTEN: 127.0.0.1:9090
       PRKDB_HTTP: 127.0.0.1:9091
+      # The IDs of the host's accounts that may use the node, besides root.
+      PRKDB_LOCAL_USERS: ${PRKDB_LOCAL_USERS:-1000}
     volumes:
       - node:/data
 

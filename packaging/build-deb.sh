@@ -36,6 +36,7 @@ prkdb ($version) unstable; urgency=medium
  -- $(sed -n 's/^Maintainer: //p' debian/control)  $(date -R -r "$binary")
 END
 gzip -9n < debian/changelog | put usr/share/doc/prkdb/changelog.Debian.gz
+gzip -9n < debian/NEWS | put usr/share/doc/prkdb/NEWS.Debian.gz
 gzip -9n < "$here/../CHANGELOG.md" | put usr/share/doc/prkdb/changelog.gz
 printf '%s\n\n%s\n' "PrkDB is licensed under /usr/share/common-licenses/Apache-2.0 or, at your option:" \
   "$(< "$here/../LICENSE-MIT")" | put usr/share/doc/prkdb/copyright

@@ -40,7 +40,8 @@ spec:
         - name: restore
           image: prkdb:0.2.0
           # Add --at=TIME for an earlier point, and --cluster=ID if the URL has several clusters.
-          args: [archive, restore, "s3://BUCKET/PREFIX", --data-dir=/data/node, --node-id=1, --offset-gap]
+          # --keep-users also restores credentials that were revoked later. The alternative is --drop-users.
+          args: [archive, restore, "s3://BUCKET/PREFIX", --data-dir=/data/node, --node-id=1, --keep-users]
           envFrom:
             - secretRef: {name: archive}
           securityContext:

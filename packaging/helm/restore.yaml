@@ -30,7 +30,8 @@ spec:
       containers:
         - name: restore
           image: prkdb:0.2.0
-          args: [backup, restore, /backups/prkdb.backup, --data-dir=/data/node, --node-id=1, --offset-gap]
+          # --keep-users also restores credentials that were revoked later. The alternative is --drop-users.
+          args: [backup, restore, /backups/prkdb.backup, --data-dir=/data/node, --node-id=1, --keep-users]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

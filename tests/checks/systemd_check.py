@@ -16,6 +16,8 @@ CONFIG = "/etc/prkdb/server.toml"
 KEY = "/etc/prkdb/cluster.key"
 CHECK = "sudo -u prkdb prkdb serve"
 HAS_KEY = '[ "$(prkdb get greeting)" = hello ]'
+# Version 0.1.9, whose nodes serve every account of their machine.
+OPEN_RELEASE = "bae16953"
 INSTALL, SERVICE = Page("install"), Page("service")
 
 
@@ -40,6 +42,9 @@ def start(machine: Machine) -> None:
     follow = SERVICE.take("journalctl -u prkdb -f")[1]
     machine.wait(f"(timeout 1 {follow} || true) | grep 'prkdb ready'")
     machine.run("prkdb put greeting hello")
+    machine.fails("runuser -u operator prkdb get greeting", "usermod -aG prkdb operator")
+    SERVICE.run(machine, "sudo usermod")
+    machine.run(HAS_KEY, "operator")
 
 
 def install(machine: Machine) -> None:
@@ -95,6 +100,7 @@ def boot_with_late_disk(machine: Machine) -> None:
     mount = "[Unit]\nDefaultDependencies=no\nRequires=disk.service\nAfter=disk.service\n"
     machine.write("/etc/systemd/system/mnt-fast.mount", mount + "[Mount]\nWhat=/var/disk\nWhere=/mnt/fast\nOptions=bind")
     machine.run(f"""systemctl stop prkdb; mkdir -p /mnt/fast /var/disk; cp -a /var/lib/prkdb /var/disk
+        rm -f /var/disk/prkdb/node/BIRTH
         sed -i s,/var/lib/prkdb,/mnt/fast/prkdb, {CONFIG}""")
     machine.control("reboot")
     machine.wait(HAS_KEY)
@@ -146,7 +152,7 @@ def form_cluster(machines: list[Machine]) -> None:
         peers = ",".join(f"{it.number}=10.0.0.{it.number}:9090" for it in machines if it is not machine)
         text = SERVICE.blocks("toml")[1].replace("node_id = 1", f"node_id = {own}").replace("10.0.0.1:", f"10.0.0.{own}:")
         machine.write(CONFIG, text.replace("2=10.0.0.2:9090,3=10.0.0.3:9090", peers))
-        machine.run(f"systemctl stop prkdb; rm -r /var/lib/prkdb/node; install -m 640 -g prkdb /share/cluster.key {KEY}")
+        machine.run(f"systemctl stop prkdb; rm -r /var/lib/prkdb/node; install -m 600 -o prkdb /share/cluster.key {KEY}")
     first.run("ip address del 10.0.0.1/24 dev eth0; systemctl start --no-block prkdb")
     first.wait("(($(systemctl show --value --property NRestarts prkdb) > 5))")
     first.run("ip address add 10.0.0.1/24 dev eth0")
@@ -184,6 +190,22 @@ def remove(machine: Machine) -> None:
     machine.run("[ -z $(find /etc/systemd /lib/systemd -name 'prkdb*') ]")
 
 
+def upgrade_beside_client(place: Site) -> None:
+    """Upgrades the package from 0.1.9 while a service of another account is connected."""
+    script = """mkdir "$1/old"; git archive "$2" packaging CHANGELOG.md LICENSE-MIT | tar -x -C "$1/old"
+        "$1/old/packaging/build-deb.sh" "$(tests/checks/released-binary.sh "$2")" "$1/old" > /dev/null"""
+    subprocess.run(["bash", "-eo", "pipefail", "-c", script, "-", place.share, OPEN_RELEASE], cwd=PROJECT, check=True)
+    machine = place.boot()
+    machine.run("apt install /share/old/*.deb; systemctl start prkdb; prkdb put greeting hello")
+    machine.run("systemd-run --unit client --uid nobody prkdb watch --initial")
+    machine.wait("journalctl --sync; journalctl --unit client | grep hello")
+    said = machine.run("apt install /share/next/*.deb; zgrep usermod /usr/share/doc/prkdb/NEWS.Debian.gz")
+    expect("usermod -aG prkdb NAME" in said and "connected now: nobody" in said, said)
+    machine.run("usermod -aG prkdb nobody; systemctl restart prkdb; prkdb put greeting again")
+    machine.wait("journalctl --sync; journalctl --unit client | grep again")
+    machine.fails("runuser -u operator prkdb get greeting", "usermod -aG prkdb operator")
+
+
 def main() -> None:
     """Runs all steps."""
     with site("machines", "journalctl --lines 25 --unit 'prkdb*'") as place:
@@ -199,6 +221,8 @@ def main() -> None:
         place.say(f"Upgrades three packages: {upgrade_cluster(place.machines)}.")
         remove(third)
         place.say(str(remove.__doc__))
+        upgrade_beside_client(place)
+        place.say(str(upgrade_beside_client.__doc__))
         SERVICE.finish()
         # The first two would compile, and image_check.py runs the others.
         INSTALL.finish("cargo install", "packaging/release.sh", "docker ", "sudo chown root:10001")
