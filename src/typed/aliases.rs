@@ -1,5 +1,5 @@
-//! Renamed fields. The stored schema lists the aliases that releases have declared, so that a release which knows only the
-//! earlier name of a field is refused, and does not miss the field's values.
+//! Renamed fields. The stored schema lists the aliases that releases have declared, so that a release which knows only one
+//! name of a field is refused, and does not miss the field's values.
 
 use std::ops::Bound;
 
@@ -11,31 +11,36 @@ use prkdb_types::{
 use super::{Collection, envelope, error::refused, fields, port::View, schema::Schema};
 use crate::db::DbError;
 
-/// Returns whether a type reads the earlier name of a field, but not its later name.
-fn is_missed<T: Collection>(StoredAlias { alias, name }: &StoredAlias) -> bool {
+/// Returns the name that a type does not read, if it reads only one of the two names of a field.
+fn unread_name<T: Collection>(StoredAlias { alias, name }: &StoredAlias) -> Option<&str> {
     let names = fields::accepted_names::<T>().unwrap_or(T::READ_NAMES);
-    names.contains(&alias.as_str()) && !names.contains(&name.as_str())
+    match [alias, name].map(|it| names.contains(&it.as_str())) {
+        [true, false] => Some(name),
+        [false, true] => Some(alias),
+        _ => None,
+    }
 }
 
 /// Returns the aliases to store for a type that has passed [`check`]. Those of other releases stay, because records may still have their names.
 pub(super) fn wanted<T: Collection>(stored: &[StoredAlias]) -> Vec<StoredAlias> {
-    let mut all: Vec<_> = stored.iter().filter(|it| !is_missed::<T>(it)).cloned().collect();
+    let mut all: Vec<_> =
+        stored.iter().filter(|it| unread_name::<T>(it).is_none()).cloned().collect();
     for (alias, name) in T::ALIASES {
         let own = StoredAlias { alias: (*alias).to_owned(), name: (*name).to_owned() };
-        if !all.contains(&own) && !is_missed::<T>(&own) {
+        if !all.contains(&own) && unread_name::<T>(&own).is_none() {
             all.push(own);
         }
     }
     all
 }
 
-/// Refuses a type that would miss a stored value, because another release has written it under a later name.
+/// Refuses a type that would miss a stored value, because another release has written it under another name.
 pub(super) fn check<T: Collection>(
     schema: &Schema<T>,
     view: &dyn View,
     stored: &[StoredAlias],
 ) -> Result<(), DbError> {
-    let missed: Vec<_> = stored.iter().filter(|it| is_missed::<T>(it)).collect();
+    let missed: Vec<_> = stored.iter().filter_map(|it| Some((it, unread_name::<T>(it)?))).collect();
     if missed.is_empty() {
         return Ok(());
     }
@@ -45,15 +50,22 @@ pub(super) fn check<T: Collection>(
         let (header, map) = envelope::open(collection, &value)?;
         let found =
             fields::split(map).filter(|_| header.version == schema.version).unwrap_or_default();
-        let has_value = |it: &&&StoredAlias| {
-            found.iter().any(|field| field.name == it.name && !field.is_null())
-        };
-        if let Some(StoredAlias { alias, name }) = missed.iter().find(has_value) {
+        let has_value = |unread: &str| found.iter().any(|it| it.name == unread && !it.is_null());
+        if let Some((StoredAlias { alias, name }, unread)) =
+            missed.iter().find(|it| has_value(it.1))
+        {
             let message = format!(
-                "collection '{collection}': another release has renamed the field `{alias}` to `{name}`, so this type would miss its value in record '{}'. Use that release, or add #[serde(alias = \"{name}\")] to the field",
+                "collection '{collection}': another release has renamed the field `{alias}` to `{name}`, so this type would miss its value in record '{}'. Use that release, or add #[serde(alias = \"{unread}\")] to the field",
                 key_text(T::DESCRIPTOR.key_kind, &key)
             );
-            return Err(refused(ErrorCode::FutureVersion, message));
+            return Err(refused(
+                if *unread == name.as_str() {
+                    ErrorCode::FutureVersion
+                } else {
+                    ErrorCode::CollectionExists
+                },
+                message,
+            ));
         }
     }
     Ok(())

@@ -150,3 +150,33 @@ fn rollback_of_a_rename_is_refused_once_a_value_has_the_new_name() {
     assert_eq!(release().get::<Old>(&0).wait().err().unwrap().code().name(), "future_version");
     assert_eq!(release().get::<Remedy>(&0).wait().unwrap().unwrap().phone, Some(1));
 }
+
+#[test]
+fn removal_of_an_alias_is_refused_while_a_record_has_the_old_name() {
+    macro_rules! release {
+        ($name:ident, $(#[$alias:meta])? $field:ident) => {
+            #[derive(Collection, Serialize, Deserialize)]
+            #[collection(name = "contacts")]
+            struct $name {
+                id: u8,
+                $(#[$alias])?
+                $field: Option<u8>,
+            }
+        };
+    }
+    release!(First, phone);
+    release!(
+        Second,
+        #[serde(alias = "phone")]
+        mobile
+    );
+    release!(Third, mobile);
+    let storage = Arc::new(MemoryStorage::new());
+    let release = || IndexedStorage::new(Arc::clone(&storage));
+    release().put(&First { id: 0, phone: Some(1) }).wait().unwrap();
+    release().open_collection::<Second>().wait().unwrap();
+    let error = release().get::<Third>(&0).wait().err().unwrap();
+    assert!(error.to_string().contains(r#"alias = "phone""#), "{error}");
+    release().update_where(|_: &Second| true, |_| {}).wait().unwrap();
+    assert_eq!(release().get::<Third>(&0).wait().unwrap().unwrap().mobile, Some(1));
+}
