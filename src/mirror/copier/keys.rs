@@ -168,7 +168,7 @@ impl Sides<'_> {
                     return Ok(Some(format!("it has another record at offset {offset}")));
                 }
                 Tail::After(None, _) if from > copied.start => {
-                    step = step.saturating_mul(STEP_FACTOR)
+                    step = step.saturating_mul(STEP_FACTOR);
                 }
                 Tail::After(common, keys) => break (common, keys),
             }
