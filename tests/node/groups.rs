@@ -89,7 +89,10 @@ async fn clients_write_nothing_into_what_the_node_keeps() {
         rig.transactions().commit(transaction).await.map(drop),
         Producer::open(&rig, INTERNAL).await.map(drop),
         collections.truncate(truncate).await.map(drop),
-        collections.drop(DropCollectionRequest { name: collection() }).await.map(drop),
+        collections
+            .drop(DropCollectionRequest { name: collection(), ..Default::default() })
+            .await
+            .map(drop),
     ] {
         refused(&refusal.unwrap_err(), Code::InvalidArgument, "invalid_argument");
     }

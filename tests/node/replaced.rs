@@ -18,7 +18,10 @@ async fn what_is_produced_does_not_go_into_another_collection_of_the_same_name()
     create(&rig, 2).await;
     let mut producer = Producer::open(&rig, EVENTS).await.unwrap();
     producer.produce(0, 1, 5, 20).await;
-    rig.collections().drop(DropCollectionRequest { name: EVENTS.to_owned() }).await.unwrap();
+    rig.collections()
+        .drop(DropCollectionRequest { name: EVENTS.to_owned(), ..Default::default() })
+        .await
+        .unwrap();
     create(&rig, 2).await;
     // The first batch of this partition has a sequence that a new partition would take.
     let batch = encode(&records(0, 5, 20), 0, Compression::None);
@@ -37,7 +40,10 @@ async fn what_is_produced_does_not_go_into_another_collection_of_the_same_name()
 
 /// Replaces the collection `default` with a new collection that has the key `k`, and returns its ID.
 async fn replace_default(rig: &Rig) -> u32 {
-    rig.collections().drop(DropCollectionRequest { name: "default".into() }).await.unwrap();
+    rig.collections()
+        .drop(DropCollectionRequest { name: "default".into(), ..Default::default() })
+        .await
+        .unwrap();
     let settings = Some(CollectionSettings { partitions: 1, ..Default::default() });
     let request =
         CreateCollectionRequest { name: "default".into(), settings, ..Default::default() };

@@ -292,10 +292,10 @@ mod tests {
     #[test]
     fn directory_that_appears_during_the_restore_is_not_replaced() {
         let parent = tempfile::tempdir().unwrap();
-        let (dir, node) = (parent.path().join("d"), NewNode { node_id: 1, has_gap: false });
+        let (dir, node) = (parent.path().join("d"), NewNode::TEMPORARY);
         let created = create(&dir, node, &AtomicBool::new(false), |_, _| {
             fs::create_dir(&dir).unwrap();
-            Ok(())
+            Ok((0, ()))
         });
         assert!(matches!(created, Err(Stop::Failed(failure)) if failure.exit() == 9));
         assert_eq!([parent.path(), &dir].map(|it| fs::read_dir(it).unwrap().count()), [1, 0]);

@@ -220,6 +220,7 @@ mod tests {
         let login = Login {
             name: "ann".to_owned(),
             proof: Proof::Token("id".to_owned()),
+            issued_ms: None,
             expires_ms: None,
         };
         let caller = Caller { principal: Principal::User(Box::new(login)), address: None };

@@ -81,11 +81,8 @@ pub(crate) async fn open_replicas(
     let known = judged.others(node.cluster_id());
     if let Some(logged) = judged.logged_address(node.cluster_id()) {
         cluster::check_logged_address(node, &logged).await?;
-        cluster::check_advertised(
-            node.config(),
-            &logged,
-            known.as_ref().map_or(&[], |(others, _)| others),
-        )?;
+        let others = known.as_ref().map_or(&[][..], |(others, _)| others);
+        cluster::check_advertised(node.config(), &logged, others)?;
     }
     let is_new = judged.sound().iter().all(|found| found.log.is_empty() && found.filling.is_none());
     if is_new && judged.lost().next().is_none() {

@@ -375,12 +375,8 @@ impl Catalog {
             self.forget(forgotten);
             return Ok(Hosting::Unchanged);
         }
-        if let Some(used) = used_name {
-            self.set_used_name(used);
-            return Ok(Hosting::Unchanged);
-        }
-        if let Some(DroppedEnds { ends }) = dropped_ends {
-            ends.into_iter().for_each(|(partition, end)| self.set_dropped_end(partition, end));
+        if used_name.is_some() || dropped_ends.is_some() {
+            self.apply_names(used_name, dropped_ends);
             return Ok(Hosting::Unchanged);
         }
         let Some(change) = &command.change else { return Ok(Hosting::Unchanged) };

@@ -10,7 +10,8 @@ use crate::{broker::Kind, patterns, paused};
 
 impl Sites {
     fn add_group(&self, group: Group) {
-        self.broker.groups.borrow_mut().entry(group.name.clone()).or_default().0 = group.clone();
+        let name = group.name.clone();
+        self.broker.groups.borrow_mut().entry(name).or_default().0 = group;
     }
 
     async fn hint(&self) -> String {

@@ -56,6 +56,16 @@ impl Catalog {
         self.used_names.get(&name.folded())
     }
 
+    /// Applies the record of a used name, or that of the ends of dropped partitions.
+    pub(super) fn apply_names(&mut self, used: Option<UsedName>, ends: Option<DroppedEnds>) {
+        if let Some(used) = used {
+            self.set_used_name(used);
+        }
+        for (partition, end) in ends.into_iter().flat_map(|it| it.ends) {
+            self.set_dropped_end(partition, end);
+        }
+    }
+
     /// Returns all used names.
     pub fn used_names(&self) -> impl Iterator<Item = &UsedName> {
         self.used_names.values()
@@ -86,6 +96,6 @@ impl Catalog {
         let ends = Some(DroppedEnds { ends: ends.collect() }).filter(|it| !it.ends.is_empty());
         let ends = ends.map(|it| Extension { dropped_ends: Some(it), ..Extension::default() });
         let names = self.used_names().cloned().map(UsedName::into_record);
-        names.chain(ends.map(|it| it.into_record())).collect()
+        names.chain(ends.map(Extension::into_record)).collect()
     }
 }
