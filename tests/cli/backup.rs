@@ -386,7 +386,7 @@ fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
         ("backup restore b.backup", 2),
         ("backup restore b.backup --collection a --as __prkdb_reserved", 1),
         ("backup restore b.backup --collection a --as copy", 0),
-        ("collection drop a --confirm a", 0),
+        ("collection drop a --confirm a --reuse-offsets", 0),
         ("backup restore b.backup --collection a", 0),
     ] {
         let said = node.run(line);

@@ -17,6 +17,7 @@ const fn case(command: &'static str, usage: &'static str, right: &'static str, e
 
 const CASES: &[Case] = &[
     case("serve", "--heartbeat 5", "--check --max-value 1GiB", 2),
+    case("init", "--node-id 0", "--data-dir missing/d", 13),
     case("demo", "--nope", "--help", 0),
     case("dev", "--nope", "--help", 0),
     case("put", "", "k v", 4),

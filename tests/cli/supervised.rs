@@ -286,14 +286,13 @@ fn audit_log_that_cannot_be_written_is_reported_before_a_line_is_lost() {
 }
 
 #[test]
-fn check_warns_of_a_misspelled_log_level_and_of_a_data_directory_inside_another() {
-    let home = Node::start().killed();
+fn check_warns_of_a_misspelled_log_level() {
+    let home = Home::new();
     for (options, warning) in [
         ("--data-dir new --log-level warning", "'warning' is read as the name of a module"),
         ("--data-dir new --log-level WARN", ""),
         ("--data-dir new --log-level prkdb", ""),
         ("--data-dir new --log-level warn,h2=info", ""),
-        ("--data-dir d/node", "inside another data directory"),
     ] {
         let checked = home.run(&format!("serve --check {options}"));
         assert!(

@@ -178,6 +178,7 @@ async fn planted_loss_of_a_whole_life_is_caught() {
     assert!(reason.starts_with("lost: "), "{reason}");
 }
 
+/// Copies a data directory so that its node cannot tell, as with a disk snapshot.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -185,7 +186,7 @@ fn copy(from: &Path, to: &Path) {
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &target);
-        } else {
+        } else if entry.file_name() != "BIRTH" {
             fs::copy(entry.path(), target).unwrap();
         }
     }

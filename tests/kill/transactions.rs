@@ -38,7 +38,8 @@ async fn a_transaction_reads_one_snapshot_and_its_own_writes() {
     for key in ["a", "b", "c"] {
         client.put(Put::new(COLLECTION, key, "old")).await.unwrap();
     }
-    let mut tx = client.begin();
+    let isolation = Isolation::Snapshot;
+    let mut tx = client.begin_with(TransactionOptions { isolation, ..Default::default() });
     assert_eq!(tx.get(COLLECTION, "a").await.unwrap().as_deref(), Some(&b"old"[..]));
     client.put(Put::new(COLLECTION, "c", "new")).await.unwrap();
     client.put(Put::new(COLLECTION, "d", "new")).await.unwrap();

@@ -185,9 +185,9 @@ async fn a_dropped_collection_is_gone_and_its_name_is_free_for_an_empty_one() {
 
     let second = create(&rig, "c", Some(settings(2))).await.unwrap().collection.unwrap();
     assert!(second.id > first.id, "ids are never reused");
-    assert_eq!(rig.log_ends("c").await, [0, 0]);
+    assert_eq!(rig.log_ends("c").await, [1_000_000; 2]);
     let rig = rig.stop().await.start().await;
-    assert_eq!(rig.log_ends("c").await, [0, 0]);
+    assert_eq!(rig.log_ends("c").await, [1_000_000; 2]);
     let request = GetRequest { collection: "c".into(), ..get("k") };
     assert_eq!(rig.kv().get(request).await.unwrap().into_inner().found, None);
     rig.stop().await;

@@ -19,7 +19,7 @@ async fn what_is_produced_does_not_go_into_another_collection_of_the_same_name()
     let mut producer = Producer::open(&rig, EVENTS).await.unwrap();
     producer.produce(0, 1, 5, 20).await;
     rig.collections()
-        .drop(DropCollectionRequest { name: EVENTS.to_owned(), ..Default::default() })
+        .drop(DropCollectionRequest { name: EVENTS.to_owned(), reuse_offsets: true })
         .await
         .unwrap();
     create(&rig, 2).await;
@@ -41,7 +41,7 @@ async fn what_is_produced_does_not_go_into_another_collection_of_the_same_name()
 /// Replaces the collection `default` with a new collection that has the key `k`, and returns its ID.
 async fn replace_default(rig: &Rig) -> u32 {
     rig.collections()
-        .drop(DropCollectionRequest { name: "default".into(), ..Default::default() })
+        .drop(DropCollectionRequest { name: "default".into(), reuse_offsets: true })
         .await
         .unwrap();
     let settings = Some(CollectionSettings { partitions: 1, ..Default::default() });

@@ -316,7 +316,7 @@ async fn a_reader_that_follows_gets_what_is_appended_and_ends_with_the_node() {
         assert_eq!(got.records(), expected(end - 5, end));
         assert_eq!((reply.next_offset, reply.high_watermark), (end, end));
     }
-    let dropped = DropCollectionRequest { name: EVENTS.to_owned(), ..Default::default() };
+    let dropped = DropCollectionRequest { name: EVENTS.to_owned(), reuse_offsets: true };
     rig.collections().drop(dropped).await.unwrap();
     let status = replies.message().await.unwrap_err();
     refused(&status, Code::NotFound, "partition_not_found");

@@ -432,7 +432,11 @@ mod tests {
             changed_keys(shard, partition, (next, next + 2)).unwrap(),
             [b"user/ann", b"user/bob"]
         );
-        assert_eq!(changed_keys(shard, partition, (next, next + 3)), None);
+        assert_eq!(
+            changed_keys(shard, partition, (next + 2, next + 4)).unwrap(),
+            [VERSION_KEY, b"dropped/bob"]
+        );
+        assert_eq!(changed_keys(shard, partition, (next, next + 5)), None);
 
         let changed = node.security().users();
         assert_eq!(changed.by_token.keys().collect::<Vec<_>>(), ["a2", "a3"]);
