@@ -35,7 +35,7 @@ fn founders_that_a_member_calls_begin_no_cluster() {
         cluster.has_logged(1, "waiting for node 1 to bootstrap")
     });
     cluster.kill(&[2]);
-    wait_until("the calls have ended", || cluster.has_logged(0, "creates a separate cluster"));
+    wait_until("the calls have ended", || cluster.has_logged(0, "to create a separate cluster"));
     assert!(!cluster.data(0).exists());
     cluster.kill(&[0]);
     cluster.spawn_alone(0, &["--peers", &format!("2={second}")]);

@@ -140,7 +140,9 @@ fn the_last_common_name_of_a_certificate_is_the_user() {
 #[test]
 fn a_restore_says_that_revoked_credentials_come_back() {
     let cluster = Cluster::secured(1);
+    cluster.user("ann", "monitor");
     cluster.ok(ADMIN, "backup create nightly.backup");
-    let (code, _, stderr) = cluster.run(NOBODY, "backup restore nightly.backup --data-dir new", "");
+    let line = "backup restore nightly.backup --data-dir new --keep-users";
+    let (code, _, stderr) = cluster.run(NOBODY, line, "");
     assert!(code == 0 && stderr.contains("prkdb token list"), "{stderr}");
 }

@@ -83,7 +83,7 @@ fn users_survive_a_snapshot_a_backup_and_a_new_node() {
     }
     cluster.kill(&[1]);
     std::fs::remove_dir_all(cluster.data(1)).unwrap();
-    cluster.ok(NOBODY, "backup restore b --data-dir d0 --node-id 1");
+    cluster.ok(NOBODY, "backup restore b --data-dir d0 --node-id 1 --keep-users");
     cluster.start_alone(0, &[]);
     cluster.start_alone(1, &["--join", &cluster.addresses[0].to_string()]);
     cluster.ok(&holder(&token), "get k");
