@@ -59,8 +59,10 @@ pub fn check_backup(node: &Node) -> Result<(), Failure> {
     if node.phase() != Phase::Replaying || !is_open_by_default(node) {
         return Ok(());
     }
-    let metadata = node.shard(0)?;
-    if !node.cluster().repairs.is_filling(&metadata) && check_key(node, &node.catalog()).is_ok() {
+    let (metadata, repairs) = (node.shard(0)?, &node.cluster().repairs);
+    // An emptied node only passes on the replicas of other nodes, which make this check themselves.
+    let is_emptied = node.shards().local().all(|it| repairs.is_filling(&it));
+    if (is_emptied || !repairs.is_filling(&metadata)) && check_key(node, &node.catalog()).is_ok() {
         return Ok(());
     }
     let message =
