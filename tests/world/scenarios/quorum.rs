@@ -251,7 +251,15 @@ pub(super) async fn drain_during_an_election(run: &Run) {
     for delay_ms in [0, 2, 5, 10, 20, 40] {
         let drain = async {
             sleep(Duration::from_millis(delay_ms)).await;
-            own.drain(false).await
+            // The command repeats a request that has found no leader of shard 0.
+            loop {
+                match own.drain(false).await {
+                    Err(error) if error.code() == ErrorCode::NoLeader => {
+                        assert!(!error.to_string().contains("Unreachable node"), "{error}");
+                    }
+                    drained => return drained,
+                }
+            }
         };
         let (_refused_or_undone, drained) = tokio::join!(client.transfer_leader(Some(2)), drain);
         drained.unwrap();

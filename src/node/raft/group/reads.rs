@@ -148,9 +148,9 @@ impl Group {
         let link = self.links.to(leader, &member, Purpose::Control);
         let asked = v1::ReadIndexRequest { to: Some(link.replica_address()) };
         let mut client = link.client().map_err(|error| error.to_string())?;
-        let reply = link.answer(self.timeouts().of(INDEX_TIME_MAX), client.read_index(asked)).await;
-        let found = reply.map(|reply| ReadIndex { index: reply.index, own_term: None });
-        found.map_err(|error| error.to_string())
+        let limit = self.timeouts().of(INDEX_TIME_MAX);
+        let reply = link.answer_or_reason(limit, client.read_index(asked)).await?;
+        Ok(ReadIndex { index: reply.index, own_term: None })
     }
 
     /// Returns the read index, as the leader: a majority has confirmed that it leads.
