@@ -249,7 +249,7 @@ impl Model<'_> {
         behind.into_iter().chain([host]).for_each(|it| hosts.start(it, false));
         sleep(HARM_TIME).await;
         if let Some(end) = hosts.end_of(host) {
-            assert!(self.is_alone() && end.contains("copied"), "{end}");
+            assert!(self.is_alone() && end.contains("is a copy"), "{end}");
             self.run.count("old_copies_of_an_only_voter");
             self.keys.truncate(kept);
             hosts.kill(host, None);

@@ -452,10 +452,9 @@ pub(super) async fn lone_node(run: &Run) {
         restart(Some(hosts::address(1)), false).await.unwrap().contains("cannot join the cluster")
     );
     run.hosts.kill(1, None);
-    assert_eq!(restart(Some(hosts::address(1)), false).await, None, "silence is not an error");
+    let refusal = restart(Some(hosts::address(1)), false).await.expect("a silent address");
+    assert!(refusal.contains("cannot join the cluster"), "{refusal}");
     run.hosts.start(1, false);
-    sleep(Duration::from_secs(5)).await;
-    assert!(run.hosts.end_of(lone).unwrap().contains("cannot join the cluster"));
     assert_eq!(restart(None, false).await, None);
 
     // After a change of its membership, the options may be the node's usual ones.
@@ -468,8 +467,9 @@ pub(super) async fn lone_node(run: &Run) {
     let mut tail = log::Tail::new();
     assert_eq!(restart(None, true).await, None);
     assert_eq!(tail.next(&["--standby has no effect"]).await.0, lone);
-    assert_eq!(restart(Some(hosts::address(1)), false).await, None);
-    assert_eq!(tail.next(&["--join has no effect"]).await.0, lone);
+    assert!(restart(Some(hosts::address(1)), false).await.unwrap().contains("cannot join"));
+    run.hosts.kill(1, None);
+    assert_eq!(restart(Some(hosts::address(1)), false).await, None, "silence is not an error");
 }
 
 /// Node 1 starts alone, and the others join it.
