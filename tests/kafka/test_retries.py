@@ -142,7 +142,8 @@ def test_request_is_discarded_only_if_its_client_has_timed_out(tmp_path: Path) -
     truncate = kafka_request(21, 0, of_partition(struct.pack(">q", -1)) + timeout)
     drop = kafka_request(20, 1, wire.array([wire.string("t")]) + timeout)
     (kafka,) = free_addresses(1)
-    with Node(PRKDB, tmp_path, f"--kafka={kafka}") as node:
+    # Otherwise the node would refuse every connection that is already closed, because it has no owner.
+    with Node(PRKDB, tmp_path, f"--kafka={kafka}", "--local-users=all") as node:
 
         def prkdb(line: str) -> str:
             return str(run(PRKDB, "-s", node.server, "--timeout=60s", *line.split(), env={"HOME": str(tmp_path)}))
