@@ -18,8 +18,10 @@ use tokio::time::sleep;
 use crate::{
     Node, NodeError,
     cluster::recovery::alone::{self, Rewind},
-    raft::membership_from_bytes,
-    shards::recovery::{Found, Open},
+    shards::{
+        own_replica,
+        recovery::{Found, Open},
+    },
 };
 
 /// The pause between two attempts to finish the recovery.
@@ -99,10 +101,7 @@ pub(super) fn standbys_of_only_voter(
             return None;
         }
         let Some((_, bytes)) = found.log.shard.applied().1 else { continue };
-        if prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()) {
-            continue;
-        }
-        let members = membership_from_bytes(&bytes).ok()?;
+        let members = own_replica(node, found.id).membership(&bytes).ok()?;
         for (id, member) in members.nodes().filter(|(id, _)| **id != found.id) {
             if members.voter_ids().any(|voter| voter == *id) {
                 return None;
