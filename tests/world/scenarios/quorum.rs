@@ -248,12 +248,13 @@ pub(super) async fn empty_voter_of_two(run: &Run) {
 /// A drain gave up after one attempt, with a message of the Raft library.
 pub(super) async fn drain_during_an_election(run: &Run) {
     let (client, own) = (start(run).await, patient_client_of(2).await);
+    let request = |undo| wire::DrainRequest { undo, node: 2 };
     for delay_ms in [0, 2, 5, 10, 20, 40] {
         let drain = async {
             sleep(Duration::from_millis(delay_ms)).await;
             // The command repeats a request that has found no leader of shard 0.
             loop {
-                match own.drain(false).await {
+                match own.drain_with(request(false)).await {
                     Err(error) if error.code() == ErrorCode::NoLeader => {
                         assert!(!error.to_string().contains("Unreachable node"), "{error}");
                     }
@@ -266,7 +267,7 @@ pub(super) async fn drain_during_an_election(run: &Run) {
         for shard in 0..2 {
             assert_ne!(leader_of(&client, shard).await, 2);
         }
-        own.drain(true).await.unwrap();
+        own.drain_with(request(true)).await.unwrap();
         client.transfer_leader(Some(1)).await.unwrap();
     }
 }
