@@ -65,7 +65,7 @@ for checkpoint in none old; do
   stop
   umount "$work/disk"
 
-  prkdb backup restore "$work/$checkpoint.backup" --data-dir "$work/$checkpoint" --keep-users -q 2>"$work/error" || fail "restore: $(cat "$work/error")"
+  prkdb backup restore "$work/$checkpoint.backup" --data-dir "$work/$checkpoint" --keep-users --reuse-offsets -q 2>"$work/error" || fail "restore: $(cat "$work/error")"
   start "$work/$checkpoint"
   [ "$(ends)" = "$before" ] || fail "the backup has $(ends), and the node had $before"
   [ "$(next_order)" = 3 ] || fail "the backup lacks the group's commit"
