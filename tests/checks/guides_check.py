@@ -42,10 +42,9 @@ SKIPPED = {
 }
 FOLLOWS = r"^prkdb consume (?!.*--exit-at-end)|^prkdb watch |--watch |^curl -N "
 NEEDS_STOPPED_NODE = r"serve --check|^prkdb wal "
-# The reader's own programs, and a curl that fails if its request does.
+# A curl that fails if its request does.
 PRELUDE = """set -eo pipefail
 curl() { command curl --fail-with-body --silent --show-error "$@"; }
-my-sensors() { echo 21.5; }
 """
 # Every so many flights are enough for an unoptimised build.
 FLIGHTS_STEP = 50
@@ -73,7 +72,6 @@ class Reader(contextlib.ExitStack):
             (self.home / folder).mkdir(parents=True)
         (self.home / "target/debug/prkdb").symlink_to(binary)
         (self.home / "photo.jpg").write_bytes(b"\xff\xd8\xff")
-        (self.home / "target/debug/my-alarms").symlink_to("/bin/cat")
         self.addresses = free_addresses(3)
         grpc, http, _ = self.addresses
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.home), "PRKDB_YES": "true", "PRKDB_TIMEOUT": "60s"}
