@@ -82,14 +82,15 @@ fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
             http: ready.http,
             kafka: ready.kafka,
         };
+        // systemd does not pass on a reload that is requested during the start. Compare before the announcement, because
+        // whoever waits for it may edit the file next.
+        let has_changed = read_file
+            .as_deref()
+            .is_some_and(|it| Args::file_keys(it).is_ok_and(|keys| keys != read_keys));
         logging::flush();
         announce(&facts, &args, &mut announced)?;
         supervisor::ready();
-        // systemd does not pass on a reload that is requested during the start.
-        if read_file
-            .as_deref()
-            .is_some_and(|it| Args::file_keys(it).is_ok_and(|keys| keys != read_keys))
-        {
+        if has_changed {
             kill_process(getpid(), Signal::HUP)?;
         }
         Ok(())
