@@ -96,6 +96,9 @@ pub(crate) async fn restore(
     set_limits(session, (&timely(), &partial), settings).await.map_err(incomplete)?;
     if partial != target {
         session.writing(timely().rename_collection(&partial, target)).await.map_err(|error| {
+            if error.code() == ErrorCode::AlterRefused {
+                return failed(error).context(format_args!("the copy is {partial}"));
+            }
             failed(error).hint(format!(
                 "the records were restored, but not renamed; run: {}",
                 session.settings.command(format!("collection rename {partial} {target}"))

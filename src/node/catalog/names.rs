@@ -12,7 +12,7 @@ use prkdb_storage::{
     kv::catalog::{CollectionEntry, UsedName},
     sequencer::GAP_MIN,
 };
-use prkdb_types::{CollectionName, quota::final_name};
+use prkdb_types::{CollectionName, ErrorCode, quota::final_name};
 
 use super::{levels::all_have_current_level, shards};
 use crate::{Node, fence, forward::figures, outcome::Failure};
@@ -41,7 +41,7 @@ pub(super) fn records(node: &Node, row: &CollectionEntry, reuses_offsets: bool) 
 /// Raises the first offset and the leader epochs of a row that takes a used name. Returns whether it has changed the row.
 ///
 /// # Errors
-/// A shard of the name's previous collection has no leader.
+/// A shard of the name's previous collection has no leader; or that collection is newer than the restore that takes its name.
 pub(super) async fn continue_offsets(
     node: &Node,
     row: &mut CollectionEntry,
@@ -56,6 +56,17 @@ pub(super) async fn continue_offsets(
     let UsedName { end, epoch, .. } = resolved(node, used).await?;
     if end == 0 || bug!(UsedNameForgotten) {
         return Ok(false);
+    }
+    let before = catalog.collections.get(&row.id).map(|known| known.name.as_str());
+    let is_restored =
+        before.is_some_and(|it| final_name(it).eq_ignore_ascii_case(row.name.as_str()));
+    if is_restored && end > row.layout.continues_at {
+        let message = format!(
+            "another collection has had the name '{}' since the restore began, and its readers would skip restored records",
+            row.name
+        );
+        return Err(Failure::new(ErrorCode::AlterRefused, message)
+            .with_hint("run the restore again, or rename the copy to an unused name"));
     }
     let layout = &mut row.layout;
     layout.continues_at = layout.continues_at.max(end).max(GAP_MIN);

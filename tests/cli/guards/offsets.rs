@@ -57,6 +57,27 @@ fn collection_that_is_restored_to_its_name_continues_after_its_earlier_offsets()
 }
 
 #[test]
+fn partial_copy_of_a_restore_does_not_take_a_name_that_was_used_meanwhile() {
+    let node = Node::start();
+    let rename = "collection rename a.restoring-00000001 a";
+    for is_used in [false, true] {
+        node.next_offset("a");
+        node.done("collection drop a --confirm a");
+        node.next_offset("a.restoring-00000001");
+        if is_used {
+            node.next_offset("a");
+        } else {
+            node.done("collection create a --partitions 1");
+        }
+        node.done("collection drop a --confirm a");
+        let said = node.run(rename);
+        assert_eq!(said.code, if is_used { 7 } else { 0 }, "{}", said.stderr);
+        assert_eq!(said.stderr.contains("run the restore again"), is_used);
+    }
+    node.done("collection rename a.restoring-00000001 unused");
+}
+
+#[test]
 fn name_of_a_collection_without_records_starts_at_zero_again() {
     let node = Node::start();
     node.done("collection create a --partitions 1");
