@@ -305,8 +305,9 @@ def lag() -> None:
 
         cluster.run("collection create events --no-index --partitions 1")
         cluster.run("produce events", "first\n")
-        cluster.run("consume events --group billing --commit-on-write --exit-at-end")
-        for remedy in "consume events --group billing --exit-at-end", "reset-offset billing --all-topics --to-latest --execute":
+        read = "consume events --group billing --commit-on-write --exit-at-end"
+        cluster.run(read)
+        for remedy in read, "reset-offset billing --all-topics --to-latest --execute":
             cluster.run("produce events", "more\n" * 100)
             assert behind() == 100
             cluster.run(remedy)

@@ -127,7 +127,7 @@ class Load:
 
     def group(self, number: int) -> None:
         """Reads as a new group, and deletes it."""
-        self.run(f"consume timed --group once-{number:06} --from latest -n 5")
+        self.run(f"consume timed --group once-{number:06} --commit-on-write --from latest -n 5")
         self.run(f"consumer delete once-{number:06} --yes")
 
     def collection(self, number: int) -> None:
@@ -140,7 +140,8 @@ class Load:
 
     def killed_readers(self, _: int) -> None:
         """Kills a watch and a member of a group once they have read something."""
-        for line in ("watch -c state", "consume paid --group killed --session-timeout 5s --skip-trimmed -f %o\\n"):
+        member = "consume paid --group killed --commit-on-write --session-timeout 5s --skip-trimmed -f %o\\n"
+        for line in ("watch -c state", member):
             command = [self.cluster.binary, "-q", "-s", self.random.choice(self.cluster.addresses), *line.split()]
             output, quiet = subprocess.PIPE, subprocess.DEVNULL
             with subprocess.Popen(command, env=self.cluster.env, stdout=output, stderr=quiet, encoding="latin-1") as reader:
