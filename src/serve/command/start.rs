@@ -121,9 +121,12 @@ fn exit_with_stdin() -> Result {
 /// Refuses a new data directory inside another one. A restore into the parent would otherwise be followed by an empty cluster.
 fn refuse_nested(data_dir: &Path) -> Result {
     let Ok(dir) = std::path::absolute(data_dir) else { return Ok(()) };
-    let parent = dir.ancestors().skip(1).find_map(|it| it.canonicalize().ok()).unwrap_or_default();
-    let outer = parent.ancestors().find(|it| prkdb_node::owner(it).is_some());
-    let Some(outer) = outer.filter(|_| !dir.join(IDENTITY).exists()) else { return Ok(()) };
+    if dir.join(IDENTITY).exists() {
+        return Ok(());
+    }
+    let existing = dir.ancestors().find_map(|it| it.canonicalize().ok()).unwrap_or_default();
+    let outer = existing.ancestors().find(|it| prkdb_node::owner(it).is_some());
+    let Some(outer) = outer else { return Ok(()) };
     let message = format!(
         "refusing to create the data directory {} inside the data directory {}",
         dir.display(),

@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::Write as _,
+    os::unix::fs::symlink,
     process::Command,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -88,6 +89,12 @@ fn node_refuses_an_empty_directory_beside_the_one_with_its_data() {
     assert_eq!(check("d").code, 0);
     let refused = home.ends(2, "serve --listen 127.0.0.1:0 --http none --data-dir d/node");
     assert!(refused.contains("inside the data directory") && !home.file("d/node").exists());
+    fs::create_dir(home.file("d/inner")).unwrap();
+    symlink("d/inner", home.file("link")).unwrap();
+    home.ends(2, "serve --check --data-dir link");
+    fs::create_dir(home.file("outer")).unwrap();
+    symlink("../outer", home.file("d/link")).unwrap();
+    home.ends(0, "serve --check --data-dir d/link");
     let mut beside =
         prkdb_testkit::serve(env!("CARGO_BIN_EXE_prkdb"), &home.file(""), &home.file("log"));
     beside.args(["--listen", "127.0.0.1:0", "--http", "none", "--data-dir", "d/../beside"]);
@@ -109,6 +116,32 @@ fn restored_node_waits_while_its_clock_is_behind_the_backup() {
     let mut process = home.waits(&[], "is behind the restored backup");
     set_last_run(&home, 0);
     process.ready();
+}
+
+#[test]
+fn file_that_changes_while_the_node_waits_is_reloaded_when_it_is_ready() {
+    let home = Home::new();
+    fs::write(home.file("s.toml"), "").unwrap();
+    let options = ["--config", "s.toml", "--advertise", "db.invalid:9090", "--allow-insecure"];
+    let mut process = home.waits(&options, "prkdb init");
+    fs::write(home.file("s.toml"), "log_level = 'info'").unwrap();
+    home.ends(0, "init --data-dir d");
+    process.ready();
+    let log = || fs::read_to_string(home.file("node.log")).unwrap();
+    wait_until("the file is reloaded", || log().contains("configuration reloaded"));
+}
+
+#[test]
+fn node_that_waits_for_a_copy_of_shard_0_logs_its_damage() {
+    let home = Node::start().killed();
+    let files = fs::read_dir(home.file("d/shard-0000000000")).unwrap().map(|it| it.unwrap().path());
+    let first = files.filter(|it| it.extension().is_some_and(|it| it == "log")).min().unwrap();
+    let mut bytes = fs::read(&first).unwrap();
+    bytes[4096 + 30] ^= 0x40;
+    fs::write(&first, bytes).unwrap();
+    let _process = home.waits(&["--peers", &format!("2={NOBODY}")], "shard 0 is lost here (");
+    let log = fs::read_to_string(home.file("node.log")).unwrap();
+    assert!(log.contains(first.file_name().unwrap().to_str().unwrap()), "{log}");
 }
 
 #[test]

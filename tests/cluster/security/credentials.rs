@@ -76,18 +76,22 @@ fn the_list_marks_the_tokens_of_a_former_cluster_key() {
 }
 
 #[test]
-fn a_probe_without_credentials_leaves_nothing_in_the_audit_log() {
+fn a_probe_leaves_no_refusal_in_the_audit_log() {
     let mut cluster = Cluster::secured(2);
     cluster.ok(NOBODY, "health --wait 60s");
     cluster.ok(NOBODY, "health --live");
+    let token = cluster.user("shop", "reader:other");
+    cluster.ok(&holder(&token), "health --wait 60s");
     cluster.kill(&[0]);
     wait_until("the node is not ready", || cluster.run(NOBODY, "health", "").0 == 10);
     assert_eq!(cluster.run(NOBODY, "health --wait 1s", "").0, 5);
+    assert_eq!(cluster.run(&holder(&token), "health --ready", "").0, 10);
     // The log is written in the order of time, so this refusal comes after any of the probes.
     cluster.curl(1, "http", "/metrics", &[]);
     let audited = || fs::read_to_string(cluster.data(1).join("audit.log")).unwrap_or_default();
     wait_until("the audit log is written", || audited().contains("GET /metrics"));
-    assert_eq!(audited().lines().count(), 1, "{}", audited());
+    let refusals = audited().lines().filter(|it| !it.contains(r#""result":"ok""#)).count();
+    assert_eq!(refusals, 1, "{}", audited());
 }
 
 #[test]
