@@ -30,6 +30,9 @@ impl Security {
             return Ok(());
         }
         if **self.local_users.load() == LocalUsers::AllIfUnknown {
+            tracing::warn!(
+                "serving every account of this machine: the system does not report who owns a connection"
+            );
             self.local_users.store(Arc::new(LocalUsers::All));
             return Ok(());
         }
