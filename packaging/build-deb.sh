@@ -46,7 +46,8 @@ echo 'prkdb: unstripped-binary-or-object [usr/bin/prkdb]' | put usr/share/lintia
 (cd $root && find lib usr -type f -exec md5sum {} +) | put DEBIAN/md5sums
 printf '%s\n' /etc/prkdb/{server.toml,backup.env} | put DEBIAN/conffiles
 install debian/{postinst,prerm,postrm} $root/DEBIAN
-dpkg-shlibdeps $root/usr/bin/prkdb
+# Debian's libraries come first, because a compiler that no package has installed may bring its own.
+dpkg-shlibdeps -l"/lib/$(dpkg-architecture --query DEB_BUILD_MULTIARCH)" $root/usr/bin/prkdb
 dpkg-gencontrol
 mkdir -p "$out"
 package=$out/prkdb_${version}_$(dpkg --print-architecture).deb

@@ -193,7 +193,8 @@ def remove(machine: Machine) -> None:
 def upgrade_beside_client(place: Site) -> None:
     """Upgrades the package from 0.1.9 while a service of another account is connected."""
     script = """mkdir "$1/old"; git archive "$2" packaging CHANGELOG.md LICENSE-MIT | tar -x -C "$1/old"
-        "$1/old/packaging/build-deb.sh" "$(tests/checks/released-binary.sh "$2")" "$1/old" > /dev/null"""
+        binary=$(tests/checks/released-binary.sh "$2") libraries=/lib/$(dpkg-architecture --query DEB_BUILD_MULTIARCH)
+        LD_LIBRARY_PATH=$libraries "$1/old/packaging/build-deb.sh" "$binary" "$1/old" > /dev/null"""
     subprocess.run(["bash", "-eo", "pipefail", "-c", script, "-", place.share, OPEN_RELEASE], cwd=PROJECT, check=True)
     machine = place.boot()
     machine.run("apt install /share/old/*.deb; systemctl start prkdb; prkdb put greeting hello")
