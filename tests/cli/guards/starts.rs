@@ -8,7 +8,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use prkdb_testkit::{Process, wait_until};
+use prkdb_testkit::{Process, free_addresses, wait_until};
 
 use crate::{
     archive::{Vault, sync},
@@ -132,16 +132,20 @@ fn file_that_changes_while_the_node_waits_is_reloaded_when_it_is_ready() {
 }
 
 #[test]
-fn node_that_waits_for_a_copy_of_shard_0_logs_its_damage() {
-    let home = Node::start().killed();
-    let files = fs::read_dir(home.file("d/shard-0000000000")).unwrap().map(|it| it.unwrap().path());
-    let first = files.filter(|it| it.extension().is_some_and(|it| it == "log")).min().unwrap();
-    let mut bytes = fs::read(&first).unwrap();
-    bytes[4096 + 30] ^= 0x40;
-    fs::write(&first, bytes).unwrap();
-    let _process = home.waits(&["--peers", &format!("2={NOBODY}")], "shard 0 is lost here (");
-    let log = fs::read_to_string(home.file("node.log")).unwrap();
-    assert!(log.contains(first.file_name().unwrap().to_str().unwrap()), "{log}");
+fn restored_node_that_waits_for_a_copy_of_shard_0_logs_the_damage() {
+    let node = Node::start();
+    node.done("backup create b");
+    let home = node.lost();
+    home.ends(0, "backup restore b --data-dir d");
+    let mut files = fs::read_dir(home.file("d/shard-0000000000")).unwrap().flatten();
+    let segment = files.find(|it| it.path().extension().is_some_and(|it| it == "log")).unwrap();
+    fs::remove_file(segment.path()).unwrap();
+    let (address, peers) = (free_addresses(1)[0].to_string(), format!("2={NOBODY}"));
+    let options = ["--node-id", "1", "--peers", &peers];
+    let _process = Process::spawn(&mut Node::command_at(home.dir.path(), &address, &options));
+    let log = || fs::read_to_string(home.file("node.log")).unwrap();
+    wait_until("the node waits", || log().contains("shard 0 is lost here"));
+    assert!(log().contains(segment.file_name().to_str().unwrap()), "{}", log());
 }
 
 #[test]
