@@ -2,27 +2,20 @@
 
 use std::{cmp::Ordering, time::Duration};
 
-use bytes::Bytes;
-use prkdb_client::{ErrorCode, Row, Scan, ScanStream};
+use prkdb_client::{Row, Scan};
 use prkdb_documents::failure::{Failure, Result};
 use tokio::time::Instant;
 
 use super::report::{Difference, Report};
-use crate::support::{progress::Progress, session::Session, side::Side};
+use crate::support::{keys::Keys, progress::Progress, session::Session, side::Side};
 
 /// Two values expire at the same time if their remaining times differ by at most this much.
 const TTL_TOLERANCE: Duration = Duration::from_mins(1);
 
 /// The keys of one side.
-struct Keys<'a> {
-    session: &'a Session,
+struct SideKeys<'a> {
     side: &'a Side<'a>,
-    rows: ScanStream,
-    /// When the scan has started. Its remaining times count from then.
-    opened: Instant,
-    last_key: Option<Bytes>,
-    /// The current scan has returned a new row.
-    has_progressed: bool,
+    keys: Keys<'a>,
     /// The earliest expiry of the rows so far.
     first_expiry: Option<Instant>,
 }
@@ -32,56 +25,19 @@ struct Pair {
     expiry: Option<Instant>,
 }
 
-async fn scan(session: &Session, side: &Side<'_>, from: Bytes) -> Result<ScanStream> {
-    let client = side.client(session).await?.with_deadline(session.deadline());
-    Box::pin(client.scan(Scan::new(side.name).from(from)))
-        .await
-        .map_err(|error| side.failure(&error))
-}
-
-impl<'a> Keys<'a> {
+impl<'a> SideKeys<'a> {
     async fn open(session: &'a Session, side: &'a Side<'a>) -> Result<Self> {
-        let opened = Instant::now();
-        let rows = scan(session, side, Bytes::new()).await?;
-        Ok(Self {
-            session,
-            side,
-            rows,
-            opened,
-            last_key: None,
-            has_progressed: false,
-            first_expiry: None,
-        })
+        let keys = Keys::open(session, side.client(session).await?, Scan::new(side.name)).await;
+        Ok(Self { side, keys: keys.map_err(|error| side.failure(&error))?, first_expiry: None })
     }
 
-    /// The node cancels a scan that waits too long for the other side. It is safe to continue with a new scan, because the
-    /// verdict requires that the collection has not changed.
+    /// The rows may come from several scans. That is safe, because the verdict requires that the collection has not changed.
     async fn next(&mut self) -> Result<Option<Pair>> {
-        loop {
-            match self.rows.next_row().await {
-                Ok(None) => return Ok(None),
-                Ok(Some(row))
-                    if !self.has_progressed && self.last_key.as_ref() == Some(&row.key) => {}
-                Ok(Some(row)) => {
-                    let expiry = row.ttl_ms.map(|ms| {
-                        self.opened + Duration::from_millis(ms.min(prkdb_types::limits::MAX_TTL_MS))
-                    });
-                    self.first_expiry = self.first_expiry.into_iter().chain(expiry).min();
-                    (self.last_key, self.has_progressed) = (Some(row.key.clone()), true);
-                    return Ok(Some(Pair { row, expiry }));
-                }
-                Err(error)
-                    if self.has_progressed
-                        && (error.is_retryable() || error.code() == ErrorCode::SnapshotGone) =>
-                {
-                    (self.opened, self.has_progressed) = (Instant::now(), false);
-                    self.rows =
-                        scan(self.session, self.side, self.last_key.clone().unwrap_or_default())
-                            .await?;
-                }
-                Err(error) => return Err(self.side.failure(&error)),
-            }
-        }
+        let row = self.keys.next().await.map_err(|error| self.side.failure(&error))?;
+        let Some(row) = row else { return Ok(None) };
+        let expiry = self.keys.expiry(&row);
+        self.first_expiry = self.first_expiry.into_iter().chain(expiry).min();
+        Ok(Some(Pair { row, expiry }))
     }
 }
 
@@ -110,7 +66,7 @@ pub(super) async fn compare(
     }
     let progress = Progress::of_task(session.stderr.has_progress, "comparing keys", total);
     let (mut sources, mut targets) =
-        (Keys::open(session, source).await?, Keys::open(session, target).await?);
+        (SideKeys::open(session, source).await?, SideKeys::open(session, target).await?);
     let (mut left, mut right) = (sources.next().await?, targets.next().await?);
     loop {
         let (order, key, found) = match (&left, &right) {

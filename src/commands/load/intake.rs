@@ -1,7 +1,5 @@
 //! Skips or rejects a record that was read, or adds it to the lane of its partition.
 
-use std::time::Duration;
-
 use prkdb_documents::failure::Result;
 use prkdb_types::limits::{MAX_KEY_DEFAULT, MAX_VALUE_DEFAULT};
 use tokio::time::Instant;
@@ -13,9 +11,6 @@ use super::{
     read::{InputPosition, Item, Record},
 };
 use crate::support::output::readable_size;
-
-/// After a pause of the input or the server, `--rate` makes up for at most this much time.
-const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 /// The lanes in which a record has completed a batch.
 type Completed = [Option<usize>; 2];
@@ -140,11 +135,7 @@ impl Pipeline<'_> {
     /// Waits as `--rate` requires, and processes answers meanwhile.
     async fn pace(&mut self) -> Result {
         let Some(rate) = self.options.rate else { return Ok(()) };
-        // Earliest start of the next record, in nanoseconds since the start of the run.
-        let due = u128::from(self.admitted) * 1_000_000_000 / u128::from(rate.get());
-        let due = self.started + Duration::from_nanos(u64::try_from(due).unwrap_or(u64::MAX));
-        self.admitted += 1;
-        self.started += due.elapsed().saturating_sub(CATCH_UP_MAX);
+        let due = self.pace.admit(rate);
         while Instant::now() < due {
             tokio::select! {
                 () = tokio::time::sleep_until(due) => {}

@@ -35,6 +35,7 @@ mod conditional;
 mod intake;
 mod lane;
 mod link;
+mod pace;
 mod pipeline;
 mod send;
 mod source;

@@ -15,6 +15,7 @@ use super::{
     lane::{Cut, Lane},
     link::{Link, next_answer},
     offsets::Offsets,
+    pace::Pace,
     read::InputPosition,
     rejects::Rejects,
     report::Tally,
@@ -125,10 +126,7 @@ pub(crate) struct Pipeline<'a> {
     pub(super) stderr: Option<Stderr>,
     /// A dry run has warned of a record above the default limits.
     pub(super) has_large_record: bool,
-    /// The time from which `--rate` counts.
-    pub(super) started: Instant,
-    /// Number of records that `--rate` has allowed so far.
-    pub(super) admitted: u64,
+    pub(super) pace: Pace,
 }
 
 impl<'a> Pipeline<'a> {
@@ -159,8 +157,7 @@ impl<'a> Pipeline<'a> {
             progress,
             stderr: None,
             has_large_record: false,
-            started: Instant::now(),
-            admitted: 0,
+            pace: Pace::new(),
         }
     }
 

@@ -16,6 +16,7 @@ use super::{
     job::{Job, Kind},
     parsing::Parsing,
 };
+use crate::support::digest::Unhashed;
 
 /// The number of keys that are compared in memory. Their table needs about 35 MB.
 const KEYS_IN_MEMORY_MAX: usize = 1_000_000;
@@ -55,27 +56,9 @@ impl Hash for Entry {
     }
 }
 
-/// Passes on a number that already is a hash.
-#[derive(Default)]
-struct Unchanged(u64);
-
-impl Hasher for Unchanged {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = XxHash3_64::oneshot_with_seed(self.0, bytes);
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 /// The keys of a load.
 pub(super) struct RepeatedKeys {
-    in_memory: HashSet<Entry, BuildHasherDefault<Unchanged>>,
+    in_memory: HashSet<Entry, BuildHasherDefault<Unhashed>>,
     in_memory_max: usize,
     /// Empty while all keys are in memory.
     files: Vec<BufWriter<File>>,

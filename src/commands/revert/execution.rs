@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::stream;
 use prkdb_client::Condition;
 use prkdb_documents::failure::{Failure, Result};
 
@@ -14,13 +14,14 @@ use super::{
     history::{Action, NO_VALUE},
     plan::{Plan, changed, readable_state},
     review::KeptKeys,
-    store::{Change, Store},
+    store::Store,
 };
-use crate::support::{log::Entry, writer::Writer};
+use crate::support::{
+    conditional::{Change, GROUP_BYTES, GROUP_WRITES, write_concurrently},
+    log::Entry,
+    writer::Writer,
+};
 
-/// The number of writes, and the size of their keys and values, after which a group is sent.
-const GROUP_WRITES: usize = 4096;
-const GROUP_BYTES: usize = 8 << 20;
 /// The number of writes in flight. A revert has 256 producer IDs, and the others replace those that an outage retires.
 const CONCURRENCY: usize = 64;
 
@@ -137,37 +138,29 @@ impl<S: Store> Execution<'_, S> {
     /// Returns the writes whose condition has failed. After an error, it only waits for the writes in flight.
     async fn attempt(&mut self, writes: Vec<(Write, Condition)>) -> Result<Vec<Write>> {
         self.written.has_begun.set(true);
-        let (store, has_failed) = (self.store, Cell::new(false));
-        let unsent = writes.into_iter().take_while(|_| !has_failed.get());
-        let mut results = stream::iter(unsent)
-            .map(|(write, condition)| async move {
-                let is_dropped =
-                    prkdb_storage::bug!(RevertPutsUnconditionally) && write.change.value.is_some();
-                (store.write(&write.change, (!is_dropped).then_some(condition)).await, write)
-            })
-            .buffer_unordered(CONCURRENCY);
-        let (mut refused, mut error) = (Vec::new(), None);
-        while let Some((result, write)) = results.next().await {
-            if matches!(result, Ok(true)) && !self.written.is_announced.replace(true) {
+        let (store, mut refused) = (self.store, Vec::new());
+        let send = async |(write, condition): &(Write, Condition)| {
+            let is_dropped =
+                prkdb_storage::bug!(RevertPutsUnconditionally) && write.change.value.is_some();
+            store.write(&write.change, (!is_dropped).then_some(*condition)).await
+        };
+        let answered = |(write, _): (Write, Condition), has_held: bool| {
+            if has_held && !self.written.is_announced.replace(true) {
                 (self.announce)();
             }
-            match result {
-                Ok(true) if write.change.value.is_some() => {
-                    self.written.restored.update(|count| count + 1);
-                    self.plan.set_outcome(write.index, Action::Restore);
-                }
-                Ok(true) => {
-                    self.written.deleted.update(|count| count + 1);
-                    self.plan.set_outcome(write.index, Action::Delete);
-                }
-                Ok(false) => refused.push(write),
-                Err(stop) => {
-                    has_failed.set(true);
-                    error.get_or_insert(stop);
-                }
+            if !has_held {
+                refused.push(write);
+            } else if write.change.value.is_some() {
+                self.written.restored.update(|count| count + 1);
+                self.plan.set_outcome(write.index, Action::Restore);
+            } else {
+                self.written.deleted.update(|count| count + 1);
+                self.plan.set_outcome(write.index, Action::Delete);
             }
-        }
-        error.map_or(Ok(refused), Err)
+            Ok(())
+        };
+        write_concurrently(stream::iter(writes), CONCURRENCY, send, answered).await?;
+        Ok(refused)
     }
 
     /// Adds the new records of the log to the plan.

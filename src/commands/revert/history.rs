@@ -2,8 +2,7 @@
 
 use prkdb_types::headers::{Operation, Ttl};
 
-/// A hash of 128 bits, which stands for a key or a value.
-pub(super) type Digest = [u64; 2];
+use crate::support::digest::Digest;
 
 /// Stands for the value of a tombstone.
 pub(super) const NO_VALUE: Digest = [0; 2];

@@ -28,10 +28,10 @@ use self::{
     history::{Action, Allowances},
     plan::{Counts, Plan, Selection},
     review::Review,
-    store::Remote,
 };
 use crate::support::{
     collection_arg::CollectionArg,
+    conditional::Remote,
     input::{self, Encoding},
     log::Entry,
     moment::{self, Moment, Zone, parse_zone, understood, zone_of},

@@ -20,9 +20,10 @@ use super::{
     history::Allowances,
     plan::{Plan, Selection},
     review::Review,
-    store::{Change, Store},
+    store::Store,
 };
 use crate::support::{
+    conditional::{Change, Target},
     log::{Bounds, Entry, Span, State},
     writer::Writer,
 };
@@ -352,9 +353,7 @@ impl Connection<'_> {
     }
 }
 
-impl Store for Connection<'_> {
-    type Reader = VecDeque<usize>;
-
+impl Target for Connection<'_> {
     async fn state(&self) -> Result<State> {
         self.request().await?;
         let log = self.world.log.borrow();
@@ -381,6 +380,34 @@ impl Store for Connection<'_> {
         }
         Ok(state)
     }
+
+    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
+        self.request().await?;
+        let mut log = self.world.log.borrow_mut();
+        let key = change.key[0];
+        let current = log.live(key).map_or(Condition::Absent, |it| Condition::Version(it.offset));
+        let holds = condition.is_none_or(|it| it == current);
+        if holds {
+            let value = change.value.as_ref().map(|it| [it[0]]);
+            log.append(Record {
+                key: [key],
+                value,
+                writer: Some(self.writer),
+                ttl: change.ttl,
+                ..Record::default()
+            });
+        }
+        Ok(holds)
+    }
+
+    async fn pause(&self, earlier: u32) -> bool {
+        self.world.log.borrow_mut().write_tombstones();
+        earlier < 3
+    }
+}
+
+impl Store for Connection<'_> {
+    type Reader = VecDeque<usize>;
 
     async fn open(&self, spans: &[Span], _: Option<&'static str>) -> Result<Self::Reader> {
         let log = self.world.log.borrow();
@@ -440,30 +467,6 @@ impl Store for Connection<'_> {
 
     fn now_ms(&self) -> i64 {
         self.world.log.borrow().now_ms
-    }
-
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
-        self.request().await?;
-        let mut log = self.world.log.borrow_mut();
-        let key = change.key[0];
-        let current = log.live(key).map_or(Condition::Absent, |it| Condition::Version(it.offset));
-        let holds = condition.is_none_or(|it| it == current);
-        if holds {
-            let value = change.value.as_ref().map(|it| [it[0]]);
-            log.append(Record {
-                key: [key],
-                value,
-                writer: Some(self.writer),
-                ttl: change.ttl,
-                ..Record::default()
-            });
-        }
-        Ok(holds)
-    }
-
-    async fn pause(&self, earlier: u32) -> bool {
-        self.world.log.borrow_mut().write_tombstones();
-        earlier < 3
     }
 }
 

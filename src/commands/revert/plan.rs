@@ -1,8 +1,7 @@
 //! Reads the log to find the selected keys and their histories. It keeps hashes and offsets, but no keys or values.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    hash::{BuildHasher as _, BuildHasherDefault, Hash, Hasher, RandomState},
+    collections::{BTreeMap, BTreeSet},
     ops::{Bound, Range},
 };
 
@@ -12,13 +11,15 @@ use prkdb_types::{ErrorCode, headers::Ttl};
 
 use super::{
     beginnings::Beginnings,
-    history::{Action, Allowances, Context, Digest, History, NO_VALUE, Version},
+    history::{Action, Allowances, Context, History, NO_VALUE, Version},
     review::LISTED_MAX,
     store::Store,
 };
 use crate::{
     lock,
     support::{
+        conditional,
+        digest::{DigestMap, Digests, KeyDigest},
         log::{Entry, Holes, Span, State},
         output::{Cell, TimeStyle, UnitStyle},
         writer::Writer,
@@ -85,44 +86,6 @@ pub(crate) fn certain_lag_ms(collection: &wire::Collection) -> u64 {
     collection.compaction.filter(|_| is_unaltered).and_then(|it| it.lag_ms).unwrap_or(0)
 }
 
-/// Hashes with secret keys, so that nobody can choose data that collides.
-#[derive(Default)]
-struct Digests([RandomState; 2]);
-
-impl Digests {
-    fn of(&self, data: &(impl Hash + ?Sized)) -> Digest {
-        let [first, second] = &self.0;
-        [first.hash_one(data), second.hash_one(data) | 1]
-    }
-}
-
-/// A digest as the key of a map, which needs no further hashing.
-#[derive(PartialEq, Eq)]
-struct KeyDigest(Digest);
-
-impl Hash for KeyDigest {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(self.0[0]);
-    }
-}
-
-#[derive(Default)]
-struct Unhashed(u64);
-
-impl Hasher for Unhashed {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.iter().fold(self.0, |hash, byte| hash.rotate_left(8) ^ u64::from(*byte));
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = number;
-    }
-}
-
 /// A selected key.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Key {
@@ -181,34 +144,14 @@ pub(super) struct Plan {
     later_holes: Option<Holes>,
     beginnings: Beginnings,
     digests: Digests,
-    index: HashMap<KeyDigest, u32, BuildHasherDefault<Unhashed>>,
+    index: DigestMap<u32>,
     /// The partition for the keys from each of these on; empty if keys are hashed.
     ranges: BTreeMap<Vec<u8>, u32>,
 }
 
-/// Returns the state as soon as every record that exists now can be read.
-///
-/// # Errors
-/// 7 if a transaction stays open until the timeout.
+/// As [`conditional::readable_state`], with the error code of a revert.
 pub(super) async fn readable_state(store: &impl Store) -> Result<State> {
-    let first = store.state().await?;
-    let mut state = first.clone();
-    for pauses in 0.. {
-        let mut pairs = first.bounds.iter().zip(&state.bounds);
-        if !first.has_same_definition(&state)
-            || pairs.all(|(then, now)| now.end >= then.end + then.held)
-        {
-            break;
-        }
-        if !store.pause(pauses).await {
-            let failure = Failure::revert_refused("an open transaction hides its newest records");
-            return Err(failure
-                .hint("see prkdb transaction list, or pass a longer --timeout")
-                .into());
-        }
-        state = store.state().await?;
-    }
-    Ok(state)
+    conditional::readable_state(store, Failure::revert_refused).await
 }
 
 /// Returns the error for a writer that may have written correct records too.
@@ -255,7 +198,7 @@ impl Plan {
             beginnings: Beginnings::default(),
             totals: BTreeMap::new(),
             digests: Digests::default(),
-            index: HashMap::default(),
+            index: DigestMap::default(),
             ranges: state.collection.ranges.iter().map(|it| it.from.to_vec()).zip(0..).collect(),
             state,
         };

@@ -1,37 +1,19 @@
 //! What a revert needs from a collection. The model test replaces the cluster with a log in memory.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use prkdb_client::{Client, Condition, Delete, ErrorCode, Put, Scan, Ttl, wire};
+use prkdb_client::{Scan, wire};
 use prkdb_documents::failure::Result;
 
 use crate::{
     consume::At,
     support::{
-        log::{self, Entry, Span, State},
-        session::Session,
+        conditional::{Remote, Target},
+        log::{self, Entry, Span},
     },
 };
 
-/// The pause before the collection is checked again.
-const PAUSE: Duration = Duration::from_millis(50);
-
-/// A put, or a deletion without a value.
-#[derive(Clone, Debug)]
-pub(super) struct Change {
-    /// The offset of the key's tombstone, if that is its newest record.
-    pub(super) deleted_at: Option<u64>,
-    pub(super) key: Bytes,
-    pub(super) value: Option<Bytes>,
-    pub(super) ttl: Option<Ttl>,
-}
-
 /// A collection.
-pub(super) trait Store {
+pub(super) trait Store: Target {
     type Reader;
-
-    async fn state(&self) -> Result<State>;
 
     /// Starts to read. A `task` names a long read for the progress bar.
     async fn open(&self, spans: &[Span], task: Option<&'static str>) -> Result<Self::Reader>;
@@ -51,12 +33,6 @@ pub(super) trait Store {
 
     fn now_ms(&self) -> i64;
 
-    /// Returns whether the condition has held, so that the change was written.
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool>;
-
-    /// Waits briefly, unless the `earlier` pauses have used up the timeout. Returns whether it has waited.
-    async fn pause(&self, earlier: u32) -> bool;
-
     /// Passes all records of some spans to `visit`.
     async fn read(
         &self,
@@ -70,20 +46,8 @@ pub(super) trait Store {
     }
 }
 
-/// A collection of a cluster.
-pub(super) struct Remote<'a> {
-    pub(super) session: &'a Session,
-    /// It has no deadline.
-    pub(super) client: Client,
-    pub(super) name: &'a str,
-}
-
 impl Store for Remote<'_> {
     type Reader = log::Reader;
-
-    async fn state(&self) -> Result<State> {
-        Box::pin(State::of(self.session, &self.client, self.name)).await
-    }
 
     async fn open(&self, spans: &[Span], task: Option<&'static str>) -> Result<log::Reader> {
         log::Reader::open(self.session, &self.client, self.name, spans, task).await
@@ -122,41 +86,5 @@ impl Store for Remote<'_> {
 
     fn now_ms(&self) -> i64 {
         self.session.options.clock.now_ms()
-    }
-
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
-        let key = change.key.clone();
-        let written = match (&change.value, condition) {
-            (Some(value), _) => {
-                let mut put = Put::new(self.name, key, value.clone());
-                if let Some(condition) = condition {
-                    put = put.only_if(condition);
-                }
-                if let (Some(Condition::Absent), Some(offset)) = (condition, change.deleted_at) {
-                    put = put.if_deleted_at(offset);
-                }
-                if let Some(ttl) = change.ttl {
-                    put = put.ttl(ttl);
-                }
-                Box::pin(self.client.put(put)).await.map(|_| true)
-            }
-            (None, Some(Condition::Version(version))) => {
-                let delete = Delete::new(self.name, key).if_version(version);
-                Box::pin(self.client.delete(delete)).await.map(|it| it.existed == Some(true))
-            }
-            (None, _) => Ok(false),
-        };
-        match written {
-            Err(error) if error.code() == ErrorCode::VersionMismatch => Ok(false),
-            written => Ok(written?),
-        }
-    }
-
-    async fn pause(&self, earlier: u32) -> bool {
-        let has_time = self.session.timeout.is_none_or(|limit| PAUSE * earlier < limit);
-        if has_time {
-            tokio::time::sleep(PAUSE).await;
-        }
-        has_time
     }
 }

@@ -3,14 +3,17 @@
 pub(crate) mod child_node;
 pub mod collection_arg;
 pub mod complete;
+pub(crate) mod conditional;
 pub mod config;
 pub mod confirm;
 pub(crate) mod diagnosis;
+pub(crate) mod digest;
 pub mod global;
 pub mod input;
 pub(crate) mod interrupt;
 pub(crate) mod job;
 pub mod journal;
+pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod logging;
 pub(crate) mod moment;

@@ -8,7 +8,7 @@ use prkdb_testkit::{Rng, sweep};
 
 use super::{
     Allowances, Bounds, Change, Connection, Ending, Entry, KEYS, Log, Record, Span, State, Store,
-    World, Writer, Written, draw_history, draw_selection, put, revert,
+    Target, World, Writer, Written, draw_history, draw_selection, put, revert,
 };
 
 /// The number of pauses until the timeout, as in [`Connection`].
@@ -65,9 +65,7 @@ impl Disturbed<'_> {
     }
 }
 
-impl<'a> Store for Disturbed<'a> {
-    type Reader = <Connection<'a> as Store>::Reader;
-
+impl Target for Disturbed<'_> {
     async fn state(&self) -> Result<State> {
         self.request()?;
         let mut state = self.connection.state().await?;
@@ -85,34 +83,6 @@ impl<'a> Store for Disturbed<'a> {
             _ => {}
         }
         Ok(state)
-    }
-
-    async fn open(&self, spans: &[Span], task: Option<&'static str>) -> Result<Self::Reader> {
-        self.request()?;
-        self.connection.open(spans, task).await
-    }
-
-    async fn next(
-        &self,
-        reader: &mut Self::Reader,
-        visit: impl FnMut(&Entry<'_>) -> Result,
-    ) -> Result<bool> {
-        self.request()?;
-        self.connection.next(reader, visit).await
-    }
-
-    async fn scan_lasting(&self, prefix: &[u8], visit: impl FnMut(&[u8], u64)) -> Result {
-        self.request()?;
-        self.connection.scan_lasting(prefix, visit).await
-    }
-
-    async fn greatest_age_ms(&self, records: &[(u32, u64)]) -> Result<Option<u64>> {
-        self.request()?;
-        self.connection.greatest_age_ms(records).await
-    }
-
-    fn now_ms(&self) -> i64 {
-        self.connection.now_ms()
     }
 
     async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
@@ -149,6 +119,38 @@ impl<'a> Store for Disturbed<'a> {
             return earlier < PAUSES_MAX;
         }
         self.connection.pause(earlier).await
+    }
+}
+
+impl<'a> Store for Disturbed<'a> {
+    type Reader = <Connection<'a> as Store>::Reader;
+
+    async fn open(&self, spans: &[Span], task: Option<&'static str>) -> Result<Self::Reader> {
+        self.request()?;
+        self.connection.open(spans, task).await
+    }
+
+    async fn next(
+        &self,
+        reader: &mut Self::Reader,
+        visit: impl FnMut(&Entry<'_>) -> Result,
+    ) -> Result<bool> {
+        self.request()?;
+        self.connection.next(reader, visit).await
+    }
+
+    async fn scan_lasting(&self, prefix: &[u8], visit: impl FnMut(&[u8], u64)) -> Result {
+        self.request()?;
+        self.connection.scan_lasting(prefix, visit).await
+    }
+
+    async fn greatest_age_ms(&self, records: &[(u32, u64)]) -> Result<Option<u64>> {
+        self.request()?;
+        self.connection.greatest_age_ms(records).await
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.connection.now_ms()
     }
 }
 
