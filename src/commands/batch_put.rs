@@ -10,7 +10,7 @@ use prkdb_documents::{
 use prkdb_types::Compression;
 
 use crate::load::{
-    self, Condition, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally,
+    self, Condition, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, SyncArgs, Tally,
     args::{BATCH_RECORDS_MAX, OnError},
     column,
     read::{ColumnName, ObjectFields, Shape},
@@ -24,12 +24,18 @@ Examples:
   prkdb batch-put data.csv --key-column id --checkpoint c.json --resume
   prkdb scan -o ndjson | prkdb batch-put --format jsonl -c copy
   prkdb batch-put --atomic data.txt --if-version lock absent
+  prkdb batch-put -c planes planes.csv --key-column id --sync --max-delete 5%
 
 Without --atomic, each batch is applied atomically, but the command as a whole is not.
 
 With --atomic, the whole input is read first, and is then written in one transaction. The collection must be in one shard, \
 and all values get its default time to live. The input can have up to 65,536 keys, and must fit into one message (8 MiB by \
-default). If a condition does not hold, the exit code is 7. --dry-run then connects to the node, and checks the conditions too.";
+default). If a condition does not hold, the exit code is 7. --dry-run then connects to the node, and checks the conditions too.
+
+With --sync, the whole file and the whole plan are checked before the first write, and an unchanged file writes nothing. \
+--dry-run then connects to the node, and prints the action for each key that is not unchanged. If the plan is refused, the exit \
+code is 7. After the first write, every failure other than a signal exits with code 8; repeat the command to continue. With \
+--atomic, the limits of the transaction apply only to the changes.";
 
 /// Time to wait for more records of a pipe before an incomplete batch is sent.
 const LINGER: Duration = Duration::from_millis(100);
@@ -54,7 +60,7 @@ pub struct Args {
     /// For jsonl: use this field as the key, and the whole line as the value; a.b selects a nested field
     #[arg(long, value_name = "F")]
     key_field: Option<String>,
-    /// If --key-column or --key-field gives different rows the same key, keep the last row [default: fail]
+    /// With --key-column, --key-field or --sync: if different rows have the same key, keep the last row [default: fail]
     #[arg(long, conflicts_with = "if_absent")]
     keep_last: bool,
     /// Time to live of the values, such as 30s or 1h, or 'never' [default: the collection's setting]
@@ -83,6 +89,8 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 4,
         value_parser = clap::value_parser!(u16).range(1..=16))]
     concurrency: u16,
+    #[command(flatten)]
+    sync: SyncArgs,
     #[command(flatten)]
     restore_point: crate::archive::RestorePointArg,
     /// Options of the run.
@@ -114,8 +122,11 @@ enum FormatArg {
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     let conditions = args.conditions()?;
+    let rules = args.sync.rules(&args.input, &args.run, args.ttl, args.keep_last)?;
     let job = args.job(args.collection.name(session)?)?;
-    if args.atomic {
+    if let Some(rules) = rules {
+        load::run_sync(session, job, &rules, args.atomic.then_some(&conditions))
+    } else if args.atomic {
         load::run_atomic(session, &job, &conditions)
     } else {
         load::run(session, &job)

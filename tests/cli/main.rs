@@ -73,6 +73,7 @@ mod snapshots;
 mod startup;
 mod supervised;
 mod support;
+mod sync;
 mod templates;
 mod terminal;
 mod times;

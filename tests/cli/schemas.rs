@@ -84,6 +84,7 @@ fn documents_have_the_fields_they_always_had() {
     let node = Node::start();
     let dir = node.home.dir.path();
     fs::write(dir.join("d.txt"), "a,1\nb,2\n").unwrap();
+    fs::write(dir.join("a.txt"), "a,1\n").unwrap();
     fs::write(dir.join("bad.txt"), "a,1\nbad\n").unwrap();
     fs::write(dir.join("e.jsonl"), "{\"key\":\"k\",\"value\":1,\"headers\":[[\"h\",\"v\"]]}\n")
         .unwrap();
@@ -111,6 +112,8 @@ fn documents_have_the_fields_they_always_had() {
         ("delete k", 0),
         ("batch-put d.txt", 0),
         ("batch-put bad.txt", 8),
+        ("batch-put d.txt --sync --dry-run", 7),
+        ("batch-put a.txt --sync --prefix a", 0),
         ("get a --history", 0),
         ("revert --list", 0),
         ("revert --between 2020-01-01 -0s --prefix b --dry-run", 0),

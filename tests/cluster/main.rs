@@ -63,6 +63,7 @@ mod spare;
 mod splits;
 mod standbys;
 mod start;
+mod sync;
 mod transactions;
 mod watch;
 mod wires;

@@ -54,6 +54,10 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
+    pub(super) fn new(key: Bytes, version: Option<u64>) -> Self {
+        Self { key, version }
+    }
+
     /// Parses the values of `--if-version`.
     ///
     /// # Errors
@@ -90,13 +94,22 @@ impl Condition {
 }
 
 /// The writes of the transaction, within the limits of the node.
-struct Changes {
+pub(super) struct Changes {
     /// The last value of each key; `None` deletes the key.
     values: BTreeMap<Bytes, Option<Bytes>>,
     /// The size of the commit so far.
     bytes: usize,
     limits: wire::Limits,
     default_ttl: Ttl,
+    origin: Origin,
+}
+
+/// Where the changes come from, for the error if they are too large.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Input,
+    /// The plan of `--sync`, whose input must not be split.
+    Plan,
 }
 
 /// Returns the size of a field in a message.
@@ -111,7 +124,11 @@ fn change_bytes(key: &[u8], value: Option<&Bytes>) -> usize {
 impl Changes {
     /// Refuses a collection that a transaction cannot write. The result must not depend on the keys, or a script would fail only
     /// for some inputs.
-    fn new(metadata: wire::MetadataReply, conditions: &[Condition]) -> Result<Self> {
+    pub(super) fn new(
+        metadata: wire::MetadataReply,
+        conditions: &[Condition],
+        origin: Origin,
+    ) -> Result<Self> {
         let collection = metadata.collections.into_iter().next().unwrap_or_default();
         let (name, settings) = (&collection.name, collection.settings.unwrap_or_default());
         if settings.key_index() == wire::KeyIndex::Off {
@@ -135,6 +152,7 @@ impl Changes {
             bytes: reads + collection.partitions.len() * SEQUENCE_BYTES,
             limits: metadata.limits.unwrap_or_default(),
             default_ttl: if settings.ttl_ms == 0 { Ttl::Never } else { Ttl::Ms(settings.ttl_ms) },
+            origin,
         })
     }
 
@@ -153,26 +171,28 @@ impl Changes {
         excess(record, self.limits.max_key_bytes, self.limits.max_value_bytes)
     }
 
-    fn add(&mut self, record: Record) -> Result {
-        let (key, value) =
-            (Bytes::from(record.key.unwrap_or_default()), record.value.map(Bytes::from));
+    pub(super) fn add(&mut self, key: Bytes, value: Option<Bytes>) -> Result {
         self.bytes += change_bytes(&key, value.as_ref());
         if let Some(replaced) = self.values.insert(key.clone(), value) {
             self.bytes -= change_bytes(&key, replaced.as_ref());
         }
         let limit = self.limits.max_message_bytes;
+        let (subject, split) = match self.origin {
+            Origin::Input => ("input", "split the input, or "),
+            Origin::Plan => ("plan", ""),
+        };
         let (message, remedy) = if self.values.len() > MAX_TRANSACTION_WRITES {
-            (format!("--atomic: the input has more than {MAX_TRANSACTION_WRITES} keys"), "")
+            (format!("--atomic: the {subject} has more than {MAX_TRANSACTION_WRITES} keys"), "")
         } else if self.bytes as u64 + MESSAGE_OVERHEAD > limit {
             let message = format!(
-                "--atomic: the input does not fit into one message of {} (max-message)",
+                "--atomic: the {subject} does not fit into one message of {} (max-message)",
                 readable_size(limit)
             );
             (message, ", or raise the limit: prkdb serve --max-message SIZE")
         } else {
             return Ok(());
         };
-        let hint = format!("split the input, or load it without --atomic{remedy}");
+        let hint = format!("{split}load it without --atomic{remedy}");
         Err(Failure::of(ErrorCode::MessageTooLarge, message).hint(hint).into())
     }
 }
@@ -220,7 +240,7 @@ fn not_sent(failure: Failure) -> Failure {
         .outcome(Outcome::NotApplied)
 }
 
-fn not_written(failure: Failure) -> Failure {
+pub(super) fn not_written(failure: Failure) -> Failure {
     failure.after(NOTHING_WRITTEN).outcome(Outcome::NotApplied)
 }
 
@@ -242,7 +262,7 @@ async fn load(
     let client = session.client().await.map_err(|stop| with_outcome(stop, not_sent))?;
     let metadata =
         metadata(session, &client, job).await.map_err(|stop| with_outcome(stop, not_sent))?;
-    let mut changes = Changes::new(metadata, conditions)?;
+    let mut changes = Changes::new(metadata, conditions, Origin::Input)?;
     let mut tally =
         read(session, job, &mut changes).await.map_err(|stop| with_outcome(stop, not_written))?;
     if changes.values.is_empty() && !job.run.allow_empty {
@@ -271,7 +291,7 @@ async fn load(
 
 /// Reads the whole input, or fails at the first rejected record.
 async fn read(session: &Session, job: &Job<'_>, changes: &mut Changes) -> Result<Tally> {
-    let mut source = Source::start_beside(job, InputPosition::default()).await?;
+    let mut source = Source::start_beside(job, InputPosition::default(), None).await?;
     source.notices.iter().for_each(|notice| notice.print(session.stderr));
     let mut rejects = open_rejects(job, Rejected::default(), source.header_row.as_deref())?;
     let (name, mut tally) = (job.input.name(), Tally::default());
@@ -290,7 +310,10 @@ async fn read(session: &Session, job: &Job<'_>, changes: &mut Changes) -> Result
             match item.content.and_then(|record| refusal(&record).map_or(Ok(record), Err)) {
                 Ok(record) => {
                     tally.count(&record);
-                    changes.add(record)?;
+                    changes.add(
+                        record.key.unwrap_or_default().into(),
+                        record.value.map(Bytes::from),
+                    )?;
                 }
                 Err(reason) => {
                     if let Some(rejects) = &mut rejects {
@@ -312,7 +335,7 @@ async fn read(session: &Session, job: &Job<'_>, changes: &mut Changes) -> Result
 }
 
 /// Checks the conditions and commits, until there is no conflict. The deadline of the client ends the loop.
-async fn commit(
+pub(super) async fn commit(
     session: &Session,
     client: &Client,
     job: &Job<'_>,

@@ -15,8 +15,9 @@ pub(crate) fn resume_command(job: &Job<'_>) -> String {
     resuming(&words)
 }
 
-/// Returns the command line of this process for reading a converted input from a pipe.
-pub(super) fn piped_command(
+/// Returns the command line of this process for reading the output of the command `convert`.
+pub(super) fn converted_command(
+    convert: &str,
     input: &InputArgs,
     is_json: bool,
     mut format: Option<Format>,
@@ -47,7 +48,13 @@ pub(super) fn piped_command(
         remove_option(&mut words, "--format");
         words.extend(["--format".into(), format.name().into()]);
     }
-    line(&words)
+    if words.iter().any(|word| word == "--sync") {
+        // It refuses a pipe.
+        let mut file = input.file.clone().into_os_string();
+        file.push(".converted");
+        return format!("{convert} > {0} && {1} {0}", quoted(&file), line(&words));
+    }
+    format!("{convert} | {}", line(&words))
 }
 
 /// Removes an option and its value.

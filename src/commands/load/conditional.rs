@@ -12,7 +12,7 @@ use super::{lane::Batch, pipeline::Stamps, read::Record};
 use crate::support::writer::Writer;
 
 /// Number of lanes for each unit of `--concurrency`. Puts in a lane are sent one after the other.
-const LANES: u32 = 16;
+pub(super) const LANES: u32 = 16;
 
 /// Puts in progress.
 pub(crate) struct Puts {
@@ -26,7 +26,7 @@ pub(crate) struct Puts {
 }
 
 /// Returns the time to live, which a put has in a separate field.
-fn ttl(record: &Record) -> Option<Ttl> {
+pub(super) fn ttl(record: &Record) -> Option<Ttl> {
     let (_, text) = record.headers.iter().rfind(|(name, _)| name == TTL_MS)?;
     match str::from_utf8(text.as_ref()?).ok()? {
         "never" => Some(Ttl::Never),

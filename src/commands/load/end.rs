@@ -142,10 +142,7 @@ pub(crate) fn conclude(
 ) -> Result {
     let is_empty = tally.written == 0 && tally.rejected == 0;
     if is_empty && !job.run.allow_empty && matches!(end, End::Finished) {
-        let message = format!("no records in {}", job.input.name());
-        return Err(Failure::rejected(message)
-            .hint("pass --allow-empty to accept an empty input")
-            .into());
+        return Err(no_records(&job.input.name()).into());
     }
     let has_checkpoint = match &end {
         End::Interrupted { is_resumable, .. } => *is_resumable,
@@ -173,6 +170,11 @@ pub(crate) fn conclude(
     let failure =
         if tally.written > 0 { Failure::partial(message) } else { Failure::rejected(message) };
     Err(failure.details(tally.details(job.kind)).into())
+}
+
+pub(super) fn no_records(input: &str) -> Failure {
+    Failure::rejected(format!("no records in {input}"))
+        .hint("pass --allow-empty to accept an empty input")
 }
 
 fn print_summary(

@@ -12,7 +12,7 @@ use prkdb_documents::{
 
 use super::{
     args::{Format, InputArgs},
-    command_line::piped_command,
+    command_line::converted_command,
     inspect_table,
     job::{Job, Kind},
     open::From,
@@ -221,7 +221,7 @@ impl Judge<'_> {
     /// Inspects lines whose format was not given.
     fn json(&self, begin: &[u8]) -> Result<Option<Notice>> {
         let Self { name, from, job, .. } = *self;
-        let is_file = matches!(from, From::File(_));
+        let is_file = matches!(from, From::File(..));
         let is_event = matches!(job.kind, Kind::Events { .. });
         let layout = JsonLayout::of(begin);
         if layout.is_none() && job.input.is_json() && !starts_with_value(begin) {
@@ -266,7 +266,7 @@ impl Judge<'_> {
         let Self { name, from, coding, job } = *self;
         let format = match (job.kind, from) {
             (Kind::Puts { .. }, _) if is_json(kind) => Some(Format::Jsonl),
-            (_, From::File(path)) if !is_json(kind) && !job.is_format_named => {
+            (_, From::File(path, _)) if !is_json(kind) && !job.is_format_named => {
                 Format::of_file(path)
             }
             _ => None,
@@ -295,7 +295,7 @@ fn refusal(
     let mut steps = coding.commands().chain([convert]);
     let first = format!("{} {file}", steps.next().unwrap_or_default());
     let text = steps.fold(first, |line, step| line + " | " + step.trim_end_matches(" <"));
-    failure.hint(format!("{text} | {}", piped_command(input, is_json(kind), format)))
+    failure.hint(converted_command(&text, input, is_json(kind), format))
 }
 
 /// Returns the error for a file that no format can read. Its format could not be detected, so its options only seem to be

@@ -10,7 +10,7 @@
 //! start of the run.
 //!
 //! Each batch is stored as a whole or not at all, but the run as a whole is not atomic. [`atomic`] replaces the pipeline
-//! with one transaction.
+//! with one transaction, and [`sync`] replaces it with conditional writes of the differences.
 
 pub mod args;
 pub(crate) mod history;
@@ -29,6 +29,7 @@ mod open;
 mod prepare;
 mod resume;
 mod run;
+mod sync;
 
 mod answers;
 mod conditional;
@@ -63,3 +64,4 @@ pub(crate) use job::{Job, Kind, Sending};
 pub(crate) use parsing::{Parsing, column};
 pub(crate) use prepare::open_writer;
 pub(crate) use run::{from_memory, run, run_atomic};
+pub(crate) use sync::{SyncArgs, run_sync};

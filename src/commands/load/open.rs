@@ -20,8 +20,8 @@ use super::{
 pub(crate) enum From<'a> {
     /// Standard input.
     Stdin,
-    /// A file.
-    File(&'a Path),
+    /// A file. If it is already open, it is read again from its start, even if its path now leads to another file.
+    File(&'a Path, Option<&'a File>),
     /// Memory.
     Bytes(Bytes),
 }
@@ -41,7 +41,12 @@ impl Opened {
     pub(super) fn at(from: &From<'_>, parsing: &Parsing, offset: u64) -> io::Result<Self> {
         let mut file = match from {
             From::Stdin => File::from(io::stdin().as_fd().try_clone_to_owned()?),
-            From::File(path) => File::open(path)?,
+            From::File(path, None) => File::open(path)?,
+            From::File(_, Some(open)) => {
+                let mut file = open.try_clone()?;
+                file.rewind()?;
+                file
+            }
             From::Bytes(bytes) => {
                 let input = buffered(Cursor::new(bytes.clone()));
                 return Self::of(input, Some(bytes.len() as u64), parsing)?.0.skip(offset);

@@ -53,7 +53,7 @@ pub(crate) fn run_atomic(session: &mut Session, job: &Job<'_>, conditions: &[Con
     runtime()?.block_on(Box::pin(atomic::run(session, job, conditions)))
 }
 
-fn check_options(session: &Session, job: &Job<'_>) -> Result {
+pub(super) fn check_options(session: &Session, job: &Job<'_>) -> Result {
     if session.output.options.limit.is_some() {
         let message = format!("{} --limit: it does not limit the input", job.kind.command());
         let hint = "to load only the first records, pass them through head";
@@ -84,7 +84,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     let state = noted.as_ref().filter(|_| job.run.resume);
     let place = state.map_or_else(InputPosition::default, State::place);
     let mut source = tokio::select! {
-        source = Source::start_beside(job, place) => source?,
+        source = Source::start_beside(job, place, None) => source?,
         code = signals.next() => return Err(interrupted_early(job, code)),
     };
     source.notices.iter().for_each(|notice| notice.print(session.stderr));

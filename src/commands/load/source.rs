@@ -1,6 +1,7 @@
 //! Reads and parses the input ahead in a thread, with limited memory.
 
 use std::{
+    fs::File,
     io::{self, BufRead as _},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -63,6 +64,8 @@ pub(super) struct Findings {
     warnings: Vec<String>,
     /// The number of keys with different rows that were found only at the end of the input.
     repeated_keys: usize,
+    /// See [`Reader::cut_line`].
+    cut_line: Option<u64>,
 }
 
 fn lock(findings: &Mutex<Findings>) -> MutexGuard<'_, Findings> {
@@ -82,6 +85,11 @@ impl Source {
         warnings.iter().for_each(|warning| stderr.warning(warning));
     }
 
+    /// Returns the number of the last line of a completely read input, if the input may have been cut inside that line.
+    pub(super) fn cut_line(&self) -> Option<u64> {
+        lock(&self.findings).cut_line
+    }
+
     /// Fails if rows of a completely read input have replaced each other.
     ///
     /// # Errors
@@ -99,11 +107,15 @@ impl Source {
     }
 
     /// Starts to read the input of a job in another thread: a pipe makes it wait for its writer and its first row, and
-    /// signals must end that.
+    /// signals must end that. `open` is the job's file, if the caller has opened it.
     ///
     /// # Errors
     /// As [`Source::start`].
-    pub(crate) async fn start_beside(job: &Job<'_>, place: InputPosition) -> Result<Self> {
+    pub(crate) async fn start_beside(
+        job: &Job<'_>,
+        place: InputPosition,
+        open: Option<Arc<File>>,
+    ) -> Result<Self> {
         let (input, run, parsing) = (job.input.clone(), job.run.clone(), job.parsing.clone());
         let (shape, collection) = (job.shape.clone(), job.collection.clone());
         let Job {
@@ -136,7 +148,11 @@ impl Source {
                 sending,
                 kind,
             };
-            let from = if input.is_stdin() { From::Stdin } else { From::File(&input.file) };
+            let from = if input.is_stdin() {
+                From::Stdin
+            } else {
+                From::File(&input.file, open.as_deref())
+            };
             let _interrupted = sender.send(Self::start(&from, &job, place));
         })?;
         started.await.map_err(|ended| Failure::io("read the input", &io::Error::other(ended)))?
@@ -149,7 +165,7 @@ impl Source {
     pub(crate) fn start(from: &From<'_>, job: &Job<'_>, place: InputPosition) -> Result<Self> {
         let name = match from {
             From::Stdin => "standard input".to_owned(),
-            From::File(path) => path.display().to_string(),
+            From::File(path, _) => path.display().to_string(),
             From::Bytes(_) => "memory".to_owned(),
         };
         let failed = |what: &str, error: &io::Error| -> Stop {
@@ -169,7 +185,7 @@ impl Source {
         if first.offset > 0 {
             opened = opened.sampled(&job.parsing).map_err(unreadable)?;
         }
-        let Opened { mut input, size, is_live, .. } = opened;
+        let Opened { mut input, size, is_live, coding } = opened;
         let inspected = judge.records(without_bom(input.fill_buf().map_err(unreadable)?))?;
         if inspected.has_separator_line {
             let line = skip_lines(&mut input, 1).map_err(unreadable)?;
@@ -187,12 +203,7 @@ impl Source {
         if place.offset > 0 {
             notices.clear();
         }
-        if let (Parsing::Table(options), Some(row)) = (&parsing, &header_row)
-            && let Some(name) = spaced_name(row, options.separator)
-        {
-            let message = format!("column '{name}': the space is part of its name");
-            notices.push(Notice::new(message, ""));
-        }
+        notices.extend(space_in_name(&parsing, header_row.as_deref()));
         let (sender, chunks) = mpsc::channel(CHUNKS);
         let (skipped, records, findings) = (Arc::default(), Arc::default(), Arc::default());
         let mut ahead = Ahead {
@@ -213,6 +224,7 @@ impl Source {
             records: Arc::clone(&records),
             findings: Arc::clone(&findings),
             is_live,
+            is_compressed: coding.unpacker.is_some(),
         };
         // A doubt about the first records of a file is reported before anything is written.
         let first = (!is_live && place.offset == 0 && job.stops_at_error()).then(|| ahead.chunk());
@@ -222,6 +234,13 @@ impl Source {
         spawn(job.kind, move || ahead.run(first))?;
         Ok(Self { chunks, skipped, records, findings, header_row, notices, size, is_live })
     }
+}
+
+/// Returns a notice if the name of a column begins or ends with a space.
+fn space_in_name(parsing: &Parsing, header_row: Option<&[u8]>) -> Option<Notice> {
+    let Parsing::Table(options) = parsing else { return None };
+    let name = spaced_name(header_row?, options.separator)?;
+    Some(Notice::new(format!("column '{name}': the space is part of its name"), ""))
 }
 
 /// Starts a thread that is never joined: one that waits for a pipe ends with the process.
@@ -286,6 +305,8 @@ struct Ahead {
     records: Arc<AtomicU64>,
     findings: Arc<Mutex<Findings>>,
     is_live: bool,
+    /// The decoder detects a truncated input.
+    is_compressed: bool,
 }
 
 /// Applies the options to a record, or returns why the command cannot store it.
@@ -407,7 +428,9 @@ impl Ahead {
             self.skipped_earlier = self.reader.skipped();
         }
         let repeated_keys = self.keys.take().map_or(Ok(0), RepeatedKeys::finish)?;
-        lock(&self.findings).repeated_keys = repeated_keys;
+        let mut findings = lock(&self.findings);
+        findings.repeated_keys = repeated_keys;
+        findings.cut_line = self.reader.cut_line().filter(|_| !self.is_compressed);
         Ok(None)
     }
 

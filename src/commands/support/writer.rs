@@ -68,7 +68,7 @@ impl Writer {
         draw().map(Self::of_revert)
     }
 
-    /// Draws the writer of a load with `--if-absent` or `--atomic`.
+    /// Draws the writer of a load with `--if-absent`, `--atomic` or `--sync`.
     ///
     /// # Errors
     /// Exit 13.

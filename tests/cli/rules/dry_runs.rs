@@ -10,6 +10,7 @@ const EXAMPLES: &[(&str, &str, i32)] = &[
     ("delete", "--prefix k", 0),
     ("batch-put", "more", 0),
     ("batch-put", "more --atomic", 0),
+    ("batch-put", "more --sync --max-delete 100%", 0),
     ("collection truncate", "c --before latest --drop-unread", 0),
     ("collection truncate", "c --before 3", 0),
     ("revert", "--between 2020-01-01 -0s", 0),

@@ -188,6 +188,10 @@ impl Reader for Delimited {
         self.skipped
     }
 
+    fn cut_line(&self) -> Option<u64> {
+        self.scanner.unterminated_line
+    }
+
     fn may_wait(&self) -> bool {
         self.scanner.may_wait(self.terminator)
     }

@@ -18,6 +18,8 @@ pub struct JsonLines {
     /// Number of skipped lines: empty ones and comments.
     skipped: u64,
     is_indented: bool,
+    /// The last line, if it is skipped and has no line break. A cut record is rejected as invalid JSON.
+    cut_line: Option<u64>,
 }
 
 /// An indented object ends with the first line that begins with neither `{` nor a space.
@@ -42,7 +44,7 @@ impl Ends for ObjectEnds {
 impl JsonLines {
     /// Reads lines, and skips those with the prefix `comment`, unless it is empty.
     pub fn new(scanner: Scanner, comment: Vec<u8>, format: LineFormat) -> Self {
-        Self { scanner, comment, format, skipped: 0, is_indented: false }
+        Self { scanner, comment, format, skipped: 0, is_indented: false, cut_line: None }
     }
 
     /// Reads objects that take several lines each, as rpk prints them.
@@ -80,6 +82,7 @@ impl Reader for JsonLines {
                 Err(too_long())
             } else if line.trim_ascii().is_empty() || is_comment {
                 self.skipped += 1;
+                self.cut_line = self.scanner.unterminated_line;
                 continue;
             } else {
                 self.format.parse(line, self.hint())
@@ -92,6 +95,10 @@ impl Reader for JsonLines {
 
     fn skipped(&self) -> u64 {
         self.skipped
+    }
+
+    fn cut_line(&self) -> Option<u64> {
+        self.cut_line
     }
 
     fn may_wait(&self) -> bool {

@@ -100,6 +100,11 @@ pub trait Reader: Send {
         false
     }
 
+    /// Returns the number of the last line if the input has ended inside it, and the format cannot show that it is complete.
+    fn cut_line(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns notices about the rows that were read so far.
     fn doubts(&self, _is_at_end: bool) -> Vec<String> {
         Vec::new()

@@ -19,6 +19,8 @@ pub struct Scanner {
     pub raw: Vec<u8>,
     /// The piece was too long to keep: then `raw` is empty.
     pub is_too_long: bool,
+    /// The number of the last line, once the input has ended without a terminator.
+    pub(super) unterminated_line: Option<u64>,
     limit: usize,
     stops_at_limit: bool,
     keeps_raw: bool,
@@ -94,6 +96,7 @@ impl Scanner {
             place,
             raw,
             is_too_long,
+            unterminated_line: None,
             limit,
             stops_at_limit,
             keeps_raw: true,
@@ -155,6 +158,7 @@ impl Scanner {
             if bytes.is_empty() {
                 let has_piece = self.place.offset > begin;
                 if has_piece {
+                    self.unterminated_line = Some(self.place.line + 1);
                     std::thread::sleep(self.last_delay);
                 }
                 return Ok(has_piece);

@@ -460,6 +460,10 @@ impl Reader for Table {
             .collect()
     }
 
+    fn cut_line(&self) -> Option<u64> {
+        self.scanner.unterminated_line
+    }
+
     fn may_wait(&self) -> bool {
         // This ignores line breaks inside quotes: they are rare, and only cost a wait.
         self.scanner.may_wait(b'\n')

@@ -1,0 +1,150 @@
+//! Sends the writes of a plan, and describes what a failure has left behind.
+
+use std::{cell::Cell, num::NonZeroU64};
+
+use futures_util::{StreamExt as _, stream};
+use prkdb_documents::{
+    escape::escape_bytes,
+    exit,
+    failure::{Failure, Result, Stop},
+};
+use prkdb_types::ErrorCode;
+
+use super::{
+    bugs::{Bug, is_injected},
+    input::Input,
+    plan::{Action, Counts},
+    refusal::written_by_another_client,
+    writes::{Write, Writes},
+};
+use crate::{
+    load::{atomic::not_written, pace::Pace},
+    support::{
+        conditional::{Target, write_concurrently},
+        output::Object,
+        writer::Writer,
+    },
+};
+
+/// What a load has written so far. It outlives the load if a signal stops that.
+#[derive(Debug, Default)]
+pub(super) struct Written {
+    /// It is set before the first write.
+    pub(super) writer: Cell<Option<Writer>>,
+    pub(super) counts: Cell<Counts>,
+    /// The number of writes that were sent, and whose outcome is unknown.
+    pub(super) in_doubt: Cell<u64>,
+}
+
+/// Returns whether a write with this error may have been applied.
+pub(super) fn leaves_doubt(stop: &Stop) -> bool {
+    let codes = [exit::TIMEOUT, ErrorCode::Corrupt.exit_code()];
+    matches!(stop, Stop::Failed(failure) if codes.contains(&failure.exit()))
+}
+
+impl Written {
+    pub(super) fn has_written(&self) -> bool {
+        self.counts.get().writes() + self.in_doubt.get() > 0
+    }
+
+    /// Adds to an error what was written before it. After a write, the exit code is 8, or that of a signal.
+    pub(super) fn explain(&self, stop: Stop) -> Stop {
+        let writer = self.writer.get().filter(|_| self.has_written());
+        let (failure, writer) = match (stop, writer) {
+            (Stop::Failed(failure), Some(writer)) => (*failure, writer),
+            (Stop::Quiet(code), Some(writer)) => {
+                (Failure::interrupted(code, "interrupted"), writer)
+            }
+            (Stop::Failed(failure), None) if failure.exit() != exit::USAGE => {
+                return not_written(*failure).into();
+            }
+            (stop, None) => return stop,
+        };
+        let counts = self.counts.get();
+        let [inserted, updated, deleted] =
+            [Action::Insert, Action::Update, Action::Delete].map(|it| counts.of(it));
+        let mut details = Object::default();
+        details
+            .add("inserted", inserted)
+            .add("updated", updated)
+            .add("deleted", deleted)
+            .add("writer", writer);
+        let bound = if self.in_doubt.get() > 0 { "at least " } else { "" };
+        let done = format!(
+            "writer {writer} has {bound}inserted {inserted}, updated {updated} and deleted {deleted} keys"
+        );
+        let is_signal = [exit::INTERRUPTED, exit::TERMINATED].contains(&failure.exit());
+        // Unless the error is temporary, a repetition fails again until its cause is removed.
+        let cause = failure.hint_text().filter(|_| !failure.is_transient() && !is_signal);
+        let hint = cause.map_or_default(|hint| format!("{hint}; then "))
+            + "repeat the command to complete the load";
+        let failure = if is_signal { failure.after(done) } else { failure.into_partial(done) };
+        failure.hint(hint).details(details.into()).into()
+    }
+}
+
+pub(super) struct Execution<'a, T> {
+    pub(super) target: &'a T,
+    pub(super) written: &'a Written,
+    pub(super) concurrency: usize,
+    pub(super) rate: Option<NonZeroU64>,
+    /// Called before each group of writes is sent.
+    pub(super) before_group: &'a dyn Fn(),
+    /// Called after each successful write.
+    pub(super) after_write: &'a dyn Fn(),
+}
+
+impl<T: Target> Execution<'_, T> {
+    /// Sends all writes. Dropping the future leaves the writes in flight counted as in doubt.
+    ///
+    /// # Errors
+    /// The first failed condition, so that a concurrent write is never replaced; the errors of the file and of the node.
+    pub(super) async fn run(&self, mut writes: Writes<'_, impl Input>) -> Result {
+        let mut pace = Pace::new();
+        while let Some(group) = writes.next_group().await? {
+            (self.before_group)();
+            let paced = stream::iter(group).then(|write| {
+                let due = self.rate.map(|rate| pace.admit(rate));
+                async move {
+                    if let Some(due) = due {
+                        tokio::time::sleep_until(due).await;
+                    }
+                    write
+                }
+            });
+            let send = async |write: &Write| self.send(write).await;
+            write_concurrently(paced, self.concurrency, send, |write, has_held| {
+                if has_held {
+                    return Ok(());
+                }
+                Err(written_by_another_client(&format!(
+                    "key '{}'",
+                    escape_bytes(&write.change.key)
+                ))
+                .into())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, write: &Write) -> Result<bool> {
+        let Written { counts, in_doubt, .. } = self.written;
+        let is_dropped =
+            is_injected(Bug::DeletionWithoutCondition) && write.action() == Action::Delete;
+        in_doubt.update(|writes| writes + 1);
+        let result =
+            self.target.write(&write.change, (!is_dropped).then_some(write.condition)).await;
+        if !result.as_ref().is_err_and(leaves_doubt) {
+            in_doubt.update(|writes| writes - 1);
+        }
+        if matches!(result, Ok(true)) {
+            counts.update(|mut counts| {
+                counts.add(write.action(), 1);
+                counts
+            });
+            (self.after_write)();
+        }
+        result
+    }
+}
