@@ -171,6 +171,7 @@ fn limits_refuse_the_plan_and_their_hints_allow_it() {
          prkdb: {one} 0\nhint: pass --max-delete 1\n"
     );
     appends_nothing(&node, "a,1\nb,1\nc,1\n", "--dry-run", &plan);
+    assert_eq!(sync(&node, "a,1\n", "--dry-run --limit 1").text(), "KEY\tACTION\nb\tdelete\n");
     let (reader, closed) = io::pipe().unwrap();
     drop(reader);
     assert_eq!(Process::spawn(command(&node, "--dry-run").stdout(closed)).wait(), Some(7));
@@ -184,7 +185,7 @@ fn prefix_and_time_to_live_protect_other_keys() {
     let text = "eu/1,1\neu/2,1\n";
     for options in ["--max-delete 99%", "--max-delete 99% --prefix eu"] {
         let message = "all keys of the file begin with 'eu/', but the plan deletes 'europe'";
-        let hint = "pass --prefix eu/ to keep the other keys, or --max-delete 100% to delete them";
+        let hint = "pass --prefix eu/ to keep the other keys; otherwise delete them first, or pass --max-delete 100%";
         refuses(&node, text, options, 7, message, hint);
     }
     refuses(
@@ -200,9 +201,21 @@ fn prefix_and_time_to_live_protect_other_keys() {
     for (key, named) in [("eu/2", "key 'eu/2'"), ("eu/1", "key 'eu/1' and 1 more")] {
         node.done(&format!("expire -c c {key} --in 1h"));
         let message = format!("the plan would remove the time to live of {named}");
-        let hint =
-            "review it with --dry-run, and run prkdb persist or prkdb delete for each expiring key";
+        let hint = "review it with --dry-run, and run prkdb persist -c c KEY or prkdb delete -c c KEY for each expiring key";
         refuses(&node, text, ANY, 7, &message, hint);
+    }
+}
+
+#[test]
+fn hint_has_the_prefix_only_if_a_shell_can_pass_it() {
+    let node = node_with("", OLD);
+    for (text, hint) in [
+        ("-x:1,1\n", "hint: pass --prefix=-x: to keep"),
+        ("x y|1,1\n", "hint: pass --prefix 'x y|' to keep"),
+        ("x\0/1,1\n", "hint: give the file its own collection to keep"),
+    ] {
+        let run = sync(&node, text, "--format delimited");
+        assert!(run.code == 7 && run.stderr.contains(hint), "{}", run.stderr);
     }
 }
 
@@ -253,6 +266,8 @@ fn invalid_file_writes_nothing() {
     }
     let compressed = zstd::encode_all(NEW.as_bytes(), 1).unwrap();
     assert_eq!(sync(&node, &compressed[..compressed.len() - 1], ANY).code, 13);
+    node.write("empty.gz", "");
+    assert_eq!(node.run(&format!("batch-put -c c empty.gz --sync --allow-empty {ANY}")).code, 13);
     assert_eq!(node.run("batch-put -c missing old --sync").code, 3);
     assert_eq!(keys(&node), OLD);
     assert_eq!(sync(&node, OLD, "--rejects bad").code, 0);
@@ -315,6 +330,12 @@ fn collection_that_would_lose_unchanged_keys_is_refused() {
         assert_eq!((run.code, run.stderr.lines().next().unwrap()), (7, message.as_str()));
     }
     assert_eq!(sync(&node, NEW, "--ttl never").code, 0);
+    let target = Node::start();
+    node.done("collection create source");
+    target.done(&format!("mirror run source --source-server {} --exit-at-end", node.address));
+    target.write("new", NEW);
+    let plan = target.run("batch-put -c source new --sync --dry-run");
+    assert!(plan.code == 7 && plan.stderr.contains("it is a mirror"), "{}", plan.stderr);
     appends_nothing(
         &node,
         NEW,
@@ -400,6 +421,16 @@ fn concurrent_write_stops_the_load_before_any_deletion() {
         "{stderr}"
     );
     assert_eq!(keys(&node), format!("{OLD}{theirs}"));
+}
+
+#[test]
+fn rename_stops_the_load_without_a_hint_to_create_the_collection() {
+    let node = node_with("", OLD);
+    let mut load = slow_load(&node);
+    node.done("collection rename c renamed --yes");
+    let (code, stderr) = load.wait_with_stderr();
+    let hint = "hint: if the collection was renamed, pass its new name to the load and to revert; then repeat";
+    assert!(code == Some(8) && stderr.contains(hint), "{stderr}");
 }
 
 #[test]

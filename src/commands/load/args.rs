@@ -135,12 +135,15 @@ impl InputArgs {
         self.unpacked_name().extension().is_some_and(|it| it.eq_ignore_ascii_case("json"))
     }
 
+    /// Returns whether the file has the extension of gzip or zstd.
+    pub(super) fn has_compressed_name(&self) -> bool {
+        let extension = self.file.extension().unwrap_or_default();
+        ["gz", "gzip", "zst", "zstd"].iter().any(|it| extension.eq_ignore_ascii_case(it))
+    }
+
     /// Returns the file's name without the extension of gzip or zstd.
     fn unpacked_name(&self) -> PathBuf {
-        let extension = self.file.extension().unwrap_or_default();
-        let is_packed =
-            ["gz", "gzip", "zst", "zstd"].iter().any(|it| extension.eq_ignore_ascii_case(it));
-        if is_packed { self.file.with_extension("") } else { self.file.clone() }
+        if self.has_compressed_name() { self.file.with_extension("") } else { self.file.clone() }
     }
 
     /// Returns whether neither the file's extension nor an option says how its lines are read.

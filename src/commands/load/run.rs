@@ -53,12 +53,16 @@ pub(crate) fn run_atomic(session: &mut Session, job: &Job<'_>, conditions: &[Con
     runtime()?.block_on(Box::pin(atomic::run(session, job, conditions)))
 }
 
-pub(super) fn check_options(session: &Session, job: &Job<'_>) -> Result {
+fn check_options(session: &Session, job: &Job<'_>) -> Result {
     if session.output.options.limit.is_some() {
         let message = format!("{} --limit: it does not limit the input", job.kind.command());
         let hint = "to load only the first records, pass them through head";
         return Err(Failure::usage(message).hint(hint).into());
     }
+    check_input_options(job)
+}
+
+pub(super) fn check_input_options(job: &Job<'_>) -> Result {
     if job.input.ragged_rows
         && matches!(&job.parsing, Parsing::Table(table) if table.value_column.is_none())
     {

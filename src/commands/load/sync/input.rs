@@ -71,7 +71,15 @@ impl<'a> OpenFile<'a> {
     pub(super) fn new(job: &'a Job<'a>, stderr: Stderr) -> Result<Self> {
         let failed = |error| Failure::io(format_args!("open {}", job.input.name()), &error);
         let file = File::open(&job.input.file).map_err(failed)?;
-        Ok(Self { job, stderr, stamp: stamp(&file).map_err(failed)?, file: Arc::new(file) })
+        let stamp @ (size, _) = stamp(&file).map_err(failed)?;
+        // The content selects the decoder, so nothing else detects a compressed file that was cut before its first byte.
+        if size == 0 && job.input.has_compressed_name() {
+            return Err(failed(io::Error::other(
+                "its compressed data is truncated: it has 0 bytes",
+            ))
+            .into());
+        }
+        Ok(Self { job, stderr, file: Arc::new(file), stamp })
     }
 
     fn unreadable(&self, error: &io::Error) -> Failure {

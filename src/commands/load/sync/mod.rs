@@ -18,7 +18,7 @@ mod writes;
 use std::cell::Cell;
 
 use prkdb_client::wire;
-use prkdb_documents::failure::{Result, Stop};
+use prkdb_documents::failure::{Failure, Result, Stop};
 
 pub(crate) use self::args::SyncArgs;
 use self::{
@@ -33,7 +33,7 @@ use super::{
     conditional::LANES,
     job::Job,
     prepare::metadata,
-    run::check_options,
+    run::check_input_options,
 };
 use crate::support::{
     conditional::{GROUP_WRITES, Remote},
@@ -69,7 +69,11 @@ pub(crate) fn run_sync(
     rules: &Rules,
     atomic: Option<&[Condition]>,
 ) -> Result {
-    check_options(session, &job)?;
+    if session.output.options.limit.is_some() && !job.run.dry_run {
+        let failure = Failure::usage("--sync --limit: it limits only the rows of --dry-run");
+        return Err(failure.hint("limit the changes with --max-delete and --max-update").into());
+    }
+    check_input_options(&job)?;
     // The rules have these options, so the reader must not apply them too.
     job.keeps_last = true;
     job.shape.ttl = None;
@@ -125,7 +129,12 @@ impl Transaction {
 impl Run<'_> {
     async fn load(&self, output: &mut Output, atomic: Option<&[Condition]>) -> Result {
         let client = self.remote.client.with_deadline(self.session.deadline());
-        let metadata = metadata(self.session, &client, self.job).await?;
+        // Only a load reports a missing permission to write.
+        let metadata = if self.job.run.dry_run {
+            client.metadata(&[self.remote.name]).await?
+        } else {
+            metadata(self.session, &client, self.job).await?
+        };
         let limits = metadata.limits.unwrap_or_default();
         let transaction = |conditions: &[Condition]| -> Result<Transaction> {
             let changes = Changes::new(metadata, conditions, Origin::Plan)?;
@@ -191,9 +200,9 @@ impl Run<'_> {
     }
 
     async fn write(&self, plan: Plan, transaction: Option<Transaction>) -> Result {
-        let counts = plan.counts;
+        let (counts, before) = (plan.counts, plan.before.clone());
         let writer = Writer::draw_for_conditional_load()?;
-        self.remote.client.pin_writes(writer.producer_ids(), plan.collection_id);
+        self.remote.client.pin_writes(writer.producer_ids(), before.collection.id);
         let announce = || {
             if self.written.writer.replace(Some(writer)).is_none() {
                 writer.print_undo(self.session, self.remote.name);
@@ -208,6 +217,8 @@ impl Run<'_> {
                 Progress::of_task(self.session.stderr.has_progress, "writing", counts.writes());
             let execution = Execution {
                 target: &self.remote,
+                before: &before,
+                rules: self.rules,
                 written: self.written,
                 concurrency: usize::from(self.job.sending.window) * LANES as usize,
                 rate: self.job.run.rate,

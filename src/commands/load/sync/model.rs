@@ -69,7 +69,8 @@ struct World {
     /// The text that the first reading has read.
     first_read: RefCell<String>,
     is_stamp_changed: Cell<bool>,
-    collection_version: Cell<u64>,
+    /// The collection, without its offsets.
+    definition: RefCell<State>,
     /// One in this many requests meets a disturbance; 0 for none.
     calm: Cell<usize>,
 }
@@ -150,8 +151,15 @@ impl World {
             *self.file.borrow_mut() = self.draw_file("");
             self.is_stamp_changed.update(|it| it || self.below(3) == 0);
         }
-        if self.is_disturbed(30) {
-            self.collection_version.update(|it| it + 1);
+        if self.is_disturbed(15) {
+            let mut state = self.definition.borrow_mut();
+            state.collection.version += 1;
+            match self.below(4) {
+                0 => state.collection.settings.get_or_insert_default().ttl_ms = 1,
+                1 => state.collection.id += 1,
+                2 => state.last_recovery += 1,
+                _ => {}
+            }
         }
         if self.is_disturbed(15) {
             return Err(Failure::of(ErrorCode::Unreachable, "outage").into());
@@ -164,9 +172,7 @@ impl Target for World {
     async fn state(&self) -> Result<State> {
         self.request().await?;
         let bounds = (0..PARTITIONS).map(|it| Bounds { end: self.end(it), ..Bounds::default() });
-        let mut state = State { bounds: bounds.collect(), ..State::default() };
-        state.collection.version = self.collection_version.get();
-        Ok(state)
+        Ok(State { bounds: bounds.collect(), ..self.definition.borrow().clone() })
     }
 
     async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
@@ -269,17 +275,28 @@ fn load(world: &World, rules: &Rules, polls: usize) -> Verdict<std::result::Resu
             wire::Limits { max_key_bytes: 5, max_value_bytes: 3, ..wire::Limits::default() };
         let plan = Plan::make(world, world, rules, &limits, None).await?;
         check_plan(&plan, rules, false)?;
-        let counts = plan.counts;
+        let (counts, before) = (plan.counts, plan.before.clone());
         let writes = Writes::open(plan, world, rules, 1 + world.below(5)).await?;
         let execution = Execution {
             target: world,
+            before: &before,
+            rules,
             written: &written,
             concurrency: 1 + world.below(3),
             rate: None,
             before_group: &|| written.writer.set(Some(Writer::of(1))),
             after_write: &|| (),
         };
-        execution.run(writes).await.map(|()| counts)
+        execution.run(writes).await?;
+        let now = world.definition.borrow();
+        let is_intact = now.settings().ttl_ms == 0
+            && (now.collection.id, now.last_recovery)
+                == (before.collection.id, before.last_recovery);
+        assert!(
+            is_intact || counts.writes() == 0,
+            "the load has succeeded, but its writes may be lost"
+        );
+        Ok(counts)
     };
     let mut run = pin!(run);
     let ended =
@@ -419,7 +436,7 @@ fn run_seed(seed: u64) -> Verdict<u8> {
         file: RefCell::default(),
         first_read: RefCell::default(),
         is_stamp_changed: false.into(),
-        collection_version: 1.into(),
+        definition: RefCell::default(),
         calm: 0.into(),
     };
     (0..world.below(24)).for_each(|_| world.write_as_other());
@@ -441,6 +458,7 @@ fn run_seed(seed: u64) -> Verdict<u8> {
     let run = |calm, polls| {
         world.file.borrow_mut().clone_from(&text);
         world.is_stamp_changed.set(false);
+        world.definition.take();
         world.calm.set(calm);
         let wanted = expected(&world.log.borrow(), &text, &rules);
         match load(&world, &rules, polls)? {

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use prkdb_client::{Row, Scan, wire};
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_types::ErrorCode;
 
 use super::{args::Rules, contents::Contents, input::Input, refusal};
 use crate::support::{
@@ -126,7 +125,8 @@ pub(super) type Listener<'a> = &'a mut dyn FnMut(&[u8], Action) -> Result;
 
 /// The differences between the file and the collection.
 pub(super) struct Plan {
-    pub(super) collection_id: u32,
+    /// The collection when the command began.
+    pub(super) before: State,
     /// It has the conditions of the puts.
     pub(super) contents: Contents,
     /// The keys to delete, with their versions.
@@ -151,7 +151,7 @@ impl Plan {
         let before = readable_state(collection, Failure::unsuitable).await?;
         refusal::check_collection(&before, rules)?;
         let mut plan = Self {
-            collection_id: before.collection.id,
+            before,
             contents: Contents::read(input, rules, limits).await?,
             deletions: Vec::new(),
             counts: Counts::default(),
@@ -169,7 +169,7 @@ impl Plan {
             for (row, pair) in rows.iter().zip(pairs.drain(..)) {
                 let wanted = plan.contents.get_mut(pair.key);
                 let is_equal = wanted.as_ref().map(|wanted| wanted.value == pair.value);
-                let action = Action::of(row, is_equal, &before);
+                let action = Action::of(row, is_equal, &plan.before);
                 if let Some(wanted) = wanted {
                     wanted.set_replaced((action == Action::Update).then_some(row.version));
                     stored_file_keys += 1;
@@ -183,13 +183,10 @@ impl Plan {
         };
         collection.scan(&rules.prefix, expected, visit).await?;
         plan.counts.add(Action::Insert, file_keys - stored_file_keys);
-        if !before.has_same_definition(&collection.state().await?) {
-            let message = format!(
-                "collection '{}' was altered, split, replaced or recovered during the comparison",
-                before.collection.name
-            );
-            let hint = "check the collection, and repeat the command";
-            return Err(Failure::of(ErrorCode::VersionMismatch, message).hint(hint).into());
+        if !plan.before.has_same_definition(&collection.state().await?) {
+            let how = "altered, split, replaced or recovered during the comparison";
+            let failure = refusal::collection_changed(&plan.before, how);
+            return Err(failure.hint("check the collection, and repeat the command").into());
         }
         input.check_unchanged()?;
         Ok(plan)

@@ -19,31 +19,49 @@ const PREFIX_ENDS: &[u8] = b"/:|";
 
 /// Refuses a collection that would lose unchanged keys, or in which `revert` could not take the load back.
 pub(super) fn check_collection(state: &State, rules: &Rules) -> Result {
-    let settings = state.settings();
-    let (why, hint) = if settings.retention_ms > 0 || settings.retention_bytes > 0 {
+    let (name, settings) = (&state.collection.name, state.settings());
+    let (why, hint) = if state.collection.is_mirror {
+        ("it is a mirror, so it is read-only".to_owned(), "load the mirror's source".to_owned())
+    } else if settings.retention_ms > 0 || settings.retention_bytes > 0 {
         (
             "it has a retention, which would delete unchanged keys".to_owned(),
-            "use another collection, or remove the retention with prkdb collection alter NAME --retention none",
+            format!(
+                "use another collection, or run: prkdb collection alter {name} --retention none"
+            ),
         )
     } else if let Some(obstacle) = revert::obstacle(settings, state.collection.client_partitioner) {
         (
             obstacle.message(),
-            "use a collection with a key index and another partitioner than client",
+            "use a collection with a key index and another partitioner than client".to_owned(),
         )
     } else if settings.ttl_ms > 0 && !rules.never_expires {
         (
             "it has a default time to live, so unchanged keys would expire".to_owned(),
-            "pass --ttl never, which cannot be combined with --atomic",
+            "pass --ttl never, which cannot be combined with --atomic".to_owned(),
         )
     } else {
         return Ok(());
     };
-    let message = format!("--sync: cannot use collection '{}': {why}", state.collection.name);
+    let message = format!("--sync: cannot use collection '{name}': {why}");
     Err(Failure::unsuitable(message).hint(hint).into())
+}
+
+/// Fails if a change of the collection during the writes may have removed some of them, or will remove them. A split does not.
+pub(super) fn check_after_writes(before: &State, now: &State, rules: &Rules) -> Result {
+    if !before.is_same_collection(now) || before.last_recovery != now.last_recovery {
+        return Err(collection_changed(before, "replaced or recovered during the load").into());
+    }
+    check_collection(now, rules)
+}
+
+pub(super) fn collection_changed(before: &State, how: &str) -> Failure {
+    let message = format!("collection '{}' was {how}", before.collection.name);
+    Failure::of(ErrorCode::VersionMismatch, message).hint("check the collection")
 }
 
 /// Refuses a plan that would replace the work of another client, or that exceeds a limit.
 pub(super) fn check_plan(plan: &Plan, rules: &Rules, is_dry: bool) -> Result {
+    let name = &plan.before.collection.name;
     let review = if is_dry { "" } else { "review it with --dry-run, and " };
     let keys = |first: &[u8], action| match plan.counts.of(action) - 1 {
         0 => format!("key '{}'", escape_bytes(first)),
@@ -54,19 +72,13 @@ pub(super) fn check_plan(plan: &Plan, rules: &Rules, is_dry: bool) -> Result {
             "the plan would remove the time to live of {}",
             keys(first, Action::Expiring)
         ))
-        .hint(format!("{review}run prkdb persist or prkdb delete for each expiring key"))
+        .hint(format!("{review}run prkdb persist -c {name} KEY or prkdb delete -c {name} KEY for each expiring key"))
     } else if let Some(first) = &plan.first_changed {
         written_by_another_client(&keys(first, Action::Changed))
     } else if let Some((prefix, outside)) =
         longer_prefix(plan).filter(|_| rules.max_delete != Limit::ALL)
     {
-        let separator = if prefix.starts_with(b"-") { '=' } else { ' ' };
-        let option = format!("--prefix{separator}{}", quoted(OsStr::from_bytes(prefix)));
-        let (prefix, outside) = (escape_bytes(prefix), escape_bytes(outside));
-        Failure::differs(format!(
-            "all keys of the file begin with '{prefix}', but the plan deletes '{outside}'"
-        ))
-        .hint(format!("pass {option} to keep the other keys, or --max-delete 100% to delete them"))
+        forgotten_prefix(prefix, outside)
     } else {
         let stored = [Action::Update, Action::Delete, Action::Unchanged]
             .map(|it| plan.counts.of(it))
@@ -100,6 +112,23 @@ fn longer_prefix(plan: &Plan) -> Option<(&[u8], &[u8])> {
     let prefix = shared.get(..=shared.iter().rposition(|byte| PREFIX_ENDS.contains(byte))?)?;
     let (outside, _) = plan.deletions.iter().find(|(key, _)| !key.starts_with(prefix))?;
     Some((prefix, outside))
+}
+
+fn forgotten_prefix(prefix: &[u8], outside: &[u8]) -> Failure {
+    let separator = if prefix.starts_with(b"-") { '=' } else { ' ' };
+    // An argument cannot contain NUL.
+    let keep = if prefix.contains(&0) {
+        "give the file its own collection".to_owned()
+    } else {
+        format!("pass --prefix{separator}{}", quoted(OsStr::from_bytes(prefix)))
+    };
+    let (prefix, outside) = (escape_bytes(prefix), escape_bytes(outside));
+    Failure::differs(format!(
+        "all keys of the file begin with '{prefix}', but the plan deletes '{outside}'"
+    ))
+    .hint(format!(
+        "{keep} to keep the other keys; otherwise delete them first, or pass --max-delete 100%"
+    ))
 }
 
 fn share(keys: u64, stored: u64) -> String {
