@@ -1,5 +1,6 @@
 //! Finds the values of a JSON text that are lost if a type reads it and writes it again.
 
+use chrono::{DateTime, NaiveDateTime, Timelike as _};
 use prkdb_types::record::entries::Form;
 use serde_json::Value as Json;
 
@@ -10,7 +11,7 @@ pub(crate) fn form_of(json: &Json) -> Form<'_> {
         Json::Number(number) => number
             .as_i128()
             .map_or_else(|| Form::number(number.as_f64().unwrap_or(f64::NAN)), Form::Int),
-        Json::String(text) => Form::Text(text.as_bytes()),
+        Json::String(text) => time(text).map_or(Form::Text(text.as_bytes()), Form::Int),
         Json::Array(items) => Form::List(items.iter().map(form_of).collect()),
         Json::Object(members) => Form::map(
             members
@@ -19,6 +20,16 @@ pub(crate) fn form_of(json: &Json) -> Form<'_> {
                 .collect(),
         ),
     }
+}
+
+/// Returns a number that identifies a time of ISO 8601 with its offset, if any. Languages write the same time with different digits.
+fn time(text: &str) -> Option<i128> {
+    let (local, offset) = match DateTime::parse_from_rfc3339(text) {
+        Ok(time) => (time.naive_local(), time.offset().local_minus_utc()),
+        Err(_) => (text.parse::<NaiveDateTime>().ok()?, i32::MAX),
+    };
+    let nanos = i128::from(local.and_utc().timestamp()) << 32 | i128::from(local.nanosecond());
+    Some((nanos << 32) + i128::from(offset))
 }
 
 /// Returns the path of a value of `json` that its re-encoding `again` does not have. The top-level members in `computed` are exempt.
@@ -35,4 +46,27 @@ pub(crate) fn lost_path(json: &str, again: &str, computed: &[&str]) -> Option<St
 /// Names the value at a path in a message.
 pub(crate) fn describe(path: &str) -> String {
     if path.is_empty() { "the value".to_owned() } else { format!("the value of `{path}`") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::lost_path;
+
+    #[test]
+    fn spelling_of_a_time_does_not_matter_but_its_value_and_offset_do() {
+        for (stored, again, is_lost) in [
+            ("10:00:00.000Z", "10:00:00Z", false),
+            ("10:00:00+00:00", "10:00:00Z", false),
+            ("10:00:00.120000-01:00", "10:00:00.120-01:00", false),
+            ("10:00:00.120000", "10:00:00.120", false),
+            ("11:00:00+01:00", "10:00:00Z", true),
+            ("10:00:00+01:00", "10:00:00Z", true),
+            ("10:00:00Z", "10:00:00", true),
+            ("10:00:00.5Z", "10:00:00Z", true),
+            ("10:00:01Z", "10:00:00Z", true),
+        ] {
+            let [json, again] = [stored, again].map(|time| format!("\"2026-01-01T{time}\""));
+            assert_eq!(lost_path(&json, &again, &[]).is_some(), is_lost, "{stored}");
+        }
+    }
 }

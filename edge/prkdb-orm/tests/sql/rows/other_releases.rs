@@ -78,6 +78,33 @@ async fn update_is_refused_only_if_it_changes_a_json_column_with_unknown_fields(
     Ok(())
 }
 
+// JavaScript and Python write a time with other digits than chrono, which was taken for a lost value.
+#[tokio::test]
+async fn update_accepts_another_spelling_of_a_time_in_a_json_column() -> anyhow::Result<()> {
+    #[derive(Serialize, Deserialize)]
+    struct Visit {
+        at: chrono::DateTime<chrono::Utc>,
+        pages: u32,
+    }
+    #[derive(Table)]
+    #[table(name = "guests")]
+    struct Guest {
+        id: u64,
+        #[column(json)]
+        visit: Visit,
+    }
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    sql.migrate::<Guest>().await?;
+    for (id, end, is_accepted) in [(1, ".000Z", true), (2, "+00:00", true), (3, "+01:00", false)] {
+        let visit = format!(r#"{{"at": "2026-01-01T10:00:00{end}", "pages": 1}}"#);
+        place.run(&format!("INSERT INTO guests VALUES ({id}, '{visit}')")).await?;
+        let updated = sql.update::<Guest, _>(&id, |it| it.visit.pages += 1).await;
+        assert_eq!(updated.is_ok(), is_accepted, "{end}");
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn json_column_is_kept_and_can_be_changed_only_if_it_round_trips() -> anyhow::Result<()> {
     #[derive(Table)]
