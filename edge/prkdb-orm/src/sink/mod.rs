@@ -224,6 +224,10 @@ impl<S: Source> Sink<S> {
         for owned in self.tables() {
             let owner = owned.lock(sql, &self.name).await?;
             Self::check_owner(owned, &owner, position)?;
+            // Another sink may have filled the table since this sink started.
+            if matches!(owner, Owner::Other(_) | Owner::Deleted) && !owned.is_empty(sql).await? {
+                return Err(owned.foreign_rows(&owner));
+            }
             owners.push(owner);
         }
         let mut counts = Counts::new();
@@ -313,13 +317,14 @@ impl<S: Source> Sink<S> {
             let has_rows = crate::plan::exists(sql, table).await? && !one.is_empty(sql).await?;
             let owner = one.owner(sql, &self.name, false).await?;
             Self::check_owner(&one, &owner, &position)?;
-            if has_rows
-                && owner == Owner::Unknown
-                && tables::without_table(&position, table.name).is_none()
-            {
-                return Err(SqlError::mismatch(format!(
-                    "{table} has rows that no sink has written, and the sink would delete them; empty the table, or give the type another table with #[table(name = \"..\")]"
-                )));
+            let is_own = match owner {
+                Owner::Caller(_) => true,
+                // Version 0.1.6 stored no owners.
+                Owner::Unknown => tables::without_table(&position, table.name).is_some(),
+                Owner::Other(_) | Owner::Deleted => false,
+            };
+            if has_rows && !is_own {
+                return Err(one.foreign_rows(&owner));
             }
             owned.insert(table.name, one);
         }

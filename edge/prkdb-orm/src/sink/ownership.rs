@@ -83,6 +83,18 @@ impl OwnedTable {
         Ok(owner)
     }
 
+    /// Returns the refusal of a table with rows that belong to another owner. A retired sink's rows cannot be told from a program's.
+    pub(super) fn foreign_rows(&self, owner: &Owner) -> SqlError {
+        let remedy = match owner {
+            Owner::Other(other) => format!("stop sink '{other}' and empty the table"),
+            _ => "empty the table".to_owned(),
+        };
+        SqlError::mismatch(format!(
+            "{} has rows that this sink has not written, and the sink would delete them; {remedy}, or give the type another table with #[table(name = \"..\")]",
+            self.table
+        ))
+    }
+
     pub(super) fn row(&self, sink: &str, rows: usize) -> SinkRow {
         SinkRow {
             name: self.name.clone(),

@@ -85,6 +85,13 @@ impl History {
 
     async fn second_sink(&mut self) -> Result<()> {
         let mut second = sink("second", &self.other, &self.sql);
+        let rows = self.sql.snapshot::<Seat>().await?;
+        if !rows.is_empty() {
+            let refused = second.catch_up().await.err().context("a sink has replaced rows")?;
+            ensure!(refused.code() == ErrorCode::TableMismatch, "{refused}");
+            ensure!(self.sql.snapshot::<Seat>().await? == rows);
+            self.place.run("DELETE FROM seats").await?;
+        }
         second.catch_up().await?;
         if self.random.below(2) == 0 {
             self.restart();
@@ -94,7 +101,10 @@ impl History {
         self.other.put(&Seat { id: 9, number: self.last_number }).await?;
         second.catch_up().await?;
         ensure!(self.sql.snapshot::<Seat>().await? == self.other.snapshot::<Seat>().await?);
-        self.place.run("DELETE FROM prkdb_sinks WHERE name = 'second'").await
+        self.place.run("DELETE FROM prkdb_sinks WHERE name = 'second'").await?;
+        let refused = self.sink.catch_up().await.err().context("a sink has replaced rows")?;
+        ensure!(refused.code() == ErrorCode::TableMismatch, "{refused}");
+        self.place.run("DELETE FROM seats").await
     }
 
     async fn take(&mut self, step: Step, number: u64) -> Result<()> {

@@ -44,6 +44,33 @@ async fn sink_refuses_rows_and_columns_of_another_origin() -> anyhow::Result<()>
     Ok(())
 }
 
+// A new sink took over every table that had ever had a sink, and deleted the rows of the program.
+#[tokio::test]
+async fn sink_refuses_rows_in_the_table_of_an_earlier_sink() -> anyhow::Result<()> {
+    for (retirement, remedy) in [
+        ("DELETE FROM orders", "stop sink 'old' and empty the table"),
+        ("DROP TABLE orders", "stop sink 'old' and empty the table"),
+        ("DELETE FROM prkdb_sinks WHERE name = 'old'", "; empty the table"),
+    ] {
+        let (place, (_dir, db)) = (fresh().await?, collections()?);
+        let sql = SqlDb::connect(&place.url).await?;
+        let catch_up = async |name| Sink::new(name, &db, &sql).table::<Order>().catch_up().await;
+        db.put(&order(1)).await?;
+        catch_up("old").await?;
+        place.run(retirement).await?;
+        sql.migrate::<Order>().await?;
+        sql.insert(&order(7)).await?;
+        for _ in 0..2 {
+            assert_mismatch(catch_up("new").await, remedy);
+        }
+        assert_eq!(sql.get::<Order>(&7).await?, Some(order(7)), "{retirement}");
+        place.run("DELETE FROM orders").await?;
+        catch_up("new").await?;
+        assert_eq!(sql.snapshot::<Order>().await?, [order(1)], "{retirement}");
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn sink_only_inserts_if_keys_can_move() -> anyhow::Result<()> {
     let client = Client::connect(ClientOptions::from_env()?).await?;

@@ -52,6 +52,7 @@ async fn sink_notices_that_its_table_was_recreated_or_emptied() -> anyhow::Resul
 
     let (_dir, db) = collections()?;
     db.put(&order(3)).await?;
+    place.run("DELETE FROM orders").await?;
     let mut second = Sink::new("second", &db, &sql).table::<Order>();
     second.catch_up().await?;
     assert_eq!(first.catch_up().await.unwrap_err().code(), ErrorCode::ConflictDetected);
@@ -91,6 +92,7 @@ async fn embedded_sink_notices_a_new_table_and_a_second_sink_beside_another_sche
 
     let (_other_dir, other) = collections()?;
     other.put(&Tag { id: 2 }).await?;
+    place.run("DELETE FROM tags").await?;
     let mut second = Sink::new("second", &other, &sql).table::<Tag>();
     second.catch_up().await?;
     assert_eq!(first.catch_up().await.unwrap_err().code(), ErrorCode::ConflictDetected);
