@@ -29,6 +29,8 @@ pub(crate) struct Script {
     pub(crate) may_control_transaction: bool,
     /// It would certainly end an open transaction.
     pub(crate) ends_transaction: bool,
+    /// It changes the schema or may select all columns, so it must be prepared with the current schema.
+    pub(crate) needs_current_schema: bool,
     pub(crate) keys_off: Option<KeysOff>,
     pub(crate) savepoints: Vec<SavepointStep>,
 }
@@ -43,6 +45,8 @@ impl Script {
                 statement.iter().any(|it| it.eq_ignore_ascii_case("autocommit"));
             let mut words = statement.iter().filter_map(|token| word(dialect, token)).peekable();
             let Some(first) = words.peek().map(String::as_str) else { continue };
+            script.needs_current_schema |=
+                matches!(first, "alter" | "create" | "drop") || statement.contains(&"*");
             if first != "pragma" {
                 script.keys_off = script.keys_off.and(Some(KeysOff::ForOwnStatements));
             }

@@ -33,6 +33,33 @@ async fn raw_sql() -> anyhow::Result<()> {
     Ok(())
 }
 
+// A connection to SQLite prepared a statement with the schema that it had last seen. It then refused to drop a new column,
+// and `SELECT *` panicked.
+#[tokio::test]
+async fn raw_statement_sees_the_columns_that_another_connection_has_changed() -> anyhow::Result<()>
+{
+    #[derive(Table, Debug, PartialEq)]
+    #[table(name = "pairs")]
+    struct Pair {
+        id: i64,
+        price: i64,
+    }
+    let (place, mut options) = (fresh().await?, SqlOptions::default());
+    options.max_connections = 1;
+    let db = SqlDb::connect_with(&place.url, options).await?;
+    let all = async || db.raw("SELECT * FROM pairs").fetch::<Pair>().await;
+    place.run("CREATE TABLE pairs (id BIGINT, old BIGINT, price BIGINT, tax BIGINT)").await?;
+    place.run("INSERT INTO pairs VALUES (1, 2, 3, 4)").await?;
+    assert_eq!(all().await?, [Pair { id: 1, price: 3 }]);
+    for change in ["ALTER TABLE pairs DROP COLUMN old", "ALTER TABLE pairs ADD COLUMN old BIGINT"] {
+        place.run(change).await?;
+        assert_eq!(all().await?, [Pair { id: 1, price: 3 }], "{change}");
+    }
+    place.run("ALTER TABLE pairs ADD COLUMN note TEXT").await?;
+    db.raw("ALTER TABLE pairs DROP COLUMN note").execute().await?;
+    Ok(())
+}
+
 #[tokio::test]
 async fn raw_statement_cannot_begin_or_end_a_transaction_unnoticed() -> anyhow::Result<()> {
     let place = fresh().await?;
