@@ -224,8 +224,8 @@ impl<S: Source> Sink<S> {
         for owned in self.tables() {
             let owner = owned.lock(sql, &self.name).await?;
             Self::check_owner(owned, &owner, position)?;
-            // Another sink may have filled the table since this sink started.
-            if matches!(owner, Owner::Other(_) | Owner::Deleted) && !owned.is_empty(sql).await? {
+            // A program or another sink may have filled the table since this sink started.
+            if !owner.is_caller(owned, position) && !owned.is_empty(sql).await? {
                 return Err(owned.foreign_rows(&owner));
             }
             owners.push(owner);
@@ -317,14 +317,13 @@ impl<S: Source> Sink<S> {
             let has_rows = crate::plan::exists(sql, table).await? && !one.is_empty(sql).await?;
             let owner = one.owner(sql, &self.name, false).await?;
             Self::check_owner(&one, &owner, &position)?;
-            let is_own = match owner {
-                Owner::Caller(_) => true,
-                // Version 0.1.6 stored no owners.
-                Owner::Unknown => tables::without_table(&position, table.name).is_some(),
-                Owner::Other(_) | Owner::Deleted => false,
-            };
+            let is_own = owner.is_caller(&one, &position);
             if has_rows && !is_own {
                 return Err(one.foreign_rows(&owner));
+            }
+            if is_own && owner == Owner::Unknown {
+                // The plan may reset the position, which is the only record of the owner so far.
+                sql.get_or_insert(one.row(&self.name, 0)).await?;
             }
             owned.insert(table.name, one);
         }

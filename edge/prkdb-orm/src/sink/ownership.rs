@@ -5,7 +5,7 @@
 
 use prkdb_types::ErrorCode;
 
-use super::SinkRow;
+use super::{SinkRow, tables::without_table};
 use crate::{
     Column as _, Session,
     driver::Mode,
@@ -31,6 +31,18 @@ pub(super) enum Owner {
     Other(String),
     /// Another sink, whose own row was deleted.
     Deleted,
+}
+
+impl Owner {
+    /// Returns whether the rows of a table belong to the sink that has this position.
+    pub(super) fn is_caller(&self, owned: &OwnedTable, position: &str) -> bool {
+        match self {
+            Self::Caller(_) => true,
+            // Version 0.1.6 stored no owners.
+            Self::Unknown => without_table(position, owned.table.name).is_some(),
+            Self::Other(_) | Self::Deleted => false,
+        }
+    }
 }
 
 impl OwnedTable {
@@ -85,12 +97,14 @@ impl OwnedTable {
 
     /// Returns the refusal of a table with rows that belong to another owner. A retired sink's rows cannot be told from a program's.
     pub(super) fn foreign_rows(&self, owner: &Owner) -> SqlError {
-        let remedy = match owner {
-            Owner::Other(other) => format!("stop sink '{other}' and empty the table"),
-            _ => "empty the table".to_owned(),
+        let (keep, stop) = match owner {
+            Owner::Other(other) => {
+                (format!("continue under the name '{other}', "), format!("stop sink '{other}', "))
+            }
+            _ => Default::default(),
         };
         SqlError::mismatch(format!(
-            "{} has rows that this sink has not written, and the sink would delete them; {remedy}, or give the type another table with #[table(name = \"..\")]",
+            "{} has rows that this sink has not written, and the sink would delete them; {keep}give the type another table with #[table(name = \"..\")], or {stop}save the rows that you need and empty the table",
             self.table
         ))
     }

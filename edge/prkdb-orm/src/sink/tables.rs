@@ -52,7 +52,7 @@ pub(super) async fn check_unshared(sql: &Session, name: &str, tables: &[&TableIn
 
 pub(super) fn displaced(other: &str, table: &TableInfo) -> SqlError {
     let message = format!(
-        "sink '{other}' has replaced the rows of {table}; a table can have only one sink, so use another table, or stop that sink, delete its row in prkdb_sinks and empty the table"
+        "sink '{other}' has replaced the rows of {table}; a table can have only one sink, so use another table, or stop that sink, delete its row in prkdb_sinks, save the rows that you need and empty the table"
     );
     SqlError::new(ErrorCode::ConflictDetected, message).into_final()
 }

@@ -3,7 +3,7 @@
 use prkdb_client::{Client, ClientOptions, Producer, ProducerOptions, Record, wire};
 use prkdb_orm::{ErrorCode, prelude::*};
 
-use crate::shop::{Order, collections, fresh};
+use crate::shop::{Customer, Order, collections, fresh};
 
 fn order(id: u64) -> Order {
     Order { id, customer: 1, total: 2.5 }
@@ -48,9 +48,9 @@ async fn sink_refuses_rows_and_columns_of_another_origin() -> anyhow::Result<()>
 #[tokio::test]
 async fn sink_refuses_rows_in_the_table_of_an_earlier_sink() -> anyhow::Result<()> {
     for (retirement, remedy) in [
-        ("DELETE FROM orders", "stop sink 'old' and empty the table"),
-        ("DROP TABLE orders", "stop sink 'old' and empty the table"),
-        ("DELETE FROM prkdb_sinks WHERE name = 'old'", "; empty the table"),
+        ("DELETE FROM orders", "or stop sink 'old', save"),
+        ("DROP TABLE orders", "or stop sink 'old', save"),
+        ("DELETE FROM prkdb_sinks WHERE name = 'old'", "or save the rows"),
     ] {
         let (place, (_dir, db)) = (fresh().await?, collections()?);
         let sql = SqlDb::connect(&place.url).await?;
@@ -68,6 +68,37 @@ async fn sink_refuses_rows_in_the_table_of_an_earlier_sink() -> anyhow::Result<(
         catch_up("new").await?;
         assert_eq!(sql.snapshot::<Order>().await?, [order(1)], "{retirement}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn sink_refuses_rows_that_were_inserted_after_its_first_step_failed() -> anyhow::Result<()> {
+    let (place, client) = (fresh().await?, Client::connect(ClientOptions::from_env()?).await?);
+    let sql = SqlDb::connect(&place.url).await?;
+    let name = format!("late-{}", std::process::id());
+    let mut sink = Sink::new("late", &client, &sql).rows(&name, |_| Ok(RowChange::Put(order(1))));
+    assert_eq!(sink.catch_up().await.unwrap_err().code(), ErrorCode::CollectionNotFound);
+    sql.insert(&order(7)).await?;
+    client.ensure_collection(&name, 1).await?;
+    assert_mismatch(sink.catch_up().await, "empty the table");
+    assert_eq!(sql.snapshot::<Order>().await?, [order(7)]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn sink_keeps_its_table_after_the_documented_rename_and_after_an_upgrade()
+-> anyhow::Result<()> {
+    let (place, (_dir, db)) = (fresh().await?, collections()?);
+    let sql = SqlDb::connect(&place.url).await?;
+    let sink = |name| Sink::new(name, &db, &sql).table::<Order>();
+    db.put(&order(1)).await?;
+    sink("old").catch_up().await?;
+    place.run("UPDATE prkdb_sinks SET name = 'new' WHERE name = 'old'").await?;
+    place.run("UPDATE prkdb_sinks SET source = 'new' WHERE source = 'old'").await?;
+    assert_eq!(sink("new").catch_up().await?.rows, 0);
+    // Version 0.1.6 stored no owners, and a further table resets the position.
+    place.run("DELETE FROM prkdb_sinks WHERE name <> 'new'").await?;
+    assert_eq!(sink("new").table::<Customer>().catch_up().await?.rows, 1);
     Ok(())
 }
 
