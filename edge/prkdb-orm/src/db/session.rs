@@ -78,6 +78,9 @@ impl Lease {
                 "the raw statement was not run, because PRAGMA foreign_keys affects only one connection of the pool; add the statements that need it to the same text, or set max_connections to 1",
             ));
         }
+        if statement.script.needs_current_schema && self.server.dialect == Dialect::Sqlite {
+            Box::pin(self.refresh_schema(is_in_transaction)).await?;
+        }
         self.has_keys_off = keys_off.is_some();
         let output = self.send(statement, mode).await;
         self.has_keys_off &= output.is_err() || !has_one_connection;
@@ -96,7 +99,18 @@ impl Lease {
         checked.inspect_err(|_| self.abandon())
     }
 
-    async fn expect_transaction(&mut self, is_expected: bool) -> Result<()> {
+    /// A connection to SQLite notices that another one has changed the schema when it runs a query, but not when it prepares one.
+    async fn refresh_schema(&mut self, is_in_transaction: bool) -> Result<()> {
+        // After a raw `BEGIN`, a query would start a read, and SQLite does not wait for the lock of a later write.
+        let may_be_deferred = !is_in_transaction && self.server.pool.has_one_connection();
+        if may_be_deferred && self.is_transaction_open().await? {
+            return Ok(());
+        }
+        let query = Statement::new(Dialect::Sqlite, "SELECT 1 FROM sqlite_master LIMIT 0");
+        self.send(query, Mode::Read).await.map(drop)
+    }
+
+    async fn is_transaction_open(&mut self) -> Result<bool> {
         let dialect = self.server.dialect;
         let probe = match dialect {
             // Fails inside of a transaction.
@@ -106,14 +120,16 @@ impl Lease {
             // The two times are equal only in the first statement of a transaction.
             Dialect::Postgres => "SELECT WHERE transaction_timestamp() <> statement_timestamp()",
         };
-        let is_open = match (dialect, self.send(Statement::new(dialect, probe), Mode::Write).await)
-        {
+        Ok(match (dialect, self.send(Statement::new(dialect, probe), Mode::Write).await) {
             (Dialect::Postgres, output) => output?.affected > 0,
             (_, Err(error)) if error.code() != ErrorCode::InvalidArgument => return Err(error),
             (Dialect::Sqlite, output) => output.is_err(),
             (Dialect::MySql, output) => output.is_ok(),
-        };
-        let message = match (is_expected, is_open) {
+        })
+    }
+
+    async fn expect_transaction(&mut self, is_expected: bool) -> Result<()> {
+        let message = match (is_expected, self.is_transaction_open().await?) {
             (false, true) => {
                 "the raw statement left a transaction open, which was rolled back; add COMMIT to the same text, or use `begin`"
             }

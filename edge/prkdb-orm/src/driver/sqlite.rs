@@ -68,10 +68,6 @@ fn absolute(name: &str) -> sqlx::Result<String> {
 impl Connection for PoolConnection<Sqlite> {
     fn run(&mut self, statement: Statement, mode: Mode) -> BoxFuture<'_, sqlx::Result<Output>> {
         Box::pin(async move {
-            if statement.script.needs_current_schema {
-                // A connection notices that another one has changed the schema only when it runs a statement, not when it prepares one.
-                self.execute("SELECT 1 FROM sqlite_master LIMIT 0").await?;
-            }
             let is_cached = statement.is_cached;
             let (text, values) = statement.into_parts();
             let mut query = sqlx::query(text).persistent(is_cached);

@@ -29,7 +29,7 @@ pub(crate) struct Script {
     pub(crate) may_control_transaction: bool,
     /// It would certainly end an open transaction.
     pub(crate) ends_transaction: bool,
-    /// It changes the schema or may select all columns, so it must be prepared with the current schema.
+    /// It may depend on columns or indexes that it does not name, as `SELECT *` does.
     pub(crate) needs_current_schema: bool,
     pub(crate) keys_off: Option<KeysOff>,
     pub(crate) savepoints: Vec<SavepointStep>,
@@ -37,7 +37,7 @@ pub(crate) struct Script {
 
 impl Script {
     pub(crate) fn read(dialect: Dialect, tokens: &[&str], is_in_transaction: bool) -> Self {
-        let mut script = Self::default();
+        let mut script = Self { needs_current_schema: true, ..Self::default() };
         let is_mysql = dialect == Dialect::MySql;
         let mut is_in_body = false;
         for statement in tokens.split(|token| *token == ";") {
@@ -45,8 +45,6 @@ impl Script {
                 statement.iter().any(|it| it.eq_ignore_ascii_case("autocommit"));
             let mut words = statement.iter().filter_map(|token| word(dialect, token)).peekable();
             let Some(first) = words.peek().map(String::as_str) else { continue };
-            script.needs_current_schema |=
-                matches!(first, "alter" | "create" | "drop") || statement.contains(&"*");
             if first != "pragma" {
                 script.keys_off = script.keys_off.and(Some(KeysOff::ForOwnStatements));
             }

@@ -57,6 +57,25 @@ async fn raw_statement_sees_the_columns_that_another_connection_has_changed() ->
     }
     place.run("ALTER TABLE pairs ADD COLUMN note TEXT").await?;
     db.raw("ALTER TABLE pairs DROP COLUMN note").execute().await?;
+    place.run("ALTER TABLE pairs DROP COLUMN tax").await?;
+    db.raw("INSERT INTO pairs VALUES (2, 3, 4)").execute().await?;
+    Ok(())
+}
+
+// The refresh of the schema must not turn a deferred transaction into a reader, whose first write cannot wait for a lock.
+#[tokio::test]
+async fn raw_write_after_a_raw_begin_succeeds_although_another_writer_commits() -> anyhow::Result<()>
+{
+    let (place, mut options) = (fresh().await?, SqlOptions::default());
+    options.max_connections = 1;
+    let db = SqlDb::connect_with(&place.url, options).await?;
+    place.run("CREATE TABLE counts (n BIGINT)").await?;
+    db.raw("BEGIN").execute().await?;
+    db.raw("SELECT 2 * 2").execute().await?;
+    place.run("INSERT INTO counts VALUES (1)").await?;
+    db.raw("INSERT INTO counts VALUES (2 * 2)").execute().await?;
+    db.raw("COMMIT").execute().await?;
+    assert_eq!(place.number("SELECT COUNT(*) FROM counts").await?, 2);
     Ok(())
 }
 
