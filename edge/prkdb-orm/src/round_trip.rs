@@ -1,6 +1,6 @@
 //! Finds the values of a JSON text that are lost if a type reads it and writes it again.
 
-use chrono::{DateTime, NaiveDateTime, Timelike as _};
+use chrono::{DateTime, FixedOffset, NaiveDate, Timelike as _};
 use prkdb_types::record::entries::Form;
 use serde_json::Value as Json;
 
@@ -22,11 +22,19 @@ pub(crate) fn form_of(json: &Json) -> Form<'_> {
     }
 }
 
-/// Returns a number that identifies a time of ISO 8601 with its offset, if any. Languages write the same time with different digits.
+/// Returns a number that identifies a time that chrono reads, with its date and offset, if any. Languages write the same time with different digits.
 fn time(text: &str) -> Option<i128> {
-    let (local, offset) = match DateTime::parse_from_rfc3339(text) {
-        Ok(time) => (time.naive_local(), time.offset().local_minus_utc()),
-        Err(_) => (text.parse::<NaiveDateTime>().ok()?, i32::MAX),
+    // chrono ignores the digits after the nanoseconds.
+    let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
+    if fraction.bytes().take_while(u8::is_ascii_digit).skip(9).any(|digit| digit != b'0') {
+        return None;
+    }
+    let (local, offset) = if let Ok(time) = text.parse::<DateTime<FixedOffset>>() {
+        (time.naive_local(), time.offset().local_minus_utc())
+    } else if let Ok(time) = text.parse() {
+        (time, i32::MAX)
+    } else {
+        (NaiveDate::MIN.and_time(text.parse().ok()?), i32::MIN)
     };
     let nanos = i128::from(local.and_utc().timestamp()) << 32 | i128::from(local.nanosecond());
     Some((nanos << 32) + i128::from(offset))
@@ -59,6 +67,9 @@ mod tests {
             ("10:00:00+00:00", "10:00:00Z", false),
             ("10:00:00.120000-01:00", "10:00:00.120-01:00", false),
             ("10:00:00.120000", "10:00:00.120", false),
+            ("10:00:00.000+0000", "10:00:00Z", false),
+            ("10:00:00.1234567890Z", "10:00:00.123456789Z", false),
+            ("10:00:00.1234567891Z", "10:00:00.123456789Z", true),
             ("11:00:00+01:00", "10:00:00Z", true),
             ("10:00:00+01:00", "10:00:00Z", true),
             ("10:00:00Z", "10:00:00", true),
@@ -68,5 +79,7 @@ mod tests {
             let [json, again] = [stored, again].map(|time| format!("\"2026-01-01T{time}\""));
             assert_eq!(lost_path(&json, &again, &[]).is_some(), is_lost, "{stored}");
         }
+        assert_eq!(lost_path(r#""10:00:00.120000""#, r#""10:00:00.120""#, &[]), None);
+        assert!(lost_path(r#""10:01""#, r#""10:00:00""#, &[]).is_some());
     }
 }
