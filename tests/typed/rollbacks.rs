@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use prkdb::prelude::*;
+use prkdb::{db::DbError, prelude::*};
 use serde::{Deserialize, Serialize};
 
 use super::{assert_clean, fresh, open};
@@ -151,26 +151,36 @@ fn rollback_of_a_rename_is_refused_once_a_value_has_the_new_name() {
     assert_eq!(release().get::<Remedy>(&0).wait().unwrap().unwrap().phone, Some(1));
 }
 
+macro_rules! contact {
+    ($name:ident, $(#[$alias:meta])? $field:ident $(, after $previous:ident)?) => {
+        #[derive(Collection, Serialize, Deserialize)]
+        #[collection(name = "contacts")]
+        struct $name {
+            id: u8,
+            $(#[$alias])?
+            $field: Option<u8>,
+        }
+        $(impl Versioned for $name {
+            const VERSION: u32 = 2;
+            type PreviousVersion = $previous;
+
+            fn migrate(old: $previous) -> Self {
+                Self { id: old.id, mobile: old.mobile }
+            }
+        })?
+    };
+}
+
+contact!(First, phone);
+contact!(
+    Second,
+    #[serde(alias = "phone")]
+    mobile
+);
+contact!(Third, mobile);
+
 #[test]
 fn removal_of_an_alias_is_refused_while_a_record_has_the_old_name() {
-    macro_rules! release {
-        ($name:ident, $(#[$alias:meta])? $field:ident) => {
-            #[derive(Collection, Serialize, Deserialize)]
-            #[collection(name = "contacts")]
-            struct $name {
-                id: u8,
-                $(#[$alias])?
-                $field: Option<u8>,
-            }
-        };
-    }
-    release!(First, phone);
-    release!(
-        Second,
-        #[serde(alias = "phone")]
-        mobile
-    );
-    release!(Third, mobile);
     let storage = Arc::new(MemoryStorage::new());
     let release = || IndexedStorage::new(Arc::clone(&storage));
     release().put(&First { id: 0, phone: Some(1) }).wait().unwrap();
@@ -179,4 +189,31 @@ fn removal_of_an_alias_is_refused_while_a_record_has_the_old_name() {
     assert!(error.to_string().contains(r#"alias = "phone""#), "{error}");
     release().update_where(|_: &Second| true, |_| {}).wait().unwrap();
     assert_eq!(release().get::<Third>(&0).wait().unwrap().unwrap().mobile, Some(1));
+}
+
+// Only the newest struct was checked, so an update erased the value that an earlier struct had missed.
+#[test]
+fn removal_of_an_alias_is_refused_in_the_struct_of_each_version() {
+    contact!(InOld, mobile, after Second);
+    contact!(InNew, #[serde(alias = "phone")] mobile, after Third);
+    contact!(InBoth, #[serde(alias = "phone")] mobile, after Second);
+    contact!(InNone, mobile, after Third);
+    type Open = fn(&IndexedStorage) -> Result<(), DbError>;
+    let upgrades: [Open; 3] = [
+        |_| Ok(()),
+        |db| db.open_collection::<InOld>().wait(),
+        |db| db.open_collection::<InBoth>().wait(),
+    ];
+    for (case, upgrade) in upgrades.into_iter().enumerate() {
+        let storage = Arc::new(MemoryStorage::new());
+        let release = || IndexedStorage::new(Arc::clone(&storage));
+        release().put(&First { id: 0, phone: Some(1) }).wait().unwrap();
+        release().open_collection::<Second>().wait().unwrap();
+        upgrade(&release()).unwrap();
+        let error = release().update::<InNone, _>(&0, |_| {}).wait().err().unwrap();
+        assert!(error.to_string().contains("struct of version 1"), "{case}: {error}");
+        assert!(release().get::<InNew>(&0).wait().is_err(), "{case}");
+        release().update::<InOld, _>(&0, |_| {}).wait().unwrap();
+        assert_eq!(release().get::<InNone>(&0).wait().unwrap().unwrap().mobile, Some(1), "{case}");
+    }
 }
