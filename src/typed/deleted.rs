@@ -45,6 +45,7 @@ impl Presence {
             self.0.compare_exchange(Self::UNKNOWN, Self::NONE, Ordering::SeqCst, Ordering::SeqCst);
     }
 
+    #[inline]
     fn is_none(&self) -> bool {
         self.0.load(Ordering::SeqCst) == Self::NONE
     }
@@ -82,14 +83,20 @@ fn count_entries<T: Collection>(
 
 impl Store {
     /// Counts the records that are not softly deleted.
+    #[inline]
     pub(super) fn count_active<T: Collection>(&self, schema: &Schema<T>) -> Result<usize, DbError> {
-        let records = Schema::<T>::RECORDS;
         if schema.deleted.is_none() {
-            let all = self.0.count(records)?;
+            let all = self.0.count(Schema::<T>::RECORDS);
             if schema.deleted.is_none() {
-                return Ok(all);
+                return all;
             }
         }
+        self.count_without_deleted(schema)
+    }
+
+    #[cold]
+    fn count_without_deleted<T: Collection>(&self, schema: &Schema<T>) -> Result<usize, DbError> {
+        let records = Schema::<T>::RECORDS;
         let Some(mut revision) = self.0.revision() else {
             return count_by_headers::<T>(self.view()?.as_ref());
         };
