@@ -261,3 +261,13 @@ fn ttl_storage_applies_writes_in_the_order_of_their_calls() {
     assert_eq!(replies.map(|it| it.wait().is_ok()), [true, false, true]);
     assert_eq!(open().get("kept").wait().unwrap(), Some("2".into()));
 }
+
+#[test]
+fn ttl_storage_does_not_persist_an_expired_key() {
+    let clock = Arc::new(ManualClock::new(1_000_000));
+    let sessions = TtlStorage::with_clock(MemoryStorage::new(), Arc::clone(&clock) as _);
+    sessions.put_with_ttl("session", "ada", MINUTE).wait().unwrap();
+    clock.advance(2 * MINUTE);
+    sessions.persist("session").wait().unwrap();
+    assert_eq!(sessions.get("session").wait().unwrap(), None);
+}

@@ -6,6 +6,7 @@ use std::{
 };
 
 use prkdb::prelude::*;
+use prkdb_types::record::entries::Form;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -149,4 +150,44 @@ fn write_is_refused_for_a_nested_name_that_is_not_read_and_for_nothing_else() {
     };
     put(None).unwrap();
     assert!(put(Some(12)).unwrap_err().to_string().contains("`theme.fontSize`"));
+}
+
+#[test]
+fn update_converts_the_unchanged_fields_of_an_earlier_version() {
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "records")]
+    struct Old {
+        id: u8,
+        zip: u8,
+    }
+    #[derive(Collection, Serialize, Deserialize)]
+    #[collection(name = "records")]
+    struct New {
+        id: u8,
+        zip: String,
+    }
+    impl Versioned for New {
+        const VERSION: u32 = 2;
+        type PreviousVersion = Old;
+
+        fn migrate(old: Old) -> Self {
+            Self { id: old.id, zip: old.zip.to_string() }
+        }
+    }
+    let storage = Arc::new(MemoryStorage::new());
+    let release = || IndexedStorage::new(Arc::clone(&storage));
+    release().put(&Old { id: 0, zip: 150 }).wait().unwrap();
+    release().update::<New, _>(&0, |_| {}).wait().unwrap();
+    assert_eq!(release().get::<New>(&0).wait().unwrap().unwrap().zip, "150");
+}
+
+#[test]
+fn extension_includes_its_type_and_a_shorter_list_loses_a_value_but_no_entry() {
+    let form = |bytes: &'static [u8]| Form::of_message_pack(bytes).unwrap();
+    assert_eq!(
+        form(b"\x92\xc7\x01\x05x\x07"),
+        Form::List(vec![Form::Bytes(b"\x05x"), Form::Int(7)])
+    );
+    let (long, short) = (form(b"\x93\x01\x02\x03"), form(b"\x92\x01\x02"));
+    assert_eq!((long.lost_in(&short), long.missing_in(&short)), (Some(String::new()), None));
 }

@@ -355,3 +355,33 @@ fn group_offset_never_passes_an_unconfirmed_record() {
         "a situation is rare: {counts:?}"
     );
 }
+
+/// Returns a position at which the program holds batch 1, with the offsets 0 and 1.
+fn with_held_batch() -> Position {
+    let mut position = Position::default();
+    position.begin(0);
+    position.hold(1, 0, 2);
+    position.advance(2);
+    position
+}
+
+#[test]
+fn confirmed_batch_is_not_committed_while_its_transaction_is_in_flight() {
+    let mut position = with_held_batch();
+    position.open(1);
+    position.send(&[1].into());
+    position.confirm(1, 0..2);
+    assert_eq!(position.to_commit(), None);
+    position.close(1, false);
+    assert_eq!(position.to_commit(), Some(2));
+}
+
+#[test]
+fn forward_seek_skips_the_dropped_records() {
+    let mut position = with_held_batch();
+    position.forget(1);
+    assert_eq!(position.to_repeat(), Some(0));
+    position.seek(5);
+    position.accept(5, 0);
+    assert_eq!((position.to_repeat(), position.to_read()), (None, Some(5)));
+}
