@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     serve::Node,
-    support::{Home, NOBODY, Said, lines, said},
+    support::{Home, NOBODY, Said, lines},
     terminal::{end, start_with},
 };
 
@@ -290,7 +290,7 @@ fn every_format_is_read() {
         ),
         (b"\0\0\0\x01a\0\0\0\x017\0\0\0\x01b\0\0\0\x010", "--format frames"),
         (&compressed, ""),
-        (b"\xff\xfea\0,\09\0\n\0b\0,\00\0\n\0", ""),
+        (b"\xff\xfea\0,\x009\0\n\0b\0,\x000\0\n\0", ""),
     ];
     for ((text, options), value) in inputs.into_iter().zip(1..) {
         assert_eq!(
@@ -429,7 +429,7 @@ fn rename_stops_the_load_without_a_hint_to_create_the_collection() {
     let mut load = slow_load(&node);
     node.done("collection rename c renamed --yes");
     let (code, stderr) = load.wait_with_stderr();
-    let hint = "hint: if the collection was renamed, pass its new name to the load and to revert; then repeat";
+    let hint = "hint: the collection was dropped or renamed; after a rename, pass its new name to the load and to revert; then repeat";
     assert!(code == Some(8) && stderr.contains(hint), "{stderr}");
 }
 
@@ -481,24 +481,17 @@ fn change_of_the_open_file_or_of_the_collection_refuses_the_plan() {
     let touch =
         || fs::File::open(path("new")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     assert_eq!(disturbed_dry_run(&node, touch), (Some(7), changed.to_owned()));
-    let altered = "prkdb: collection 'c' was altered, split, replaced or recovered during the comparison\n\
-                   hint: check the collection, and repeat the command\n";
+    let altered = "prkdb: collection 'c' was altered, split, replaced or recovered during the load\n\
+                   hint: check the collection, and review a new plan with --dry-run\n";
     let alter = || drop(node.done("collection alter c --ttl 1h --yes"));
     assert_eq!(disturbed_dry_run(&node, alter), (Some(7), altered.to_owned()));
 }
 
 #[test]
 fn reader_can_plan_but_not_write() {
-    let home = Home::new();
-    assert_eq!(home.run("auth init").code, 0);
-    let node = Node::start_with(home, &["--cluster-key", "cluster.key"]);
-    let as_admin = |line| {
-        let run = said(node.prepare(line).env("PRKDB_CLUSTER_KEY", "cluster.key"));
-        assert_eq!(run.code, 0, "{line}: {}", run.stderr);
-        run.stdout
-    };
-    as_admin("collection create c");
-    node.write("token", as_admin("user create ann --role reader:c"));
+    let node = Node::secured();
+    node.must("collection create c");
+    node.write("token", node.must("user create ann --role reader:c"));
     assert_eq!(sync(&node, NEW, "--token-file token --dry-run").code, 0);
     let denied = sync(&node, NEW, "--token-file token");
     assert!(
@@ -506,6 +499,24 @@ fn reader_can_plan_but_not_write() {
         "{}",
         denied.stderr
     );
+}
+
+#[test]
+fn full_quota_does_not_suggest_a_retention() {
+    let node = Node::secured();
+    node.must("collection create c --partitions 1");
+    node.write("new", NEW);
+    node.must("batch-put -c c new");
+    node.must("quota set --collections c --space 50B");
+    wait_until("the quota is used up", || {
+        node.must("collection describe c -o json").contains(r#""full_quota": "c""#)
+    });
+    node.write("new", format!("{NEW}f,1\n"));
+    for mode in ["", "--atomic"] {
+        let run = node.admin(&format!("batch-put -c c new --sync {mode}"));
+        let is_explained = run.stderr.contains("; nothing was written\nhint: raise the quota with");
+        assert!(run.code == 1 && is_explained, "{mode}: {}", run.stderr);
+    }
 }
 
 #[test]

@@ -75,7 +75,14 @@ async fn watcher_sees_each_change_of_a_sync_once_despite_a_failover_and_an_inter
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     cluster.kill(&[leader]);
     let survivor = (leader + 1) % 3;
-    let before = cluster.must(survivor, "consume c --exit-at-end -f x").len() - KEYS;
+    let mut before = 0;
+    wait_until_async("a new leader serves the log", async || {
+        let log = cluster.line(survivor, "consume c --exit-at-end -f x").output().unwrap();
+        before = log.stdout.len().saturating_sub(KEYS);
+        log.status.success()
+    })
+    .await;
+    // The load continues under the new leader.
     watched(&cluster, |changes| changes.len() > before + 5).await;
     load.signal("TERM");
     let (code, stderr) = load.wait_with_stderr();

@@ -171,10 +171,10 @@ impl Changes {
         excess(record, self.limits.max_key_bytes, self.limits.max_value_bytes)
     }
 
-    pub(super) fn add(&mut self, key: Bytes, value: Option<Bytes>) -> Result {
-        self.bytes += change_bytes(&key, value.as_ref());
+    pub(super) fn add(&mut self, key: &Bytes, value: Option<Bytes>) -> Result {
+        self.bytes += change_bytes(key, value.as_ref());
         if let Some(replaced) = self.values.insert(key.clone(), value) {
-            self.bytes -= change_bytes(&key, replaced.as_ref());
+            self.bytes -= change_bytes(key, replaced.as_ref());
         }
         let limit = self.limits.max_message_bytes;
         let (subject, split) = match self.origin {
@@ -311,7 +311,7 @@ async fn read(session: &Session, job: &Job<'_>, changes: &mut Changes) -> Result
                 Ok(record) => {
                     tally.count(&record);
                     changes.add(
-                        record.key.unwrap_or_default().into(),
+                        &record.key.unwrap_or_default().into(),
                         record.value.map(Bytes::from),
                     )?;
                 }

@@ -27,7 +27,7 @@ use super::{
     },
     repeated_keys::RepeatedKeys,
 };
-use crate::support::{output::escape_bytes, stderr::Stderr};
+use crate::support::{output::escape_bytes, panic, stderr::Stderr};
 
 /// Size of the records that are passed on at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -116,6 +116,8 @@ impl Source {
         place: InputPosition,
         open: Option<Arc<File>>,
     ) -> Result<Self> {
+        // A panic of the reading thread would otherwise look like the end of the input.
+        panic::end_process();
         let (input, run, parsing) = (job.input.clone(), job.run.clone(), job.parsing.clone());
         let (shape, collection) = (job.shape.clone(), job.collection.clone());
         let Job {

@@ -214,9 +214,9 @@ impl Contents {
         }
     }
 
-    #[expect(clippy::indexing_slicing, reason = "the shift leaves a number below TABLES")]
+    #[expect(clippy::indexing_slicing, reason = "the remainder is below the length")]
     fn table(&mut self, key: KeyDigest) -> &mut DigestMap<Wanted> {
-        &mut self.tables[(key.0[1] >> (u64::BITS - TABLES.ilog2())) as usize]
+        &mut self.tables[usize::from(key.0[1].to_be_bytes()[0]) % TABLES]
     }
 
     pub(super) fn pair(&self, key: &[u8], value: &[u8]) -> Pair {

@@ -11,11 +11,10 @@ use prkdb_documents::{
 use prkdb_types::ErrorCode;
 
 use super::{
-    args::Rules,
     bugs::{Bug, is_injected},
     input::Input,
     plan::{Action, Counts},
-    refusal::{check_after_writes, written_by_another_client},
+    refusal::{check_definition, written_by_another_client},
     writes::{Write, Writes},
 };
 use crate::{
@@ -45,13 +44,13 @@ pub(super) fn leaves_doubt(stop: &Stop) -> bool {
 }
 
 /// Replaces the usual hints that would harm this load.
-fn with_own_hint(stop: Stop, has_begun: bool) -> Stop {
+pub(super) fn with_own_hint(stop: Stop, has_begun: bool) -> Stop {
     let Stop::Failed(failure) = stop else { return stop };
     if failure.code() == ErrorCode::QuotaExceeded.name() {
-        failure.hint("raise the quota with prkdb quota set, because a retention or a truncation would delete unchanged keys").into()
+        failure.hint("raise the quota with prkdb quota set --collections PATTERN --space SIZE, because a retention or a truncation would delete unchanged keys").into()
     } else if has_begun && failure.exit() == exit::NOT_FOUND {
         failure
-            .hint("if the collection was renamed, pass its new name to the load and to revert")
+            .hint("the collection was dropped or renamed; after a rename, pass its new name to the load and to revert")
             .into()
     } else {
         Stop::Failed(failure)
@@ -65,7 +64,6 @@ impl Written {
 
     /// Adds to an error what was written before it. After a write, the exit code is 8, or that of a signal.
     pub(super) fn explain(&self, stop: Stop) -> Stop {
-        let stop = with_own_hint(stop, self.writer.get().is_some());
         let writer = self.writer.get().filter(|_| self.has_written());
         let (failure, writer) = match (stop, writer) {
             (Stop::Failed(failure), Some(writer)) => (*failure, writer),
@@ -104,7 +102,6 @@ pub(super) struct Execution<'a, T> {
     pub(super) target: &'a T,
     /// The collection when the command began.
     pub(super) before: &'a State,
-    pub(super) rules: &'a Rules,
     pub(super) written: &'a Written,
     pub(super) concurrency: usize,
     pub(super) rate: Option<NonZeroU64>,
@@ -146,7 +143,7 @@ impl<T: Target> Execution<'_, T> {
             .await?;
         }
         if self.written.has_written() {
-            check_after_writes(self.before, &self.target.state().await?, self.rules)?;
+            check_definition(self.before, &self.target.state().await?)?;
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ use prkdb_documents::failure::{Failure, Result, Stop};
 pub(crate) use self::args::SyncArgs;
 use self::{
     args::Rules,
-    execution::{Execution, Written, leaves_doubt},
+    execution::{Execution, Written, leaves_doubt, with_own_hint},
     input::OpenFile,
     plan::{Action, Counts, Plan},
     writes::{Write, Writes},
@@ -95,7 +95,9 @@ pub(crate) fn run_sync(
         };
         Box::pin(run.load(output, atomic)).await
     });
-    ended.map_err(|stop| if is_explained.get() { stop } else { written.explain(stop) })
+    ended
+        .map_err(|stop| with_own_hint(stop, written.writer.get().is_some()))
+        .map_err(|stop| if is_explained.get() { stop } else { written.explain(stop) })
 }
 
 struct Run<'a> {
@@ -122,7 +124,7 @@ impl Transaction {
             prkdb_client::Condition::Version(version) => Some(version),
         };
         self.conditions.push(Condition::new(change.key.clone(), version));
-        self.changes.add(change.key, change.value)
+        self.changes.add(&change.key, change.value)
     }
 }
 
@@ -218,7 +220,6 @@ impl Run<'_> {
             let execution = Execution {
                 target: &self.remote,
                 before: &before,
-                rules: self.rules,
                 written: self.written,
                 concurrency: usize::from(self.job.sending.window) * LANES as usize,
                 rate: self.job.run.rate,

@@ -152,14 +152,9 @@ impl World {
             self.is_stamp_changed.update(|it| it || self.below(3) == 0);
         }
         if self.is_disturbed(15) {
-            let mut state = self.definition.borrow_mut();
-            state.collection.version += 1;
-            match self.below(4) {
-                0 => state.collection.settings.get_or_insert_default().ttl_ms = 1,
-                1 => state.collection.id += 1,
-                2 => state.last_recovery += 1,
-                _ => {}
-            }
+            let collection = &mut self.definition.borrow_mut().collection;
+            collection.version += 1;
+            collection.settings.get_or_insert_default().ttl_ms = self.pick(&[0, 1]);
         }
         if self.is_disturbed(15) {
             return Err(Failure::of(ErrorCode::Unreachable, "outage").into());
@@ -280,7 +275,6 @@ fn load(world: &World, rules: &Rules, polls: usize) -> Verdict<std::result::Resu
         let execution = Execution {
             target: world,
             before: &before,
-            rules,
             written: &written,
             concurrency: 1 + world.below(3),
             rate: None,
@@ -288,10 +282,7 @@ fn load(world: &World, rules: &Rules, polls: usize) -> Verdict<std::result::Resu
             after_write: &|| (),
         };
         execution.run(writes).await?;
-        let now = world.definition.borrow();
-        let is_intact = now.settings().ttl_ms == 0
-            && (now.collection.id, now.last_recovery)
-                == (before.collection.id, before.last_recovery);
+        let is_intact = world.definition.borrow().collection.version == before.collection.version;
         assert!(
             is_intact || counts.writes() == 0,
             "the load has succeeded, but its writes may be lost"

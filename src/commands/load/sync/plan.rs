@@ -183,11 +183,7 @@ impl Plan {
         };
         collection.scan(&rules.prefix, expected, visit).await?;
         plan.counts.add(Action::Insert, file_keys - stored_file_keys);
-        if !plan.before.has_same_definition(&collection.state().await?) {
-            let how = "altered, split, replaced or recovered during the comparison";
-            let failure = refusal::collection_changed(&plan.before, how);
-            return Err(failure.hint("check the collection, and repeat the command").into());
-        }
+        refusal::check_definition(&plan.before, &collection.state().await?)?;
         input.check_unchanged()?;
         Ok(plan)
     }

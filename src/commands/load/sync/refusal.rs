@@ -46,17 +46,18 @@ pub(super) fn check_collection(state: &State, rules: &Rules) -> Result {
     Err(Failure::unsuitable(message).hint(hint).into())
 }
 
-/// Fails if a change of the collection during the writes may have removed some of them, or will remove them. A split does not.
-pub(super) fn check_after_writes(before: &State, now: &State, rules: &Rules) -> Result {
-    if !before.is_same_collection(now) || before.last_recovery != now.last_recovery {
-        return Err(collection_changed(before, "replaced or recovered during the load").into());
+/// Fails if the collection is not the one that was planned for. Even a setting that was changed and restored during the writes can
+/// have given them a time to live, so any change counts.
+pub(super) fn check_definition(before: &State, now: &State) -> Result {
+    if before.has_same_definition(now) {
+        return Ok(());
     }
-    check_collection(now, rules)
-}
-
-pub(super) fn collection_changed(before: &State, how: &str) -> Failure {
-    let message = format!("collection '{}' was {how}", before.collection.name);
-    Failure::of(ErrorCode::VersionMismatch, message).hint("check the collection")
+    let name = &before.collection.name;
+    let message =
+        format!("collection '{name}' was altered, split, replaced or recovered during the load");
+    Err(Failure::of(ErrorCode::VersionMismatch, message)
+        .hint("check the collection, and review a new plan with --dry-run")
+        .into())
 }
 
 /// Refuses a plan that would replace the work of another client, or that exceeds a limit.
