@@ -282,7 +282,7 @@ fn every_format_is_read() {
         (b"a,1\r\nb,0\r\nb,0\r\na,1\r\n", ""),
         (b"a,0\nb,0\na,2\na,9\na,2\n", "--keep-last"),
         (b"a=3\0b=0\0", "-0 --separator ="),
-        (b"id,name\na,4\nb,0\n", "--format csv --key-column id --value-column name"),
+        (b"id,name\na,4\nb,0\na,4\n", "--format csv --key-column id --value-column name"),
         (b"a\t5\nb\t0\n", "--format tsv"),
         (
             b"{\"key\":\"b\",\"value\":0,\"ttl_ms\":\"never\"}\n{\"key\":\"a\",\"value\":6}",
@@ -301,6 +301,8 @@ fn every_format_is_read() {
         assert_eq!(keys(&node), format!("a,{value}\nb,0\n"));
     }
     assert_eq!(log(&node).matches(';').count(), 2 + inputs.len());
+    node.write("new.zst", zstd::encode_all(&b"a,9\nb,0\n"[..], 1).unwrap());
+    assert!(node.done("batch-put -c c new.zst --sync").contains("2 unchanged"));
     let array = sync(&node, "[{\"key\":\"a\",\"value\":1}]\n", "");
     assert_eq!(
         whole(&node, &array),
@@ -450,15 +452,28 @@ fn signal_reports_the_writer_and_a_repetition_completes_the_load() {
 
 /// Runs a dry run that deletes all stored keys, and calls `meanwhile` while its full output blocks it after the first reading.
 fn disturbed_dry_run(node: &Node, meanwhile: impl FnOnce()) -> (Option<i32>, String) {
+    disturbed(node, "--dry-run", meanwhile)
+}
+
+fn disturbed(node: &Node, options: &str, meanwhile: impl FnOnce()) -> (Option<i32>, String) {
     node.write("new", "first,1\n");
     let (mut reader, output) = io::pipe().unwrap();
-    let mut run = Process::spawn(command(node, &format!("{ANY} --dry-run")).stdout(output));
+    let mut run = Process::spawn(command(node, &format!("{ANY} {options}")).stdout(output));
     reader.read_exact(&mut [0]).unwrap();
     meanwhile();
     let plan = io::read_to_string(reader).unwrap();
     let (code, stderr) = run.wait_with_stderr();
     assert!(code != Some(0) || plan.ends_with("\nfirst\tinsert\n"));
     (code, stderr)
+}
+
+#[test]
+fn transaction_has_the_condition_of_each_planned_key() {
+    let node = node_with("", &lines(1000, |n| format!("{n:01000},1")));
+    let first = node.done("scan -c c --limit 1 --no-headers --columns key");
+    let overwrite = || drop(node.done(&format!("put -c c {} theirs", first.trim())));
+    let (code, stderr) = disturbed(&node, "--atomic --dry-run", overwrite);
+    assert!(code == Some(7) && stderr.contains(&format!("key '{}'", first.trim())), "{stderr}");
 }
 
 #[test]
