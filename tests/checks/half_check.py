@@ -129,6 +129,8 @@ class Site(contextlib.ExitStack):
                 options += ["--archive", f"file://{self.machines[0].mount}"]
             case "bucket":
                 options += ["--archive", "s3://bucket/prefix"]
+                # An empty node would wait for its archive.
+                subprocess.check_output([self.binary, "init", "--data-dir", self.home / name])
                 env |= {"AWS_ENDPOINT_URL": f"http://{CLIENTS}:{BUCKET_PORT}", "AWS_ALLOW_HTTP": "true", "AWS_REGION": "none"}
                 env |= {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret"}
             case "stderr":
