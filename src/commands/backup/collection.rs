@@ -99,9 +99,11 @@ pub(crate) async fn restore(
             if error.code() == ErrorCode::AlterRefused {
                 return failed(error).context(format_args!("the copy is {partial}"));
             }
+            let is_taken = error.code() == ErrorCode::CollectionExists;
+            let name = if is_taken { "UNUSED-NAME" } else { target };
             failed(error).hint(format!(
                 "the records were restored, but not renamed; run: {}",
-                session.settings.command(format!("collection rename {partial} {target}"))
+                session.settings.command(format!("collection rename {partial} {name}"))
             ))
         })?;
     }

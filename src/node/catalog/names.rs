@@ -33,7 +33,9 @@ pub(super) fn records(node: &Node, row: &CollectionEntry, reuses_offsets: bool) 
                 .extend(catalog.used_names().min_by_key(|it| it.freed_ms).map(UsedName::removal));
         }
         let (collection, freed_ms) = (Some(row.id), node.log_wall_ms());
-        records.push(UsedName { name, collection, freed_ms, ..UsedName::default() }.into_record());
+        let next_collection = catalog.next_collection();
+        let used = UsedName { name, collection, freed_ms, next_collection, ..UsedName::default() };
+        records.push(used.into_record());
     }
     records
 }
@@ -60,7 +62,8 @@ pub(super) async fn continue_offsets(
     let before = catalog.collections.get(&row.id).map(|known| known.name.as_str());
     let is_restored =
         before.is_some_and(|it| final_name(it).eq_ignore_ascii_case(row.name.as_str()));
-    if is_restored && end > row.layout.continues_at {
+    let is_freed_since = row.id < used.next_collection;
+    if is_restored && is_freed_since && end > row.layout.continues_at {
         let message = format!(
             "another collection has had the name '{}' since the restore began, and its readers would skip restored records",
             row.name

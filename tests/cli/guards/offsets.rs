@@ -78,6 +78,18 @@ fn partial_copy_of_a_restore_does_not_take_a_name_that_was_used_meanwhile() {
 }
 
 #[test]
+fn partial_copy_of_a_restore_takes_the_name_of_a_renamed_collection_that_is_still_written() {
+    let node = Node::start();
+    node.next_offset("a");
+    node.done("collection drop a --confirm a");
+    node.next_offset("a");
+    node.done("collection rename a live");
+    node.next_offset("a.restoring-00000001");
+    node.next_offset("live");
+    node.done("collection rename a.restoring-00000001 a");
+}
+
+#[test]
 fn name_of_a_collection_without_records_starts_at_zero_again() {
     let node = Node::start();
     node.done("collection create a --partitions 1");

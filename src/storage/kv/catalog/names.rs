@@ -29,6 +29,9 @@ pub struct UsedName {
     /// When the name became free, in milliseconds since 1970.
     #[prost(int64, tag = "5")]
     pub freed_ms: i64,
+    /// The ID that the next new collection would have got at that time.
+    #[prost(uint32, tag = "6")]
+    pub next_collection: u32,
 }
 
 /// The ends of a shard's dropped partitions, in a checkpoint. Field numbers are format.
