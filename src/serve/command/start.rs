@@ -86,7 +86,7 @@ fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
         // whoever waits for it may edit the file next.
         let has_changed = read_file
             .as_deref()
-            .is_some_and(|it| Args::file_keys(it).is_ok_and(|keys| keys != read_keys));
+            .is_some_and(|it| !Args::file_keys(it).is_ok_and(|keys| keys == read_keys));
         logging::flush();
         announce(&facts, &args, &mut announced)?;
         supervisor::ready();
