@@ -260,7 +260,16 @@ async fn plan(copier: &Copier<'_>, groups: &[GroupState]) -> Result<Plan> {
     let topics: BTreeMap<&str, _> =
         catalog.topics.iter().map(|topic| (topic.name.as_str(), mirror_of(topic))).collect();
     let patterns = &copier.options.topics;
+    let moves_with_group = |topic: &str| {
+        groups.iter().any(|it| !it.offsets.is_empty() && refusals::kept_by(it, topic).is_some())
+    };
     for (name, mirror) in &topics {
+        // An application that has run at the source since then would continue with an outdated state.
+        if let Some(mirror) = mirror.filter(|it| is_promoted(it) && moves_with_group(name))
+            && !selected(copier).any(|it| it.collection_id == mirror.collection_id)
+        {
+            add_promoted(&mut plan, copier, catalog, mirror).await?;
+        }
         if patterns.has_topic(name) || is_internal(name) || mirror.is_some_and(is_promoted) {
             continue;
         }

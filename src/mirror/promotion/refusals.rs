@@ -20,17 +20,19 @@ use crate::{
 /// The source's topics, and whether the target has each after the promotion.
 pub(super) type Topics<'a> = BTreeMap<&'a str, bool>;
 
+/// Returns what a group keeps in a topic, if the group is a Kafka Streams application and the topic is one of its internal topics.
+pub(super) fn kept_by(state: &GroupState, topic: &str) -> Option<&'static str> {
+    // The topics of the application `orders-eu` also begin with `orders-`.
+    let is_own = state.namesakes.iter().all(|it| kept_by_streams(it, topic).is_none());
+    kept_by_streams(&state.group.name, topic).filter(|_| is_own)
+}
+
 /// Returns why a group prevents a promotion.
 pub(super) fn of_group(state: &GroupState, topics: &Topics<'_>) -> Option<Failure> {
     let name = &state.group.name;
-    // The topics of the application `orders-eu` also begin with `orders-`.
-    let is_own =
-        |topic: &str| state.namesakes.iter().all(|it| kept_by_streams(it, topic).is_none());
-    let own = topics.iter().filter(|(topic, _)| is_own(topic));
-    let internal: Vec<_> = own
-        .filter_map(|(topic, is_promoted)| {
-            Some((topic, kept_by_streams(name, topic)?, *is_promoted))
-        })
+    let internal: Vec<_> = topics
+        .iter()
+        .filter_map(|(topic, is_promoted)| Some((topic, kept_by(state, topic)?, *is_promoted)))
         .collect();
     if state.offsets.is_empty() && state.obstacle.is_none() {
         None
@@ -40,10 +42,16 @@ pub(super) fn of_group(state: &GroupState, topics: &Topics<'_>) -> Option<Failur
         let message = format!(
             "group '{name}' is a Kafka Streams application, and would lose {kept}: topic '{topic}' would stay behind"
         );
-        let pattern = shell::quoted(format!("{name}-*").as_ref());
+        let patterns = if state.namesakes.is_empty() {
+            format!("the pattern {}", shell::quoted(format!("{name}-*").as_ref()))
+        } else {
+            // The pattern would also select the topics of another application.
+            let names = internal.iter().map(|(topic, ..)| shell::quoted(topic.as_ref()));
+            names.collect::<Vec<_>>().join(" ")
+        };
         Some(
             refused(message)
-                .hint(format!("add the pattern {pattern} to prkdb mirror run and to this command")),
+                .hint(format!("add {patterns} to prkdb mirror run and to this command")),
         )
     } else if let Some(obstacle) = &state.obstacle {
         Some(obstacle.hint_text().map_or_else(

@@ -136,6 +136,7 @@ fn streams_application_needs_its_own_internal_topics_promoted_and_not_those_of_a
         sites.broker.create("billing-eu-counts-changelog", TABLE, 1);
         sites.options.topics = patterns(&["orders"]);
         sites.assert_refused("'billing-counts-changelog' would stay behind").await;
+        assert!(sites.hint().await.starts_with("add billing-counts-changelog to "));
         sites.options.topics = patterns(&["billing-counts-changelog"]);
         sites.add_group(active("billing"));
         assert!(sites.hint().await.contains("45 seconds"));
@@ -144,6 +145,26 @@ fn streams_application_needs_its_own_internal_topics_promoted_and_not_those_of_a
             sites.options.topics = patterns(&[name]);
             assert_eq!(sites.promote().await.unwrap(), [name]);
         }
+    });
+}
+
+#[test]
+fn input_of_a_streams_application_is_refused_if_its_promoted_changelog_has_grown() {
+    paused(async {
+        let (mut sites, changelog) = (Sites::new(), "billing-counts-changelog");
+        sites.broker.commit("billing", ("orders", 0), 3);
+        sites.broker.create(changelog, TABLE, 1);
+        sites.copy().await.unwrap();
+        sites.options.topics = patterns(&["orders"]);
+        assert!(sites.hint().await.contains("the pattern 'billing-*'"));
+        sites.options.topics = patterns(&[changelog]);
+        sites.promote().await.unwrap();
+        let records = sites.broker.records(0, 1);
+        sites.broker.log(changelog, 0, |log| log.append(records, None));
+        sites.options.topics = patterns(&["orders"]);
+        assert_fails(sites.promote().await, 7, "billing-counts-changelog: the source has grown");
+        sites.options.topics = patterns(&["prices"]);
+        assert_eq!(sites.promote().await.unwrap(), ["prices"]);
     });
 }
 
