@@ -7,22 +7,26 @@ Each name selects a group of situations that share their nodes. The group `accou
 """
 
 import contextlib
+import fcntl
 import json
 import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from lib.nodes import TIME_LIMIT_SECONDS, Cluster, Node, expect, free_addresses, wait_until
+from lib.nodes import TIME_LIMIT_SECONDS, Cluster, Node, expect, free_addresses, kill, wait_until
 
 BINARY = str(Path(sys.argv[1]).resolve())
+SAMPLES = Path(__file__).resolve().parents[1] / "golden/releases"
 SMALL = ("--segment-bytes", "1MiB")
 GAP_MIN = 1_000_000
 NOBODY = 65534
@@ -476,7 +480,257 @@ def accounts() -> None:
                 same(as_nobody("get k").stdout.strip(), "kept")
 
 
-GROUPS = {it.__name__: it for it in (moves, names, restores, mirrors, standbys, credentials, containers, accounts)}
+@contextlib.contextmanager
+def paused(cluster: Cluster, line: str) -> Iterator[Callable[[], tuple[int, str]]]:
+    """Holds a restore at its first notice, by a full pipe. Yields a function that returns its exit code and its messages."""
+    reading, writing = os.pipe()
+    os.write(writing, b" " * fcntl.fcntl(writing, fcntl.F_GETPIPE_SZ))
+    words = [BINARY, *shlex.split(line)]
+    process = subprocess.Popen(words, cwd=cluster.home, env=cluster.env, stdout=subprocess.DEVNULL, stderr=writing, text=True)
+    os.close(writing)
+    with open(reading) as messages:
+
+        def finish() -> tuple[int, str]:
+            text = messages.read().strip()
+            return process.wait(), text
+
+        try:
+            wait_until("the copy exists", lambda: partial_copies(cluster))
+            yield finish
+        finally:
+            kill(process)
+
+
+def partial_copies(cluster: Cluster) -> list[str]:
+    """Returns the names of the copies that a restore has not finished."""
+    return [it for it in cluster.run("collection list --columns name -o csv").split() if ".restoring-" in it]
+
+
+def drop(cluster: Cluster, *dropped: str) -> None:
+    """Drops collections."""
+    for name in dropped:
+        cluster.run(f"collection drop {name} --confirm {name}")
+
+
+def restore_collections(cluster: Cluster, source: str, prefix: str) -> None:
+    """Restores `events`, which has the values 1 and 2, to names with different pasts."""
+    line = f"{source} --collection events --as"
+
+    def restores_after(name: str, end: int) -> None:
+        cluster.run(f"{line} {name}")
+        same((values(cluster, name), partial_copies(cluster)), (["1", "2"], []))
+        expect(offsets(cluster, name)[0] > end, "an offset was reused")
+
+    def written(name: str) -> int:
+        cluster.run(f"produce {name} --create=1", "other\n")
+        return offsets(cluster, name)[-1]
+
+    name = f"{prefix}-copy"
+    with situation(f"{prefix}: an unused name"):
+        restores_after(name, -1)
+    with situation(f"{prefix}: a dropped name that was restored before, in other letter case"):
+        end = written(name)
+        drop(cluster, name)
+        restores_after(name.upper(), end)
+    with situation(f"{prefix}: a name whose collection was renamed"):
+        end = written(name.upper())
+        cluster.run(f"collection rename {name.upper()} {prefix}-live")
+        restores_after(name, end)
+    with situation(f"{prefix}: a killed restore is run again"):
+        end = written(name)
+        drop(cluster, name)
+        with paused(cluster, f"{line} {name}"):
+            pass
+        restores_after(name, end)
+    with situation(f"{prefix}: the renamed collection is written during the restore"):
+        cluster.run(f"collection rename {name} {prefix}-busy")
+        with paused(cluster, f"{line} {name}") as finish:
+            written(f"{prefix}-busy")
+            code, text = finish()
+        drop(cluster, *partial_copies(cluster))
+        expect(code == 0, text)
+
+
+def collections() -> None:
+    """One collection is restored into a single node, also while its name is used."""
+    with tempfile.TemporaryDirectory() as vault, Cluster(BINARY, 1, *SMALL, "--archive", f"file://{vault}") as cluster:
+        node, line = cluster.nodes[0], "backup restore first.backup --collection events"
+        cluster.run("produce events --create=1 --key k", "1\n2\n")
+        cluster.run("backup create first.backup")
+        cluster.run("archive sync")
+        restore_collections(cluster, "backup restore first.backup", "backup")
+        restore_collections(cluster, "archive restore", "archive")
+        with situation("an empty collection has the name during the restore"):
+            drop(cluster, "events")
+            with paused(cluster, line) as finish:
+                cluster.run("collection create events")
+                drop(cluster, "events")
+                same(finish()[0], 0)
+        with situation("a restart of the node, and a rename by hand of a killed restore's copy"):
+            drop(cluster, "events")
+            with paused(cluster, line):
+                node.kill()
+            node.start().ready()
+            cluster.run(f"collection rename {partial_copies(cluster)[0]} events")
+        for name, hint in ("taken", "run the restore again"), ("TAKEN", "rename the copy"):
+            with situation(f"a collection with records has the name during the restore; the hint to {hint}"):
+                with paused(cluster, f"{line} --as {name}") as finish:
+                    cluster.run("produce taken --create=1", "other\n")
+                    [end] = offsets(cluster, "taken")
+                    drop(cluster, "taken")
+                    code, text = finish()
+                same((code, hint in text), (7, True))
+                if name == "taken":
+                    cluster.run(f"{line} --as {name}")
+                    expect(offsets(cluster, name)[0] > end, "an offset was reused")
+                    drop(cluster, name)
+                else:
+                    cluster.run(f"collection rename {partial_copies(cluster)[0]} unused")
+                    same(values(cluster, "unused"), ["1", "2"])
+        node.kill()
+        shutil.rmtree(node.dir)
+        cluster.run("backup restore first.backup --data-dir node1")
+        node.start().ready()
+        with situation("a collection of a restored cluster is dropped and restored"):
+            cluster.run("produce events", "3\n")
+            end = offsets(cluster, "events")[-1]
+            drop(cluster, "events")
+            cluster.run(line)
+            expect(offsets(cluster, "events")[0] > end, "an offset was reused")
+        restore_collections(cluster, "backup restore first.backup", "restored")
+
+
+def replicated() -> None:
+    """One collection is restored into three nodes."""
+    with Cluster(BINARY, 3, *SMALL, "--shards", "2") as cluster:
+        cluster.run("produce events --create=1 --key k", "1\n2\n")
+        cluster.run("backup create first.backup")
+        restore_collections(cluster, "backup restore first.backup", "three")
+        with situation("all nodes restart during the restore to a dropped name"):
+            drop(cluster, "events")
+            with paused(cluster, "backup restore first.backup --collection events") as finish:
+                for node in cluster.nodes:
+                    node.stop()
+                    node.start().ready()
+                code, text = finish()
+            expect(code == 0, text)
+            same(values(cluster, "events"), ["1", "2"])
+
+
+def directories() -> None:
+    """A new data directory is refused only inside another one."""
+    with Cluster(BINARY, 1, *SMALL) as cluster:
+        cluster.run("put k kept")
+        cluster.run("backup create first.backup")
+        cluster.nodes[0].stop()
+
+        def node_in(path: str) -> Node:
+            node = another(cluster, "other")
+            node.options[node.options.index("--data-dir") + 1] = path
+            return node
+
+        for path, preparation in (
+            ("node1/new/deeper", "true"),
+            ("parent/new", "ln -s node1 parent"),
+            ("last", "mkdir node1/empty && ln -s node1/empty last"),
+            ("chain/", "ln -s last chain"),
+            ("elsewhere/../node1/new", "mkdir elsewhere"),
+        ):
+            with situation(f"the new directory {path} is refused"):
+                shell(cluster, preparation)
+                expect(f"pass --data-dir {cluster.nodes[0].dir}," in refusal(node_in(path), 2).splitlines()[-1], "no hint")
+        for path, preparation in (
+            ("linked", "mkdir disk1 && ln -s disk1 linked"),
+            ("node1/outward", "mkdir disk2 && ln -s ../disk2 node1/outward"),
+            ("node1/away/new", "mkdir disk3 && ln -s ../disk3 node1/away"),
+            ("node1/../sibling", "true"),
+            ("./node1.new/", "true"),
+            ("node1/moved", "mv sibling node1/moved"),
+            ("inward", "ln -s node1/moved inward"),
+            ("node1/restored", "prkdb backup restore first.backup --data-dir node1/restored"),
+            ("parent", "true"),
+        ):
+            with situation(f"a node starts in {path}"):
+                shell(cluster, preparation)
+                node_in(path).start().ready().stop()
+
+
+def reloads() -> None:
+    """The server file changes while a node waits for its peer, and afterwards."""
+    cluster = Cluster(BINARY, 2, *SMALL)
+    with contextlib.closing(cluster):
+        (node, peer), config = cluster.nodes, cluster.home / "server.toml"
+
+        def starts_with(change: Callable[[], object]) -> None:
+            for it in cluster.nodes:
+                it.kill()
+                shutil.rmtree(it.dir, ignore_errors=True)
+            node.log.write_text("")
+            config.write_text('log_level = "info"\n')
+            node.start("--config", str(config))
+            wait_until("the node waits", lambda: "wait" in node.log.read_text())
+            change()
+            peer.start().ready()
+            node.ready()
+
+        def has_reloaded(times: int) -> None:
+            wait_until("the node reloads", lambda: node.log.read_text().count("configuration reloaded") >= times)
+            cluster.run("put k v")
+            same(node.log.read_text().count("configuration reloaded"), times)
+
+        with situation("a changed file is reloaded once, and a setting that needs a restart is named"):
+            starts_with(lambda: config.write_text('log_level = "info,h2=warn"\npartitions = 5\n'))
+            has_reloaded(1)
+            expect("only after a restart" in node.log.read_text(), "no warning")
+        with situation("a file that is replaced by a rename"):
+            starts_with(lambda: shell(cluster, "echo 'partitions = 5' > new.toml && mv new.toml server.toml"))
+            has_reloaded(1)
+        with situation("a comment and another spelling are no change"):
+            starts_with(lambda: config.write_text('# Note\nlog-level = "info"\n'))
+            has_reloaded(0)
+        with situation("an edit after the ready line waits for SIGHUP"):
+            starts_with(lambda: None)
+            config.write_text('log_level = "info,h2=warn"\n')
+            has_reloaded(0)
+            node.process.send_signal(signal.SIGHUP)
+            has_reloaded(1)
+        with situation("an invalid value is reported, and the node serves"):
+            starts_with(lambda: config.write_text('partitions = "many"\n'))
+            wait_until("the node reports it", lambda: "configuration not reloaded" in node.log.read_text())
+            has_reloaded(0)
+        with situation("a removed file does not end the node"):
+            starts_with(config.unlink)
+            has_reloaded(0)
+
+
+def releases() -> None:
+    """The backup of each release is restored with a gap, also if its first start is killed."""
+    for number, sample in enumerate(sorted(it for it in SAMPLES.iterdir() if "-" not in it.name)):
+        cluster = Cluster(BINARY, 1, *SMALL)
+        with contextlib.closing(cluster), situation(f"a backup of {sample.name.split('.')[0]}"):
+            node = cluster.nodes[0]
+            shell(cluster, f"tar xf {shlex.quote(str(sample))} --no-same-owner backup answers.json")
+            cluster.run("backup restore backup --data-dir node1")
+            # Each release is killed at other moments.
+            for seconds in 0.02, 0.05, 0.1:
+                node.start()
+                time.sleep(seconds * (1 + number / 4))
+                node.kill()
+            node.start().ready()
+            for line, answer in json.loads((cluster.home / "answers.json").read_text()).items():
+                same(cluster.run(f"{line} --commit-on-write" if "--group" in line else line), answer)
+            for name in "events", "users", "state":
+                cluster.run(f"produce {name} --key new", "new\n")
+                expect(max(offsets(cluster, name)) > 10**13, "there is no gap")
+
+
+GROUPS = {
+    it.__name__: it
+    for it in (
+        *(moves, names, restores, mirrors, standbys, credentials, containers, accounts),
+        *(collections, replicated, directories, reloads, releases),
+    )
+}
 
 if __name__ == "__main__":
     for chosen in sys.argv[2:] or GROUPS:
