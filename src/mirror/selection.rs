@@ -86,6 +86,7 @@ mod tests {
             );
         }
         assert_eq!(patterns.unmatched(&["orders", "__prices", "_schemas"]), Some("prices"));
+        assert!(patterns.omits_topic("__connect"));
     }
 
     #[test]

@@ -81,3 +81,19 @@ fn local_users(args: &SecurityArgs) -> LocalUsers {
         LocalUsers::Listed(names)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_word_all_admits_every_account() {
+        let of = |names: &[&str]| {
+            let names = names.iter().map(|it| (*it).to_owned()).collect();
+            local_users(&SecurityArgs { local_users: Some(names), ..SecurityArgs::default() })
+        };
+        assert_eq!(local_users(&SecurityArgs::default()), LocalUsers::Listed(Vec::new()));
+        assert_eq!(of(&[" ann"]), LocalUsers::Listed(vec!["ann".to_owned()]));
+        assert_eq!(of(&["ann", "all"]), LocalUsers::All);
+    }
+}

@@ -3,6 +3,7 @@
 use std::fs;
 
 use crate::{
+    archive::Vault,
     serve::Node,
     support::{Home, said},
 };
@@ -72,6 +73,16 @@ fn restore_of_users_needs_a_choice() {
         assert!(node.accepts(&later), "only the first start drops users");
         home = node.lost();
     }
+}
+
+#[test]
+fn restore_of_users_from_an_archive_needs_a_choice() {
+    let (vault, home) = (Vault::new(), Home::new());
+    home.ends(0, "auth init");
+    let node = vault.start(home, &KEY);
+    node.must("user create shop --role reader:*");
+    node.must("archive sync");
+    assert!(vault.refused(2, "").contains("--keep-users"));
 }
 
 #[test]

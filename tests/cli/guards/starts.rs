@@ -87,6 +87,8 @@ fn node_refuses_an_empty_directory_beside_the_one_with_its_data() {
     let refused = check("other");
     assert!(refused.code == 2 && refused.stderr.contains("which is empty"), "{}", refused.stderr);
     assert_eq!(check("d").code, 0);
+    fs::write(home.file("s.toml"), "data_dir = 'new'").unwrap();
+    assert_eq!(check("./new").code, 0);
     let refused = home.ends(2, "serve --listen 127.0.0.1:0 --http none --data-dir d/node");
     assert!(refused.contains("inside the data directory") && !home.file("d/node").exists());
     fs::create_dir(home.file("d/inner")).unwrap();
@@ -104,6 +106,15 @@ fn node_refuses_an_empty_directory_beside_the_one_with_its_data() {
 #[test]
 fn node_that_has_always_been_alone_refuses_to_join_a_silent_address() {
     Node::start().killed().refuses(&format!("--join {NOBODY}"), 7, "--join");
+}
+
+#[test]
+fn recent_entries_of_the_log_outweigh_an_outdated_time_of_the_last_run() {
+    let node = Node::start();
+    node.done("collection create a --retention 7d");
+    let home = node.killed();
+    set_last_run(&home, -40);
+    Node::start_in(home).done("collection describe a");
 }
 
 #[test]

@@ -207,6 +207,8 @@ async fn commit_replaces_only_the_mirrored_offset_that_the_caller_has_read() {
     target.node.done("consumer delete g --yes");
     assert_eq!(target.promote(vec![3]).await, None);
     assert_eq!(target.commit(1, None, 0).await, Some(ErrorCode::MirrorRefused));
+    let again = target.client.define_mirror(definition("m", "paris", "delete")).await;
+    assert_eq!(code(again), Some(ErrorCode::MirrorRefused));
 }
 
 #[tokio::test]

@@ -166,3 +166,16 @@ fn hint_of_a_permanent_error_has_the_name_of_its_mirror_in_both_commands() {
         }
     });
 }
+
+#[test]
+fn table_without_holes_is_copied_after_a_pause_beyond_its_tombstone_retention() {
+    paused(async {
+        let sites = Sites::new();
+        sites.broker.create("table", TABLE, 1);
+        for _ in 0..2 {
+            sites.add("table", 5);
+            sleep(seconds(120)).await;
+            sites.copy().await.unwrap();
+        }
+    });
+}
