@@ -112,9 +112,10 @@ fn node_that_has_always_been_alone_refuses_to_join_a_silent_address() {
 fn recent_entries_of_the_log_outweigh_an_outdated_time_of_the_last_run() {
     let node = Node::start();
     node.done("collection create a --retention 7d");
+    node.done("put -c a k v");
     let home = node.killed();
     set_last_run(&home, -40);
-    Node::start_in(home).done("collection describe a");
+    Node::start_in(home).done("get -c a k");
 }
 
 #[test]
