@@ -93,6 +93,8 @@ async fn sink_keeps_its_table_after_the_documented_rename_and_after_an_upgrade()
     let sink = |name| Sink::new(name, &db, &sql).table::<Order>();
     db.put(&order(1)).await?;
     sink("old").catch_up().await?;
+    assert!(sink("new").catch_up().await.is_err());
+    place.run("DELETE FROM prkdb_sinks WHERE name = 'new' AND position = ''").await?;
     place.run("UPDATE prkdb_sinks SET name = 'new' WHERE name = 'old'").await?;
     place.run("UPDATE prkdb_sinks SET source = 'new' WHERE source = 'old'").await?;
     assert_eq!(sink("new").catch_up().await?.rows, 0);
