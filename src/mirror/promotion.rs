@@ -268,7 +268,11 @@ async fn plan(copier: &Copier<'_>, groups: &[GroupState]) -> Result<Plan> {
         if let Some(mirror) = mirror.filter(|it| is_promoted(it) && moves_with_group(name))
             && !selected(copier).any(|it| it.collection_id == mirror.collection_id)
         {
+            let earlier = plan.refusals.len();
             add_promoted(&mut plan, copier, catalog, mirror).await?;
+            let hint = "a Kafka Streams application with offsets in the selected topics needs this topic; drop its collection, and copy and promote it again";
+            let own = plan.refusals.split_off(earlier);
+            plan.refusals.extend(own.into_iter().map(|it| it.hint(hint)));
         }
         if patterns.has_topic(name) || is_internal(name) || mirror.is_some_and(is_promoted) {
             continue;

@@ -14,6 +14,7 @@ fn prepare(node: &Node) {
     for (name, content) in [
         ("data.txt", "k,v\n"),
         ("data.csv", "id,name\n1,a\n2,b\n"),
+        ("planes.csv", "id,name\n1,a\n2,b\n"),
         ("events.jsonl", "{\"key\":\"k\",\"value\":1}\n"),
         ("readings.jsonl", "{\"sensor\":7,\"at\":\"2013-06-01T10:00:00Z\"}\n"),
         ("lines.log", "1\n2\n3\n4\n5\n6\n7\n8\n9\n10\n"),
@@ -30,6 +31,7 @@ fn prepare(node: &Node) {
     for line in [
         "snapshot create",
         "collection create flights --if-not-exists",
+        "collection create planes --if-not-exists",
         "collection create copy --if-not-exists",
         "collection create events --no-index --if-not-exists",
         "collection create failed --no-index --if-not-exists",

@@ -496,7 +496,7 @@ fn change_of_the_open_file_or_of_the_collection_refuses_the_plan() {
     let touch =
         || fs::File::open(path("new")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     assert_eq!(disturbed_dry_run(&node, touch), (Some(7), changed.to_owned()));
-    let altered = "prkdb: collection 'c' was altered, split, replaced or recovered during the load\n\
+    let altered = "prkdb: collection 'c' was altered, split, moved, replaced or recovered during the load\n\
                    hint: check the collection, and review a new plan with --dry-run\n";
     let alter = || drop(node.done("collection alter c --ttl 1h --yes"));
     assert_eq!(disturbed_dry_run(&node, alter), (Some(7), altered.to_owned()));

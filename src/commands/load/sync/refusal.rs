@@ -53,8 +53,9 @@ pub(super) fn check_definition(before: &State, now: &State) -> Result {
         return Ok(());
     }
     let name = &before.collection.name;
-    let message =
-        format!("collection '{name}' was altered, split, replaced or recovered during the load");
+    let message = format!(
+        "collection '{name}' was altered, split, moved, replaced or recovered during the load"
+    );
     Err(Failure::of(ErrorCode::VersionMismatch, message)
         .hint("check the collection, and review a new plan with --dry-run")
         .into())

@@ -163,6 +163,7 @@ fn input_of_a_streams_application_is_refused_if_its_promoted_changelog_has_grown
         sites.broker.log(changelog, 0, |log| log.append(records, None));
         sites.options.topics = patterns(&["orders"]);
         assert_fails(sites.promote().await, 7, "billing-counts-changelog: the source has grown");
+        assert!(sites.hint().await.contains("drop its collection"));
         sites.options.topics = patterns(&["prices"]);
         assert_eq!(sites.promote().await.unwrap(), ["prices"]);
     });
