@@ -83,7 +83,7 @@ fn serve(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
             kafka: ready.kafka,
         };
         // systemd does not pass on a reload that is requested during the start. Compare before the announcement, because
-        // whoever waits for it may edit the file next.
+        // a script that waits for it may edit the file next.
         let has_changed = read_file
             .as_deref()
             .is_some_and(|it| !Args::file_keys(it).is_ok_and(|keys| keys == read_keys));
