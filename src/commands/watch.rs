@@ -159,9 +159,18 @@ enum Form {
 }
 
 impl Form {
-    fn print(&mut self, output: &mut Output, event: Option<&WatchEvent>, token: &str) -> Result {
+    fn print(
+        &mut self,
+        output: &mut Output,
+        event: Option<&WatchEvent>,
+        stream: &WatchStream,
+    ) -> Result {
         match (self, event) {
             (Self::Rows(rows), _) => {
+                // A token has the offsets of all partitions, so it is formatted only to be printed.
+                let is_token =
+                    |at: &usize| CHANGES.columns.get(*at).is_some_and(|it| it.json == "token");
+                let token = if rows.shown().iter().any(is_token) { stream.token() } else { "" };
                 let mut row = change_row(event, token);
                 if !output.options.format.is_json() {
                     row.resize(CHANGES.columns.len(), prkdb_documents::cell::Cell::Absent);
@@ -201,7 +210,7 @@ fn request(session: &Session, args: &Args, collection: &str) -> Result<Watch> {
     let columns = &session.output.options.columns;
     let has_column = columns.iter().any(|name| name.eq_ignore_ascii_case("prev-value"));
     watch = if args.prev_value || has_column { watch.prev_value() } else { watch };
-    Ok(watch.after(args.from.clone().unwrap_or_default()))
+    Ok(watch.without_event_tokens().after(args.from.clone().unwrap_or_default()))
 }
 
 async fn print(
@@ -248,7 +257,7 @@ async fn print(
             None => RowType::Progress,
         };
         if args.events.contains(&row_type) {
-            form.print(&mut session.output, event.as_ref(), stream.token())?;
+            form.print(&mut session.output, event.as_ref(), stream)?;
             left -= 1;
         }
     }

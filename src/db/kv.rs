@@ -22,8 +22,8 @@ use super::{
     renewal::Renewal,
 };
 use crate::storage::{
-    Found, KeyRange, ValueReader, after_prefix,
-    kv::tree::{Leaf, NEVER},
+    Found, KeyRange, StorageError, ValueReader, after_prefix,
+    kv::tree::NEVER,
     sequencer::{Condition, WriteRequest},
 };
 
@@ -361,9 +361,12 @@ pub struct Scan {
 }
 
 impl Scan {
-    fn read(&mut self, (key, leaf): (Vec<u8>, Leaf)) -> <Self as Iterator>::Item {
-        let found = self.values.read(leaf)?;
-        Ok((key.into(), value(&self.collection, found)))
+    fn read(&mut self, end: Order) -> Option<<Self as Iterator>::Item> {
+        if let Some(error) = self.failure.take() {
+            return Some(Err(error));
+        }
+        let row = read_next(&mut self.rest, end, &mut self.values)?.map_err(DbError::from);
+        Some(row.map(|(key, found)| (key, value(&self.collection, found))))
     }
 }
 
@@ -371,28 +374,35 @@ impl Iterator for Scan {
     type Item = Result<(Bytes, Value), DbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(error) = self.failure.take() {
-            return Some(Err(error));
-        }
-        let next = match self.order {
-            Order::Forward => self.rest.next()?,
-            Order::Reverse => self.rest.next_back()?,
-        };
-        Some(self.read(next))
+        self.read(self.order)
     }
 }
 
 impl DoubleEndedIterator for Scan {
     fn next_back(&mut self) -> Option<Self::Item> {
-        if let Some(error) = self.failure.take() {
-            return Some(Err(error));
-        }
-        let last = match self.order {
-            Order::Forward => self.rest.next_back()?,
-            Order::Reverse => self.rest.next()?,
-        };
-        Some(self.read(last))
+        self.read(match self.order {
+            Order::Forward => Order::Reverse,
+            Order::Reverse => Order::Forward,
+        })
     }
+}
+
+/// Takes the next key of a range in an order, and reads its record.
+pub(super) fn read_next(
+    rest: &mut KeyRange,
+    order: Order,
+    values: &mut ValueReader,
+) -> Option<Result<(Bytes, Found), StorageError>> {
+    let next = |keys: &mut KeyRange| match order {
+        Order::Forward => keys.next(),
+        Order::Reverse => keys.next_back(),
+    };
+    let (key, leaf) = next(rest)?;
+    let following = || {
+        let mut keys = rest.clone();
+        std::iter::from_fn(move || next(&mut keys))
+    };
+    Some(values.read_before(leaf, following).map(|found| (key.into(), found)))
 }
 
 fn value(collection: &Collection, found: Found) -> Value {

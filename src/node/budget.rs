@@ -47,10 +47,8 @@ impl Config {
     pub(crate) fn budget(&self) -> Arc<Budget> {
         let (index, tenth) = (self.index_memory, self.memory / 10);
         let pool = index.saturating_add(tenth).max(self.memory / 2);
-        Budget::new(
-            MemoryLimits { pool, index, caches: tenth.min(CACHE_BYTES_MAX) },
-            self.file_pool(),
-        )
+        let (caches, reads) = (tenth.min(CACHE_BYTES_MAX), self.in_flight_bytes / 8);
+        Budget::new(MemoryLimits { pool, index, caches, reads }, self.file_pool())
     }
 }
 
@@ -102,8 +100,9 @@ pub(crate) fn usages(node: &Node) -> Vec<Usage> {
         usage("compaction_memory", budget.cleaning_bytes(), None),
         usage("read_buffers", node.cold_reads().buffers.bytes(), None),
         usage("read_stream_pages", node.read_memory.page_bytes(), None),
-        usage("read_stream_caches", node.read_memory.caches.bytes(), None),
-        usage("watch_versions", node.read_memory.versions.bytes(), None),
+        usage("read_stream_caches", node.read_memory.caches.shared_bytes(), None),
+        usage("decompressed_batches", node.read_memory.caches.batch_bytes(), None),
+        usage("watch_versions", node.read_memory.versions.shared_bytes(), None),
         usage("open_segments", budget.files().open_segments(), None),
         usage(
             "memory_maps",

@@ -19,6 +19,7 @@ use std::{
 
 use futures_util::{FutureExt as _, future::AbortHandle, task::AtomicWaker};
 use prkdb_driver::signal::lock;
+use prkdb_storage::ReadPool;
 use tokio::{
     sync::{Notify, oneshot},
     time::{Instant, timeout},
@@ -40,8 +41,6 @@ const BLOCKED_TIME_MAX: Duration = Duration::from_secs(4);
 /// delays the reset, and may belong to a client that is only slow.
 const RESET_TIME_MAX: Duration = Duration::from_secs(2);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A [`Share`] changes in steps of this size, so that most changes do not touch the shared counter.
-const SHARE_STEP_BYTES: usize = 4096;
 
 /// The memory of all gRPC read streams of a node.
 #[derive(Debug)]
@@ -49,9 +48,9 @@ pub(crate) struct ReadMemory {
     page_bytes_max: usize,
     pages: Mutex<Pages>,
     /// Decoded events and decompressed batches. A reader that cannot keep them reads them from the log again.
-    pub(crate) caches: Arc<Pool>,
+    pub(crate) caches: Arc<ReadPool>,
     /// The versions that watches remember in order to report previous values.
-    pub(crate) versions: Arc<Pool>,
+    pub(crate) versions: Arc<ReadPool>,
 }
 
 #[derive(Debug, Default)]
@@ -163,14 +162,14 @@ pub(crate) struct Unsent {
 }
 
 impl ReadMemory {
-    /// Derives its limits from the node's limit for responses.
-    pub(crate) fn new(response_bytes: u64) -> Arc<Self> {
+    /// Derives its limits from the node's limit for responses. The shards use `caches` too.
+    pub(crate) fn new(response_bytes: u64, caches: &Arc<ReadPool>) -> Arc<Self> {
         let bytes = usize::try_from(response_bytes).unwrap_or(usize::MAX);
         Arc::new(Self {
             page_bytes_max: (bytes / 4).max(RESERVATION_BYTES),
             pages: Mutex::default(),
-            caches: Pool::new(bytes / 8),
-            versions: Pool::new(bytes / 2),
+            caches: Arc::clone(caches),
+            versions: ReadPool::new(bytes / 2),
         })
     }
 
@@ -198,11 +197,13 @@ impl ReadMemory {
         }
     }
 
-    /// Returns the memory of one more page for a reader that holds a reservation, if plenty of memory is free.
-    pub(crate) fn try_reserve(self: &Arc<Self>) -> Option<Reservation> {
+    /// Returns the memory of one more page for a reader that holds a reservation, if plenty of memory is free and fewer
+    /// pages than `cores` are being built.
+    pub(crate) fn try_reserve(self: &Arc<Self>, cores: usize) -> Option<Reservation> {
         let mut pages = lock(&self.pages);
         let is_free = pages.waiting.is_empty() && self.has_room(&pages) && !self.is_short(&pages);
-        is_free.then(|| self.grant(&mut pages))
+        (is_free && pages.reserved_bytes / RESERVATION_BYTES < cores)
+            .then(|| self.grant(&mut pages))
     }
 
     /// Counts an encoded page of a stream.
@@ -326,66 +327,5 @@ impl Drop for Unsent {
         });
         self.transfer.unsent_pages.fetch_sub(1, Ordering::AcqRel);
         self.transfer.page_sent.notify_one();
-    }
-}
-
-/// Memory for the state that readers keep between two pages.
-#[derive(Debug)]
-pub(crate) struct Pool {
-    used: AtomicUsize,
-    limit: usize,
-}
-
-/// One reader's part of a [`Pool`]; released on drop.
-#[derive(Debug)]
-pub(crate) struct Share {
-    pool: Arc<Pool>,
-    bytes: usize,
-}
-
-impl Pool {
-    fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { used: AtomicUsize::new(0), limit })
-    }
-
-    /// Returns an empty share.
-    pub(crate) fn share(self: &Arc<Self>) -> Share {
-        Share { pool: Arc::clone(self), bytes: 0 }
-    }
-
-    /// Returns the used bytes, and the limit.
-    pub(crate) fn bytes(&self) -> (u64, u64) {
-        (self.used.load(Ordering::Relaxed) as u64, self.limit as u64)
-    }
-}
-
-impl Share {
-    /// Changes the size of the share. If the pool is too full, the share becomes empty and the result is false.
-    #[must_use]
-    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
-        let bytes = bytes - bytes % SHARE_STEP_BYTES;
-        if bytes == self.bytes {
-            return true;
-        }
-        let Pool { used, limit } = &*self.pool;
-        let resized = |used| Some(used - self.bytes + bytes).filter(|sum| sum <= limit);
-        if used.try_update(Ordering::Relaxed, Ordering::Relaxed, resized).is_err() {
-            self.clear();
-            return false;
-        }
-        self.bytes = bytes;
-        true
-    }
-
-    pub(crate) fn clear(&mut self) {
-        if self.bytes > 0 {
-            self.pool.used.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
-        }
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.clear();
     }
 }

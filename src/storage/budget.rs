@@ -7,7 +7,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use crate::disk::FilePool;
+use crate::{ReadPool, disk::FilePool};
 
 /// The producer state of all shards may take one of so many parts of the pool, which is what full key indexes leave.
 const POOL_PER_WINDOWS: u64 = 5;
@@ -27,6 +27,8 @@ pub struct MemoryLimits {
     pub index: u64,
     /// For tail caches.
     pub caches: u64,
+    /// For decompressed batches and the state of readers, outside the pool.
+    pub reads: u64,
 }
 
 /// The allocated bytes of one shard, or of all.
@@ -67,6 +69,7 @@ pub struct Budget {
     /// The bytes that are reserved for passes of compaction.
     cleaning: AtomicU64,
     files: Arc<FilePool>,
+    reads: Arc<ReadPool>,
 }
 
 impl Budget {
@@ -78,6 +81,7 @@ impl Budget {
             shards: AtomicU64::new(0),
             cleaning: AtomicU64::new(0),
             files,
+            reads: ReadPool::with_batches(usize::try_from(limits.reads).unwrap_or(usize::MAX)),
         })
     }
 
@@ -89,6 +93,11 @@ impl Budget {
     /// Returns the open segments and the maps.
     pub fn files(&self) -> &Arc<FilePool> {
         &self.files
+    }
+
+    /// Returns the memory for decompressed batches and the state of readers.
+    pub fn reads(&self) -> &Arc<ReadPool> {
+        &self.reads
     }
 
     /// Returns the bytes of one use, in all shards.
@@ -221,7 +230,7 @@ mod tests {
 
     #[test]
     fn passes_of_compaction_take_turns_when_memory_is_small() {
-        let limits = MemoryLimits { pool: 50 << 20, index: 0, caches: 0 };
+        let limits = MemoryLimits { pool: 50 << 20, index: 0, caches: 0, reads: 0 };
         let budget = Budget::new(limits, FilePool::new(1, 1));
         let (one, other) = (Share::new(&budget), Share::new(&budget));
         let room = one.reserve_cleaning(75 << 20).unwrap();
@@ -233,7 +242,7 @@ mod tests {
 
     #[test]
     fn caches_give_way_first_and_then_keys() {
-        let limits = MemoryLimits { pool: 100, index: 80, caches: 20 };
+        let limits = MemoryLimits { pool: 100, index: 80, caches: 20, reads: 0 };
         let budget = Budget::new(limits, FilePool::new(1, 1));
         let (one, other) = (Share::new(&budget), Share::new(&budget));
         other.set(MemoryUse::Index, 70);

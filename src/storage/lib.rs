@@ -18,6 +18,7 @@ pub mod fuzz;
 pub mod kv;
 pub mod log;
 mod read_ahead;
+mod read_pool;
 pub mod sequencer;
 mod shard;
 mod stream;
@@ -36,6 +37,7 @@ pub use kv::{
     snapshot::ShardSnapshot,
 };
 pub use read_ahead::ReadAhead;
+pub use read_pool::{ReadPool, ReadShare};
 pub use shard::Projection;
 pub use shard::{
     CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetch, Fetched, Found, Inheritance,

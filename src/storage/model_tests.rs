@@ -2,6 +2,7 @@
 
 mod backlog;
 mod compaction;
+mod compressed;
 mod engine;
 mod held;
 mod jumps;

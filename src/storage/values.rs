@@ -1,65 +1,104 @@
 //! The values that leaves of the key index point at.
 
-use std::{collections::VecDeque, sync::Arc};
+mod ahead;
 
+use std::sync::Arc;
+
+use arc_swap::Guard;
 use bytes::Bytes;
-use prkdb_types::{BatchError, RecordView, Records};
+use prkdb_types::{RecordView, Records, SharedHeaders};
 
+use self::ahead::{Ahead, Cost};
 use super::{
-    Found, StorageError,
+    Found, ReadPool, StorageError,
     kv::tree::Leaf,
-    log::{PinnedSegments, Segment},
+    log::{PinnedSegments, Segment, Views},
 };
 
-/// Batches that a reader keeps. Neighbouring keys of one load are in one batch per partition.
-const KEPT_MAX: usize = 16;
-/// Bytes of the batches that a reader keeps, beside the one it reads from.
-const KEPT_BYTES_MAX: usize = 2 << 20;
+/// A reader keeps the views of at most this many segments during a page.
+const OPEN_SEGMENTS_MAX: usize = 64;
 
-/// Reads the values of many leaves: a compressed batch that was read lately is not verified and decompressed
-/// again for each of its records.
+/// Reads the values of many leaves.
+///
+/// Compressed batches come from the cache of the node. If a scan needs more batches than the cache holds, the reader
+/// [requests the following leaves](ValueReader::wants_leaves), so that it can copy all their records when it decompresses a batch.
 #[derive(Debug)]
 pub struct ValueReader {
     pub(crate) segments: PinnedSegments,
-    kept: VecDeque<Kept>,
+    /// The segments whose records were prefetched in this page, by their number modulo the length.
+    open: Vec<Option<(Arc<Segment>, Arc<Views>)>>,
+    compressed: Compressed,
 }
 
-/// A decompressed batch.
-#[derive(Debug)]
-struct Kept {
-    segment: Arc<Segment>,
-    position: u32,
-    records: Records,
+/// The state of a reader that concerns compressed batches.
+#[derive(Debug, Default)]
+struct Compressed {
+    /// The batch that was read last, with its segment and position. It may be larger than the cache.
+    last: Option<((u32, u32), Records)>,
+    /// Counted since the last call of [`ValueReader::read_ahead`].
+    cost: Cost,
+    /// Set when the cache of this pool has proved too small.
+    exceeded: Option<Arc<ReadPool>>,
+    ahead: Option<Ahead>,
 }
 
 impl ValueReader {
     /// Returns a reader of a snapshot's values.
     pub(super) fn new(segments: &PinnedSegments) -> Self {
         // The clone counts a reference.
-        Self { segments: segments.clone(), kept: VecDeque::new() }
+        Self { segments: segments.clone(), open: Vec::new(), compressed: Compressed::default() }
     }
 
-    /// Returns the size of the decompressed batches that it keeps.
-    pub fn cached_bytes(&self) -> usize {
-        self.kept.iter().map(Kept::bytes).sum()
-    }
-
-    /// Frees those batches.
-    pub fn clear_cache(&mut self) {
-        self.kept.clear();
+    /// Releases the mappings and the batch that no limit counts. Call this before waiting for a client.
+    pub fn end_page(&mut self) {
+        self.open.clear();
+        self.compressed.last = None;
     }
 
     /// Prefetches records that are about to be read.
-    pub fn prefetch(&self, leaves: impl Iterator<Item = Leaf>) {
+    pub fn prefetch(&mut self, leaves: impl Iterator<Item = Leaf>) {
+        self.open.resize(OPEN_SEGMENTS_MAX, None);
         let mut last_batch = None;
-        for Leaf { segment, position, start, .. } in leaves {
+        for Leaf { segment: number, position, start, .. } in leaves {
             // Keys that were loaded in order are neighbours in a batch, and the processor prefetches those itself.
-            if last_batch.replace((segment, position)) != Some((segment, position))
-                && let Some(segment) = self.segments.get(segment.into())
-            {
-                segment.prefetch_record(position.into(), start);
+            if last_batch.replace((number, position)) == Some((number, position)) {
+                continue;
+            }
+            if let Some(slot @ None) = self.open.get_mut(slot_of(number)) {
+                let segment = self.segments.get(number.into());
+                *slot = segment.map(|it| (Arc::clone(it), Guard::into_inner(it.views())));
+            }
+            if let Some((segment, views)) = opened(&self.open, number) {
+                segment.prefetch_record(views, position.into(), start);
+            } else if let Some(segment) = self.segments.get(number.into()) {
+                segment.prefetch_record(&segment.views(), position.into(), start);
             }
         }
+    }
+
+    /// Returns whether a scan should call [`ValueReader::read_ahead`] before its next read. This affects only its speed.
+    #[inline]
+    pub fn wants_leaves(&self) -> bool {
+        let Compressed { exceeded, ahead, .. } = &self.compressed;
+        ahead.as_ref().map_or(exceeded.is_some(), Ahead::is_over)
+    }
+
+    /// Returns whether it has copies of the records that follow, which another reader would have to decompress again.
+    pub fn reads_ahead(&self) -> bool {
+        self.compressed.ahead.is_some()
+    }
+
+    /// Takes the leaves that will be read next, as many as its memory allows.
+    pub fn read_ahead(&mut self, leaves: impl Iterator<Item = Leaf>) {
+        let Compressed { cost, exceeded, ahead, .. } = &mut self.compressed;
+        let (cost, exceeded) = (std::mem::take(cost), exceeded.take());
+        let next = ahead.take().or_else(|| exceeded.as_ref().map(Ahead::new));
+        *ahead = next.filter(|_| cost.is_wasteful()).map(|next| next.renewed(leaves, cost));
+    }
+
+    /// Frees the records that it has read ahead.
+    pub fn stop_reading_ahead(&mut self) {
+        self.compressed = Compressed::default();
     }
 
     /// Reads the record at a leaf.
@@ -68,6 +107,21 @@ impl ValueReader {
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub fn read(&mut self, leaf: Leaf) -> Result<Found, StorageError> {
         self.with_record(leaf, |segment, record| found(segment, leaf, record))
+    }
+
+    /// Reads the record at a leaf of a scan. `following` returns the leaves that the scan will read afterwards.
+    ///
+    /// # Errors
+    /// As [`ValueReader::read`].
+    pub fn read_before<Keys: Iterator<Item = (Vec<u8>, Leaf)>>(
+        &mut self,
+        leaf: Leaf,
+        following: impl FnOnce() -> Keys,
+    ) -> Result<Found, StorageError> {
+        if self.wants_leaves() {
+            self.read_ahead(std::iter::once(leaf).chain(following().map(|(_, leaf)| leaf)));
+        }
+        self.read(leaf)
     }
 
     /// Calls `visit` with the value and the timestamp of the record at a leaf, without a copy of the value.
@@ -89,32 +143,98 @@ impl ValueReader {
         leaf: Leaf,
         visit: impl FnOnce(&Segment, &RecordView<'_>) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let is_kept = |kept: &&Kept| {
-            (kept.segment.number, kept.position) == (u64::from(leaf.segment), leaf.position)
+        let loaded;
+        let (segment, views): (&Segment, &Views) = match opened(&self.open, leaf.segment) {
+            Some(open) => open,
+            None => {
+                let segment = known(self.segments.get(leaf.segment.into()), leaf)?;
+                loaded = segment.views();
+                (segment, &loaded)
+            }
         };
-        if let Some(kept) = self.kept.iter().find(is_kept) {
-            let record = kept.records.get_at(leaf.start);
-            let record = record.map_err(|error| damaged(&kept.segment, leaf, &error))?;
-            return visit(&kept.segment, &record);
-        }
-        let segment = known(self.segments.get(u64::from(leaf.segment)), leaf)?;
-        let visit = |record: &RecordView<'_>| visit(segment, record);
-        let (found, records) = segment.with_record(leaf.position.into(), leaf.start, visit)?;
-        let Some(records) = records else { return found };
-        let kept = Kept { segment: Arc::clone(segment), position: leaf.position, records };
-        self.kept.truncate(KEPT_MAX - 1);
-        while self.cached_bytes() > KEPT_BYTES_MAX {
-            self.kept.pop_back();
-        }
-        self.kept.push_front(kept);
-        found
+        let mut value_bytes = 0;
+        let visit = |record: &RecordView<'_>| {
+            value_bytes = record.value.map_or(0, <[u8]>::len);
+            visit(segment, record)
+        };
+        let compressed = &mut self.compressed;
+        let result = match compressed.ahead.as_mut().and_then(|ahead| ahead.take(leaf)) {
+            Some((stamp, value)) => {
+                visit(&RecordView::of_parts(stamp, (None, Some(value)), &SharedHeaders::default()))
+            }
+            None => {
+                let place = (leaf.position.into(), leaf.start);
+                segment.with_record(views, place, || compressed.batch(segment, leaf), visit)
+            }
+        };
+        compressed.cost.count_read(value_bytes);
+        result
+    }
+
+    /// Returns the bytes that it has decompressed since the last call of [`ValueReader::read_ahead`].
+    #[cfg(test)]
+    pub(crate) fn decompressed_bytes(&self) -> usize {
+        self.compressed.cost.decompressed_bytes
     }
 }
 
-impl Kept {
-    fn bytes(&self) -> usize {
-        self.records.payload_len()
+fn slot_of(segment: u32) -> usize {
+    segment as usize % OPEN_SEGMENTS_MAX
+}
+
+fn opened(open: &[Option<(Arc<Segment>, Arc<Views>)>], number: u32) -> Option<(&Segment, &Views)> {
+    let (segment, views) = open.get(slot_of(number))?.as_ref()?;
+    (segment.number == u64::from(number)).then_some((segment, views))
+}
+
+impl Compressed {
+    /// Returns the records of a leaf's batch. The clones count references.
+    fn batch(&mut self, segment: &Segment, leaf: Leaf) -> Result<Records, StorageError> {
+        let place = (leaf.segment, leaf.position);
+        if let Some((_, records)) = self.last.as_ref().filter(|(last, _)| *last == place) {
+            return Ok(records.clone());
+        }
+        let cached = segment.cached.get(leaf.position);
+        let records = cached.map_or_else(|| self.decompress(segment, leaf), Ok)?;
+        self.last = Some((place, records.clone()));
+        Ok(records)
     }
+
+    fn decompress(&mut self, segment: &Segment, leaf: Leaf) -> Result<Records, StorageError> {
+        let records = decompress(segment, leaf)?;
+        self.cost.decompressed_bytes += records.payload_len();
+        // A scan beyond the cache would only evict the batches of other readers.
+        if !self.ahead.as_mut().is_some_and(|ahead| ahead.copy_from(leaf, &records)) {
+            segment.cached.insert(leaf.position, &records);
+        }
+        let pool = segment.cached.pool();
+        if self.cost.decompressed_bytes > pool.batch_bytes_max() && self.cost.is_wasteful() {
+            self.exceeded.get_or_insert_with(|| Arc::clone(pool));
+        }
+        Ok(records)
+    }
+}
+
+/// Returns the verified records of a leaf's batch.
+fn decompress(segment: &Segment, leaf: Leaf) -> Result<Records, StorageError> {
+    let records = segment.decompress(leaf.position.into())?;
+    // The checksum does not cover the batch's first offset, and a batch with a wrong offset must not be cached.
+    let record = records.get_at(leaf.start);
+    let record = record.map_err(|error| corrupt(segment, leaf, &error.to_string()))?;
+    checked_value(segment, leaf, &record)?;
+    Ok(records.shrunk())
+}
+
+/// Examines the record at a leaf, if its segment is part of the log.
+fn with_record<T>(
+    segment: Option<&Segment>,
+    leaf: Leaf,
+    visit: impl FnOnce(&Segment, &RecordView<'_>) -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    let segment = known(segment, leaf)?;
+    let decompressed = || Compressed::default().batch(segment, leaf);
+    let place = (leaf.position.into(), leaf.start);
+    segment.with_record(&segment.views(), place, decompressed, |record| visit(segment, record))
 }
 
 /// Reads the record at a leaf from its segment, if that is part of the log.
@@ -122,10 +242,7 @@ impl Kept {
 /// # Errors
 /// [`StorageError::Io`] and [`StorageError::Corrupt`].
 pub(super) fn read(segment: Option<&Segment>, leaf: Leaf) -> Result<Found, StorageError> {
-    let segment = known(segment, leaf)?;
-    segment
-        .with_record(u64::from(leaf.position), leaf.start, |record| found(segment, leaf, record))?
-        .0
+    with_record(segment, leaf, |segment, record| found(segment, leaf, record))
 }
 
 /// Examines the value of the record at a leaf, without a copy of it.
@@ -137,12 +254,7 @@ pub(super) fn with_value<T>(
     leaf: Leaf,
     visit: impl FnOnce(&[u8]) -> T,
 ) -> Result<T, StorageError> {
-    let segment = known(segment, leaf)?;
-    segment
-        .with_record(u64::from(leaf.position), leaf.start, |record| {
-            checked_value(segment, leaf, record).map(visit)
-        })?
-        .0
+    with_record(segment, leaf, |segment, record| checked_value(segment, leaf, record).map(visit))
 }
 
 /// Reads the record at a leaf with its headers; one without a value has an empty one.
@@ -153,15 +265,12 @@ pub(super) fn read_with_headers(
     segment: Option<&Segment>,
     leaf: Leaf,
 ) -> Result<(Found, Vec<(String, Bytes)>), StorageError> {
-    let segment = known(segment, leaf)?;
-    segment
-        .with_record(u64::from(leaf.position), leaf.start, |record| {
-            let own = |(name, value): (&str, Option<&[u8]>)| {
-                (name.to_owned(), Bytes::copy_from_slice(value.unwrap_or_default()))
-            };
-            Ok((found(segment, leaf, record)?, record.headers().map(own).collect()))
-        })?
-        .0
+    with_record(segment, leaf, |segment, record| {
+        let own = |(name, value): (&str, Option<&[u8]>)| {
+            (name.to_owned(), Bytes::copy_from_slice(value.unwrap_or_default()))
+        };
+        Ok((found(segment, leaf, record)?, record.headers().map(own).collect()))
+    })
 }
 
 fn known<S>(segment: Option<S>, leaf: Leaf) -> Result<S, StorageError> {
@@ -194,10 +303,6 @@ fn checked_value<'r>(
     record.value.ok_or_else(|| corrupt(segment, leaf, "a tombstone"))
 }
 
-fn damaged(segment: &Segment, leaf: Leaf, error: &BatchError) -> StorageError {
-    corrupt(segment, leaf, &error.to_string())
-}
-
 fn corrupt(segment: &Segment, leaf: Leaf, found: &str) -> StorageError {
-    segment.corrupt(u64::from(leaf.position), "a batch with the record", found)
+    segment.without_record(leaf.position.into(), found)
 }

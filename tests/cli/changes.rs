@@ -1,6 +1,8 @@
 //! `prkdb watch`.
 
-use crate::serve::Node;
+use std::collections::BTreeSet;
+
+use crate::{serve::Node, support::lines};
 
 fn token(node: &Node) -> String {
     let said = node.run("watch --exit-at-end");
@@ -23,6 +25,43 @@ fn a_watch_continues_after_its_token_and_a_restart() {
     assert_eq!(printed.replace('\r', ""), "delete\nexpired\n");
     assert_eq!(node.done("watch --initial --exit-at-end --columns key"), "other\n");
     assert_eq!(node.done("watch --events progress -n 1 --columns type"), "progress\n");
+}
+
+/// The node sends one token for a page of events, and the command derives the others.
+#[test]
+fn token_of_each_event_in_a_page_continues_with_the_next_event() {
+    let node = Node::start();
+    let from = token(&node);
+    node.write("keys.csv", lines(6, |number| format!("key{number},v")));
+    node.done("batch-put keys.csv");
+    let watch = |start: &str, column: &str| {
+        node.done(&format!("watch {start} --exit-at-end --columns {column}"))
+    };
+    for start in ["--initial".to_owned(), format!("--from {from}")] {
+        let printed = watch(&start, "key,token -o csv --no-headers");
+        let events: Vec<_> = printed.lines().map(|line| line.split_once(',').unwrap()).collect();
+        assert_eq!(events.len(), 6);
+        for (at, (_, token)) in events.iter().enumerate() {
+            let resumed = watch(&format!("--from {token}"), "key");
+            let expected: BTreeSet<_> = events[at + 1..].iter().map(|(key, _)| *key).collect();
+            assert_eq!(resumed.lines().collect::<BTreeSet<_>>(), expected, "{start}");
+        }
+        let stopped = node.run(&format!("watch {start} -n 4"));
+        let token = stopped.stderr.split_whitespace().last().unwrap();
+        assert_eq!(watch(&format!("--from {token}"), "key").lines().count(), 2);
+    }
+}
+
+#[test]
+fn long_page_has_the_remaining_time_of_a_default_that_was_removed_since() {
+    let node = Node::start();
+    node.done("collection alter default --ttl 1h");
+    let from = token(&node);
+    node.write("keys.csv", lines(300, |number| format!("key{number},v")));
+    node.done("batch-put keys.csv");
+    node.done("collection alter default --ttl never");
+    let printed = node.done(&format!("watch --from {from} --exit-at-end -o ndjson"));
+    assert_eq!(printed.lines().filter(|line| line.contains("\"ttl_ms\":3")).count(), 300);
 }
 
 #[test]

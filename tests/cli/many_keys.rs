@@ -5,7 +5,10 @@ use std::{fs, os::unix::fs::FileExt as _};
 use futures_util::future::join_all;
 use prkdb_client::{Client, ClientOptions, Get, MultiGet, Read, Scan};
 
-use crate::{serve::Node, support::lines};
+use crate::{
+    serve::Node,
+    support::{Home, lines},
+};
 
 const KEYS: u32 = 36_000;
 
@@ -93,4 +96,23 @@ fn scan_has_each_row_and_its_partition_while_the_values_grow_and_shrink() {
     expected.sort_unstable();
     let scanned = node.done("scan -c c --no-headers --columns key,partition,value -o csv");
     assert!(expected.len() == KEYS as usize && scanned.lines().eq(expected));
+}
+
+/// Each read by key decompressed a whole batch, so these scans took minutes.
+#[test]
+#[ignore = "slow"]
+fn compressed_keys_beyond_the_cache_are_scanned_watched_and_read() {
+    // The values have 29 MB, and the cache has 16 MiB.
+    let node = Node::start_with(Home::new(), &["--memory", "256MiB", "--shards", "2"]);
+    let row = |number: u32| format!("{number:05},{}", format!("{:08x}", number * 7919).repeat(100));
+    node.write("keys.csv", lines(KEYS, |at| row(at * 7919 % KEYS)));
+    node.done("collection create c --partitions 4");
+    node.done(
+        "produce c keys.csv --format delimited --separator , --compression lz4 --batch-size 200",
+    );
+    let rows = lines(KEYS, row);
+    assert!(node.done("scan -c c -f %k,%v\\n") == rows);
+    assert!(node.done("scan -c c --reverse -f %k,%v\\n").lines().eq(rows.lines().rev()));
+    assert!(node.done("watch -c c --initial --exit-at-end -f %k,%v\\n") == rows);
+    assert_eq!(format!("00007,{}", node.done("get -c c 00007").trim()), row(7));
 }

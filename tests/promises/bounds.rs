@@ -25,8 +25,8 @@ fn at_most(what: &str, found: f64, bound: f64) -> Verdict {
 
 fn check_memory_and_files(page: &str) -> Verdict {
     let of = |kind, resource| sum(page, &format!("prkdb_budget_{kind}{{resource=\"{resource}\""));
-    for resource in ["memory", "cache_memory", "compaction_memory", "read_buffers", "open_segments"]
-    {
+    let caches = ["cache_memory", "read_buffers", "decompressed_batches"];
+    for resource in ["memory", "compaction_memory", "open_segments"].into_iter().chain(caches) {
         at_most(resource, of("used", resource), of("limit", resource))?;
     }
     for resource in ["read_stream_pages", "read_stream_caches", "watch_versions"] {

@@ -5,12 +5,13 @@ use std::{
     fmt,
     future::poll_fn,
     pin::Pin,
+    sync::OnceLock,
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
 use prkdb_proto::v1::{WatchReply, WatchRequest};
-use prkdb_types::{CollectionName, ErrorCode, ErrorKind};
+use prkdb_types::{CollectionName, ErrorCode, ErrorKind, watch_token::Token};
 use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
@@ -56,6 +57,14 @@ impl Watch {
         self.0.prev_value = true;
         self
     }
+
+    /// Leaves the field `token` of most events empty, which is faster. [`WatchStream::token`] still returns each token.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_event_tokens(mut self) -> Self {
+        self.0.first_token_only = true;
+        self
+    }
 }
 
 impl<Prefix: AsRef<[u8]>> From<Prefix> for Watch {
@@ -75,6 +84,7 @@ impl Client {
         let mut stream = WatchStream {
             client: self.with_own_timeouts(),
             request,
+            derived: None,
             state: State::Open(feed),
             events: VecDeque::new(),
             last: WatchReply::default(),
@@ -103,8 +113,10 @@ impl PrkDbClient {
 #[derive(Debug)]
 pub struct WatchStream {
     client: Client,
-    /// Its token is the position after the last event that was returned.
+    /// Its token is the last one that the node has sent for an event or a reply that was returned.
     request: WatchRequest,
+    /// The position after later events without a token, and its text if that was requested.
+    derived: Option<(Token, OnceLock<String>)>,
     state: State,
     events: VecDeque<WatchEvent>,
     /// The last reply, without its events.
@@ -153,7 +165,10 @@ impl WatchStream {
 
     /// Returns the token that continues after the last event that was returned. It also advances without events.
     pub fn token(&self) -> &str {
-        &self.request.token
+        match &self.derived {
+            Some((token, text)) => text.get_or_init(|| token.text()),
+            None => &self.request.token,
+        }
     }
 
     /// Returns whether everything that was written before the watch began was returned, including the initial keys.
@@ -181,8 +196,30 @@ impl WatchStream {
     fn finish_reply(&mut self) {
         if self.events.is_empty() {
             self.request.token.clone_from(&self.last.token);
+            self.derived = None;
             self.is_synced |= self.last.synced;
         }
+    }
+
+    /// Moves the position past an event.
+    fn pass(&mut self, event: &WatchEvent) -> Result<(), ClientError> {
+        if !event.token.is_empty() {
+            self.request.token.clone_from(&event.token);
+            self.derived = None;
+            return Ok(());
+        }
+        let before = self.derived.take().map(|(token, _)| token);
+        let mut token = before.or_else(|| Token::parse(&self.request.token)).ok_or_else(|| {
+            let reason = "an event has no token, and the previous token is invalid".to_owned();
+            ClientError::Protocol { address: "the server".to_owned(), reason }
+        })?;
+        if event.initial {
+            token.pass_initial(event.key.clone());
+        } else {
+            token.pass_change(event.partition, event.version);
+        }
+        self.derived = Some((token, OnceLock::new()));
+        Ok(())
     }
 
     fn poll_step(
@@ -195,7 +232,11 @@ impl WatchStream {
         }
         let event = self.events.pop_front();
         if let Some(event) = &event {
-            self.request.token.clone_from(&event.token);
+            if let Err(error) = self.pass(event) {
+                self.events.clear();
+                self.state = State::Ended(error.clone());
+                return Poll::Ready(Err(error));
+            }
             self.finish_reply();
         }
         Poll::Ready(Ok(event))

@@ -19,10 +19,9 @@ use prkdb_types::{
 
 use super::{adapted, log::commits};
 use crate::{
-    db::{Collection, DbError, PrkDb},
+    db::{Collection, DbError, PrkDb, kv::read_next},
     storage::{
         ShardSnapshot,
-        kv::tree::Leaf,
         sequencer::{Basis, KeyChange, KeyRead, Transaction, WriteRequest},
     },
 };
@@ -189,12 +188,8 @@ impl Snapshot for WalSnapshot {
         let mut rest = self.snapshot.range(self.collection, from, to);
         let mut values = self.snapshot.values();
         Box::new(std::iter::from_fn(move || {
-            let (key, leaf): (Vec<u8>, Leaf) = match order {
-                Order::Forward => rest.next()?,
-                Order::Reverse => rest.next_back()?,
-            };
-            let found = values.read(leaf).map_err(|error| adapted(error.into()));
-            Some(found.map(|found| (key.into(), found.value)))
+            let row = read_next(&mut rest, order, &mut values)?;
+            Some(row.map(|(key, found)| (key, found.value)).map_err(|error| adapted(error.into())))
         }))
     }
 }

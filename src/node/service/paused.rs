@@ -25,14 +25,14 @@ pub(super) enum Paused<T> {
 }
 
 impl<T: Send + 'static> Paused<T> {
-    /// Pauses a reader that has a snapshot. `removed_bytes` returns the size of the removed files that it keeps.
-    pub(super) fn watched(reader: T, removed_bytes: fn(&T) -> u64) -> Self {
+    /// Pauses a reader that has a snapshot. `on_stall` frees its caches, and returns the size of the removed files that it keeps.
+    pub(super) fn watched(reader: T, on_stall: fn(&mut T) -> u64) -> Self {
         let reader = Arc::new(Mutex::new(Some(reader)));
         let shared = Arc::clone(&reader);
         let timer = tokio::spawn(async move {
             sleep(STALL_TIME_MAX).await;
             loop {
-                let ended = lock(&shared).take_if(|it| removed_bytes(it) >= REMOVED_BYTES_MAX);
+                let ended = lock(&shared).take_if(|it| on_stall(it) >= REMOVED_BYTES_MAX);
                 if ended.is_some() {
                     // Closing the files frees their blocks, which takes time.
                     tokio::task::spawn_blocking(move || drop(ended));

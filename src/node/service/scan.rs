@@ -1,8 +1,8 @@
 //! `Kv.Scan`: keys in order over all shards of a collection, in pages.
 //!
 //! Every shard is read at one revision: the roots are taken when the scan begins. Values are read
-//! from the log page by page, as the client takes them. In a large index, a second thread reads half of each page after
-//! the first, if the memory for that is free.
+//! from the log page by page, as the client takes them. In a large index, other threads read parts of each page after
+//! the first, if cores and memory for that are free.
 
 mod reader;
 mod walk;
@@ -34,7 +34,7 @@ use crate::{
     Node,
     context::Context,
     outcome::{Failure, to_status},
-    read_memory::{ReadMemory, Share},
+    read_memory::{ReadMemory, Reservation},
     router::Route,
     security::Action,
 };
@@ -46,8 +46,10 @@ pub(super) const PAGE_BYTES: usize = 768 << 10;
 pub(super) const ROW_OVERHEAD_BYTES: usize = 72;
 /// One thread reads at most this many rows of a page.
 pub(super) const PAGE_ROWS: usize = 1000;
-/// Fewer rows are not worth a second thread.
+/// Fewer rows are not worth another thread.
 const PARALLEL_ROWS_MIN: usize = 128;
+/// At most this many threads read a page. One thread walks the index and sends all pages, which limits the gain.
+const READERS_MAX: usize = 4;
 
 type Pages = Replies<Reply<v1::ScanReply>>;
 
@@ -57,12 +59,11 @@ struct Scan {
     /// The shard of each part of the walk.
     shards: Vec<Weak<Shard>>,
     reader: Reader,
-    second_reader: Option<Reader>,
+    /// The readers for other threads.
+    helpers: Vec<Reader>,
     page_bytes: usize,
     /// The average size of the previous page's rows, as it counts towards the limit.
     row_bytes: Option<usize>,
-    /// The memory of the decompressed batches that the readers keep.
-    cached: Share,
     revisions: Vec<v1::scan_reply::ShardRevision>,
 }
 
@@ -151,7 +152,7 @@ pub(super) async fn serve_here(
     let order = if request.reverse { Order::Reverse } else { Order::Forward };
     let keys_only = request.keys_only;
     let is_large = !keys_only && snapshots.iter().any(|(snapshot, _)| snapshot.is_large());
-    let reader = || {
+    let reader = |reads_ahead| {
         let sources =
             snapshots.iter().map(|(it, now_ms)| Source { values: it.values(), now_ms: *now_ms });
         Reader {
@@ -159,19 +160,25 @@ pub(super) async fn serve_here(
             sources: sources.collect(),
             keys_only,
             prefetches: is_large,
+            reads_ahead,
         }
     };
+    let readers = if is_large { cores().min(READERS_MAX) } else { 1 };
     let scan = Scan {
         walk: Walk::new(parts, order, limit),
         shards,
-        reader: reader(),
-        second_reader: is_large.then(reader),
+        reader: reader(true),
+        helpers: (1..readers).map(|_| reader(false)).collect(),
         page_bytes: context.answer_bytes(PAGE_BYTES),
         row_bytes: None,
-        cached: context.node.read_memory.caches.share(),
         revisions,
     };
     Ok(context.while_readable(pages(Arc::clone(&context.node), scan, stop), route))
+}
+
+/// Returns the number of threads that can read at the same time. Even one core has two, because a reader may wait for the disk.
+fn cores() -> usize {
+    tokio::runtime::Handle::current().metrics().num_workers().max(2)
 }
 
 fn pages(node: Arc<Node>, scan: Scan, stop: CancellationToken) -> Pages {
@@ -202,14 +209,16 @@ async fn next_page(
         )
     })?;
     let page = scan.page(&node.read_memory, reserved.page_bytes.min(scan.page_bytes)).await?;
-    scan.limit_caches();
+    scan.sources().for_each(|source| source.values.end_page());
     let is_last = scan.walk.final_count().is_some();
-    Ok((page, (!is_last).then(|| Paused::watched(scan, Scan::removed_bytes))))
+    Ok((page, (!is_last).then(|| Paused::watched(scan, Scan::on_stall))))
 }
 
 impl Scan {
-    /// Returns the bytes of removed files that it keeps. If a replica has left the node, those are all its files.
-    fn removed_bytes(&self) -> u64 {
+    /// Frees the records that it has read ahead. Returns the bytes of removed files that it keeps. If a replica has left the
+    /// node, those are all its files.
+    fn on_stall(&mut self) -> u64 {
+        self.sources().for_each(|source| source.values.stop_reading_ahead());
         let of_part = |(shard, source): (&Weak<Shard>, &Source)| {
             shard.upgrade().map_or(REMOVED_BYTES_MAX, |it| it.removed_bytes_held_by(&source.values))
         };
@@ -217,15 +226,26 @@ impl Scan {
     }
 
     fn sources(&mut self) -> impl Iterator<Item = &mut Source> {
-        let readers = std::iter::once(&mut self.reader).chain(&mut self.second_reader);
+        let readers = std::iter::once(&mut self.reader).chain(&mut self.helpers);
         readers.flat_map(|reader| &mut reader.sources)
     }
 
-    fn limit_caches(&mut self) {
-        let bytes = self.sources().map(|source| source.values.cached_bytes()).sum();
-        if !self.cached.resize(bytes) {
-            self.sources().for_each(|source| source.values.clear_cache());
+    /// Passes the following leaves to the readers of compressed batches that need them.
+    fn read_ahead(&mut self) {
+        for (part, Source { values, .. }) in self.reader.sources.iter_mut().enumerate() {
+            if values.wants_leaves() {
+                values.read_ahead(self.walk.leaves_of(part));
+            }
         }
+    }
+
+    /// Reserves memory for the other threads that should read parts of a page with about so many rows.
+    fn reserve_helpers(&self, memory: &Arc<ReadMemory>, rows: usize) -> Vec<Reservation> {
+        if self.reader.sources.iter().any(|source| source.values.reads_ahead()) {
+            return Vec::new();
+        }
+        let helpers = (rows / PARALLEL_ROWS_MIN).saturating_sub(1).min(self.helpers.len());
+        (0..helpers).map_while(|_| memory.try_reserve(cores())).collect()
     }
 
     /// Encodes the next reply, after the space for its prefix.
@@ -236,38 +256,41 @@ impl Scan {
         memory: &Arc<ReadMemory>,
         page_bytes: usize,
     ) -> Result<Vec<u8>, Failure> {
+        self.read_ahead();
         let start = self.walk.clone();
         let row_bytes = self.row_bytes.unwrap_or_default();
         let fitting = page_bytes.checked_div(row_bytes);
-        let is_worth_a_thread =
-            self.second_reader.is_some() && fitting.is_some_and(|it| it >= 2 * PARALLEL_ROWS_MIN);
-        let reserved = is_worth_a_thread.then(|| memory.try_reserve()).flatten();
-        let (count, bytes_max) = match fitting {
-            // With a margin, because the second half is lost if the first one reaches its limit.
-            Some(fitting) if reserved.is_some() => (fitting * 3 / 8, page_bytes / 2),
-            Some(fitting) => (2 * fitting + 1, page_bytes),
-            None => (PAGE_ROWS, page_bytes),
+        let reserved = self.reserve_helpers(memory, fitting.unwrap_or_default());
+        let readers = 1 + reserved.len();
+        let bytes_max = page_bytes / readers;
+        let count = match fitting {
+            // With a margin, because the following parts are lost if a part reaches its limit.
+            Some(fitting) if readers > 1 => fitting * 3 / 4 / readers,
+            Some(fitting) => 2 * fitting + 1,
+            None => PAGE_ROWS,
         };
         let keys = self.walk.take(count.min(PAGE_ROWS), bytes_max);
         let mut taken = keys.entries().len();
         let capacity = (taken * row_bytes).min(bytes_max);
-        let mut rows =
-            Rows::with_capacity(if reserved.is_some() { 2 * capacity } else { capacity });
+        let mut rows = Rows::with_capacity(readers * capacity);
         rows.encoded.resize(PREFIX_BYTES, 0);
-        let offered = reserved.and_then(|reserved| {
-            let reader = self.second_reader.take()?;
-            let keys = self.walk.take(taken, bytes_max);
+        let offer = |(reserved, reader)| {
+            let keys = self.walk.take(keys.entries().len(), bytes_max);
             taken += keys.entries().len();
             let rows = Rows::with_capacity(capacity);
-            Some(Job { reader, keys, bytes_max, rows, _reserved: reserved }.offer())
-        });
+            Job { reader, keys, bytes_max, rows, _reserved: reserved }.offer()
+        };
+        let helpers = self.helpers.drain(..readers - 1);
+        let offered: Vec<_> = reserved.into_iter().zip(helpers).map(offer).collect();
         self.reader.read(&keys, bytes_max, &mut rows)?;
-        if let Some(offered) = offered {
-            let second = offered.finish().await.ok_or_else(stopping)?;
-            if rows.bytes < bytes_max {
-                rows.append(&second.rows);
+        let mut continues = rows.may_continue(&keys, bytes_max);
+        for offered in offered {
+            let part = offered.finish().await.ok_or_else(stopping)?;
+            if continues {
+                rows.append(&part.rows);
+                continues = part.rows.may_continue(&part.keys, bytes_max);
             }
-            self.second_reader = Some(second.reader);
+            self.helpers.push(part.reader);
         }
         if rows.count < taken {
             self.walk = start;

@@ -68,7 +68,7 @@ pub(super) async fn watch_here(
     request: v1::WatchRequest,
     stop: CancellationToken,
 ) -> Result<Replies<v1::WatchReply>, Failure> {
-    let v1::WatchRequest { prefix, initial, token, prev_value, .. } = request;
+    let v1::WatchRequest { prefix, initial, token, prev_value, first_token_only, .. } = request;
     let start = match (token.is_empty(), initial) {
         (false, _) => Start::Token(token),
         (true, true) => Start::Initial,
@@ -79,6 +79,7 @@ pub(super) async fn watch_here(
         start,
         previous: prev_value,
         shard: context.part.map(|it| it.shard),
+        first_token_only,
     };
     let watcher = Watcher::open(&context.node, Arc::clone(&route), options).await?;
     let state = (pause(Box::new(watcher)), Box::new((context.clone(), route, stop)));
@@ -96,7 +97,7 @@ pub(super) async fn watch_here(
 
 fn pause(watcher: Box<Watcher>) -> Paused<Box<Watcher>> {
     if watcher.has_snapshot() {
-        Paused::watched(watcher, |watcher| watcher.removed_bytes())
+        Paused::watched(watcher, |watcher| watcher.on_stall())
     } else {
         Paused::Unwatched(watcher)
     }

@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use prkdb_driver::signal::lock;
+use prkdb_storage::ReadShare;
 use prkdb_types::RecordView;
 use tokio::{
     sync::Notify,
@@ -23,9 +24,7 @@ use super::{
     pace::{PAUSE_MAX, Pace},
     source::{READ_BYTES, Source, event},
 };
-use crate::{
-    append_notifier::Subscriber, outcome::Failure, read_memory::Share, timeouts::PeerTimeout,
-};
+use crate::{append_notifier::Subscriber, outcome::Failure, timeouts::PeerTimeout};
 
 /// Events that wait for one watcher (`watch-inbox-bytes`).
 const INBOX_BYTES_MAX: usize = 1 << 20;
@@ -69,7 +68,7 @@ struct State {
 struct Inbox {
     events: Vec<Event>,
     bytes: usize,
-    memory: Share,
+    memory: ReadShare,
     /// `None`: events were dropped, and none are collected until the watcher asks again.
     since: Option<Vec<u64>>,
     wake: Arc<Notify>,

@@ -5,7 +5,6 @@
 //! - `hub`: one task for each watched collection, which decodes new batches once for all watchers. `pace`: when it
 //!   wakes them.
 //! - `source`: turns batches into events. `initial`: the current keys. `previous`: replaced values.
-//! - `token`: the position of a watch, as text.
 //!
 //! Does not know: gRPC, HTTP.
 
@@ -16,16 +15,26 @@ mod previous;
 mod source;
 #[cfg(test)]
 mod tests;
-mod token;
 mod watcher;
 
 use bytes::Bytes;
+use prkdb_types::ErrorCode;
+pub(crate) use prkdb_types::watch_token::Token;
+
+use crate::outcome::Failure;
 
 pub(super) use hub::{Hubs, PROGRESS_INTERVAL};
 pub(crate) use source::{part_of, reader_age_max_ms};
-pub(crate) use token::Token;
 pub(crate) use watcher::PAGE_BYTES;
 pub use watcher::Watcher;
+
+/// Reads a token that a client or another node has sent.
+pub(crate) fn parse_token(text: &str) -> Result<Token, Failure> {
+    Token::parse(text).ok_or_else(|| {
+        Failure::new(ErrorCode::InvalidArgument, "the watch token is incomplete or damaged")
+            .with_hint("pass the whole token of an event, or start again with --initial")
+    })
+}
 
 /// The keys and the start of a watch.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +47,8 @@ pub struct WatchOptions {
     pub previous: bool,
     /// Only the partitions of this shard. The other offsets in its tokens have no meaning.
     pub shard: Option<u32>,
+    /// Whether only the first event of each page has a token.
+    pub first_token_only: bool,
 }
 
 /// Where a watch starts.
@@ -84,7 +95,7 @@ pub struct Event {
     pub previous: Option<Bytes>,
     /// Whether the key existed when the watch started.
     pub is_initial: bool,
-    /// Continues the watch after this event.
+    /// Continues the watch after this event; see [`WatchOptions::first_token_only`].
     pub token: String,
 }
 

@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use prkdb_storage::ReadShare;
 use prkdb_types::ErrorCode;
 
 use super::{
-    Event, EventKind,
+    Event, EventKind, Token,
     initial::Unchanged,
     source::{READ_BYTES, Source},
-    token::Token,
 };
-use crate::{outcome::Failure, read_memory::Share};
+use crate::outcome::Failure;
 
 /// Memory for the versions of one watch (`watch-previous-bytes`).
 const BYTES_MAX: usize = 64 << 20;
@@ -29,7 +29,7 @@ pub(super) struct Previous {
     /// Partition and offset of each key's value; `None` for a deleted key that the search could otherwise find.
     versions: BTreeMap<Bytes, Option<(u32, u64)>>,
     bytes: usize,
-    memory: Share,
+    memory: ReadShare,
     /// The offsets of the token at the opening.
     starts: Vec<u64>,
     /// For the keys of each partition, the partition and the offset down to which the log was searched. The search
@@ -56,7 +56,7 @@ impl Previous {
             batch: BTreeMap::new(),
             batch_bytes: 0,
         };
-        while let Some((key, leaf, _)) = unchanged.next_key(source, token) {
+        while let Some((key, leaf)) = unchanged.next_key(source, token) {
             let origin = Some(source.origin(&leaf)).filter(|origin| source.watches(*origin));
             let number = origin.unwrap_or_else(|| source.route.number_of(leaf.partition));
             previous.remember(key.into(), Some((number, leaf.version)))?;

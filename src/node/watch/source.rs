@@ -168,6 +168,11 @@ impl Source {
         Some(u64::try_from(leaf.expires_ms.saturating_sub(now_ms)).unwrap_or_default())
     }
 
+    /// Returns whether any key of the collection has a time to live. This waits for an entry that is being applied.
+    pub(super) fn has_expiring(&self) -> bool {
+        self.shards.values().any(|handle| handle.shard.has_expiring(self.route.collection.id))
+    }
+
     /// Replaces the time to live that the record of a put states by the time that remains. Only the index knows that
     /// time, so a value that was replaced meanwhile keeps the stated one; its key has a later event.
     pub(super) fn update_ttl(&self, event: &mut Event) {

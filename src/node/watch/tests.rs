@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prkdb_storage::sequencer::{Condition, WriteRequest};
 use prkdb_types::{Cleanup, CollectionName, CollectionSettings, ErrorCode};
 
-use super::{Event, EventKind, Start, WatchOptions, Watcher, token::Token};
+use super::{Event, EventKind, Start, WatchOptions, Watcher, parse_token};
 use crate::{Node, catalog, outcome::Failure, testing::Running};
 
 /// Runs a test with a collection `c` of three partitions.
@@ -52,18 +52,19 @@ async fn write(node: &Node, key: &str, value: Option<&str>) {
 }
 
 async fn open(node: &Node, prefix: &'static str, start: Start) -> Watcher {
-    let options = WatchOptions { prefix: prefix.into(), start, previous: true, shard: None };
+    let options =
+        WatchOptions { prefix: prefix.into(), start, previous: true, ..WatchOptions::default() };
     Watcher::open(node, node.route("c").unwrap(), options).await.unwrap()
 }
 
 /// Reads up to the current end of the log.
 async fn drain(node: &Node, watcher: &mut Watcher) -> Result<Vec<Event>, Failure> {
-    let end = Token::parse(&open(node, "-", Start::Now).await.next().await?.token)?;
+    let end = parse_token(&open(node, "-", Start::Now).await.next().await?.token)?;
     let mut events = Vec::new();
     loop {
         let page = watcher.next().await?;
         events.extend(page.events);
-        if page.is_synced && Token::parse(&page.token)?.has_reached(&end.offsets) {
+        if page.is_synced && parse_token(&page.token)?.has_reached(&end.offsets) {
             return Ok(events);
         }
     }
@@ -159,7 +160,7 @@ fn a_watcher_whose_inbox_overflows_catches_up_from_the_log() {
 fn after_compaction_an_old_token_is_refused_and_a_young_one_reports_the_gap() {
     with_node(Cleanup::Compact, async |node| {
         let young = open(node, "", Start::Now).await.next().await.unwrap().token;
-        let mut old = Token::parse(&young).unwrap();
+        let mut old = parse_token(&young).unwrap();
         old.time_s -= 24 * 3600;
         write(node, "k", Some("first")).await;
         let mut before = open(node, "", Start::Token(old.text())).await;

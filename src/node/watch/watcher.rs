@@ -3,22 +3,24 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_storage::bug::bug;
+use prkdb_storage::{ReadShare, ValueReader, bug::bug};
 use prkdb_types::{ErrorCode, RecordView, crc::crc32c};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Event, Page, Start, WatchOptions,
+    Event, Page, Start, Token, WatchOptions,
     hub::{Delivery, PROGRESS_INTERVAL, Subscription},
     initial::Unchanged,
+    parse_token,
     previous::Previous,
     source::{Source, event},
-    token::Token,
 };
-use crate::{Node, outcome::Failure, read_memory::Share, router::Route};
+use crate::{Node, outcome::Failure, router::Route};
 
 /// A page is full with this many bytes.
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
+/// From this many events on, one check whether any key expires costs less than a lookup of each key.
+const EXPIRY_CHECK_EVENTS_MIN: usize = 32;
 
 /// A watch of the keys with a prefix. It reads only when its caller asks, so a slow caller delays nobody else.
 #[derive(Debug)]
@@ -28,13 +30,14 @@ pub struct Watcher {
     prefix: Bytes,
     /// The position after the last event that was returned.
     token: Token,
+    first_token_only: bool,
     initial: Option<Unchanged>,
     previous: Option<Previous>,
     /// Events that were read and not returned, and the offsets after them.
     unsent: VecDeque<Event>,
     read_to: Vec<u64>,
-    /// The memory of those events, and of the batches that `initial` and `previous` keep.
-    cached: Share,
+    /// The memory of those events, and of the batch that `previous` keeps.
+    cached: ReadShare,
     /// Counts reads of the log, so that partitions take turns.
     turn: usize,
     /// The ends of the partitions at the opening.
@@ -57,8 +60,8 @@ impl Watcher {
         route: Arc<Route>,
         options: WatchOptions,
     ) -> Result<Self, Failure> {
-        let WatchOptions { prefix, start, previous, shard } = options;
-        let given = if let Start::Token(text) = &start { Some(Token::parse(text)?) } else { None };
+        let WatchOptions { prefix, start, previous, shard, first_token_only } = options;
+        let given = if let Start::Token(text) = &start { Some(parse_token(text)?) } else { None };
         let source = Arc::new(Source::new(node, route, shard, given.as_ref())?);
         if !source.route.is_keyed() {
             let message = format!("collection '{}' has no key index", source.name());
@@ -90,6 +93,7 @@ impl Watcher {
             source,
             prefix,
             token,
+            first_token_only,
             initial,
             previous,
             unsent: VecDeque::new(),
@@ -136,24 +140,28 @@ impl Watcher {
         self.initial.is_some()
     }
 
-    /// Returns the size of the removed files that it keeps on the disk.
-    pub(crate) fn removed_bytes(&self) -> u64 {
+    /// Frees the records that it has read ahead. Returns the size of the removed files that it keeps on the disk.
+    pub(crate) fn on_stall(&mut self) -> u64 {
+        self.value_readers().for_each(ValueReader::stop_reading_ahead);
         self.initial.as_ref().map_or(0, |initial| initial.removed_bytes(&self.source))
+    }
+
+    fn value_readers(&mut self) -> impl Iterator<Item = &mut ValueReader> {
+        self.initial.iter_mut().flat_map(Unchanged::readers)
     }
 
     /// Drops whatever can be read from the log again, unless the node has memory for it.
     fn limit_caches(&mut self) {
+        self.value_readers().for_each(ValueReader::end_page);
         if self.unsent.is_empty() {
             self.unsent = VecDeque::new();
         }
         let bytes = self.unsent.iter().map(Event::bytes).sum::<usize>()
             + (self.unsent.capacity() - self.unsent.len()) * size_of::<Event>()
-            + self.initial.as_ref().map_or(0, Unchanged::cached_bytes)
             + self.previous.as_ref().map_or(0, Previous::cached_bytes);
         if self.cached.resize(bytes) {
             return;
         }
-        self.initial.iter_mut().for_each(Unchanged::clear_cache);
         self.previous.iter_mut().for_each(Previous::clear_cache);
         if !self.unsent.is_empty() {
             self.unsent = VecDeque::new();
@@ -205,10 +213,16 @@ impl Watcher {
     fn take_events(&mut self, page_bytes: usize) -> Result<Vec<Event>, Failure> {
         let (mut events, mut bytes) =
             (Vec::with_capacity(self.unsent.len().min(page_bytes / size_of::<Event>())), 0);
+        let may_expire = self.unsent.len() < EXPIRY_CHECK_EVENTS_MIN || self.source.has_expiring();
         while bytes < page_bytes
             && let Some(mut event) = self.take_event()?
         {
-            event.token = self.token.text();
+            if !event.is_initial && (may_expire || event.ttl_ms.is_some()) {
+                self.source.update_ttl(&mut event);
+            }
+            if events.is_empty() || !self.first_token_only {
+                event.token = self.token.text();
+            }
             bytes += event.bytes();
             events.push(event);
         }
@@ -222,9 +236,10 @@ impl Watcher {
     fn take_event(&mut self) -> Result<Option<Event>, Failure> {
         if let Some(initial) = &mut self.initial {
             let event = initial.next_event(&self.source, &self.token)?;
-            self.token.initial_after = event.as_ref().map(|event| event.key.clone());
-            if event.is_none() {
-                self.initial = None;
+            if let Some(event) = &event {
+                self.token.pass_initial(event.key.clone());
+            } else {
+                (self.initial, self.token.initial_after) = (None, None);
                 if bug!(WatchFollowsAfterInitial) {
                     self.token.offsets = self.source.ends()?;
                 }
@@ -238,8 +253,7 @@ impl Watcher {
             }
             event.previous = previous.replace(&self.source, event)?;
         }
-        self.source.update_ttl(event);
-        self.token.advance(event.partition, event.version + 1);
+        self.token.pass_change(event.partition, event.version);
         Ok(self.unsent.pop_front())
     }
 

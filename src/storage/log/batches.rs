@@ -19,30 +19,41 @@ const MAGIC_AT: usize = 16;
 
 impl Segment {
     /// Examines the record that begins at `start` in the batch at `position`. Reads only the needed part of the batch.
-    /// Also returns all records, if the batch had to be decompressed.
+    /// The records of a compressed batch come from `decompressed`.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
-    pub fn with_record<T>(
+    pub(crate) fn with_record<T>(
         &self,
-        position: u64,
-        start: u32,
-        visit: impl FnOnce(&RecordView<'_>) -> T,
-    ) -> Result<(T, Option<Records>), StorageError> {
-        let wrong = |error: BatchError| {
-            self.corrupt(position, "a batch with the record", &error.to_string())
-        };
-        let views = self.views.load();
-        let (header, len) = self.batch_header(&views, position)?;
+        views: &Views,
+        (position, start): (u64, u32),
+        decompressed: impl FnOnce() -> Result<Records, StorageError>,
+        visit: impl FnOnce(&RecordView<'_>) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let wrong = |error: BatchError| self.without_record(position, &error.to_string());
+        let (header, len) = self.batch_header(views, position)?;
         if !matches!(header.compression(), Ok(Compression::None)) {
-            let records = self.read_batch(position)?.records(DECOMPRESS_LIMIT).map_err(wrong)?;
-            return Ok((visit(&records.get_at(start).map_err(wrong)?), Some(records)));
+            return visit(&decompressed()?.get_at(start).map_err(wrong)?);
         }
-        let batch = self.bytes_at(&views, position, len)?;
+        let batch = self.bytes_at(views, position, len)?;
         let at = HEADER_LEN.saturating_add(usize::try_from(start).unwrap_or(usize::MAX));
         let rest = batch.get(at..).unwrap_or_default();
-        self.verify_record(&views, position, &batch, at)?;
-        Ok((visit(&RecordView::first_of(&header, rest).map_err(wrong)?), None))
+        self.verify_record(views, position, &batch, at)?;
+        visit(&RecordView::first_of(&header, rest).map_err(wrong)?)
+    }
+
+    /// Reads, verifies and decompresses the batch at `position`.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`] and [`StorageError::Corrupt`].
+    pub(crate) fn decompress(&self, position: u64) -> Result<Records, StorageError> {
+        let records = self.read_batch(position)?.records(DECOMPRESS_LIMIT);
+        records.map_err(|error| self.without_record(position, &error.to_string()))
+    }
+
+    /// Returns the error for a batch that does not have the record at which the key index points.
+    pub(crate) fn without_record(&self, position: u64, found: &str) -> StorageError {
+        self.corrupt(position, "a batch with the record", found)
     }
 
     /// Verifies the header of a batch and the record that begins at `at`, or the whole batch if that is little more.

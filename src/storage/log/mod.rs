@@ -63,6 +63,7 @@ pub(super) use salvage::{Salvaged, salvage};
 pub(super) use segments::{BorrowedSegments, PinnedSegments};
 pub use segments::{Segment, Segments};
 pub(super) use summary::Chain;
+pub(super) use views::Views;
 pub(super) use walk::{positions, walk};
 pub use writer::{Log, LogState};
 

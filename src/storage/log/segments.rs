@@ -26,7 +26,11 @@ use super::{
     views::{ViewCell, Views},
     walk::Walked,
 };
-use crate::{StorageError, disk::DiskFile};
+use crate::{
+    StorageError,
+    disk::DiskFile,
+    read_pool::{CachedBatches, PoolCell},
+};
 
 /// A larger length, which may come from a damaged header, is first limited to the size of the file.
 const UNASKED_BYTES_MAX: usize = 1 << 20;
@@ -51,6 +55,7 @@ pub struct Segment {
     pub(crate) is_written_directly: AtomicBool,
     /// Where damage is noted, once the segment is part of a log.
     pub(super) met: OnceLock<Arc<MetDamage>>,
+    pub(crate) cached: CachedBatches,
 }
 
 impl Segment {
@@ -66,6 +71,7 @@ impl Segment {
             written: AtomicU64::new(0),
             is_written_directly: AtomicBool::new(false),
             met: OnceLock::new(),
+            cached: CachedBatches::default(),
         }
     }
 
@@ -278,6 +284,7 @@ pub struct Segments {
     known: ArcSwap<Known>,
     pub(super) walked: Walked,
     pub(crate) met: Arc<MetDamage>,
+    pub(crate) pool: Arc<PoolCell>,
 }
 
 /// The segments at one moment.
@@ -306,6 +313,7 @@ impl Segments {
 
     fn adopt(&self, segment: &Segment) {
         segment.met.get_or_init(|| Arc::clone(&self.met));
+        segment.cached.join(&self.pool);
     }
 
     /// Adds a segment after all others; only the writer does.

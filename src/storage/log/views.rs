@@ -21,7 +21,7 @@ use crate::disk::FileViews;
 
 /// Each part is made at its first use.
 #[derive(Debug, Default)]
-pub(super) struct Views {
+pub(crate) struct Views {
     /// The map of a sealed segment.
     pub(super) map: OnceLock<Option<Bytes>>,
     /// The map of the segment while it is active.
@@ -57,6 +57,11 @@ impl FileViews for ViewCell {
 }
 
 impl Segment {
+    /// Returns the present views, for one read or for a run of reads.
+    pub(crate) fn views(&self) -> Guard<Arc<Views>> {
+        self.views.load()
+    }
+
     /// Returns whether these bytes are mapped and in the page cache. Does not open a closed segment.
     pub(crate) fn is_in_memory(&self, Range { start, end }: Range<u64>) -> bool {
         let len = usize::try_from(end - start).unwrap_or(usize::MAX);
@@ -65,12 +70,11 @@ impl Segment {
 
     /// Prefetches what [`Segment::with_record`] reads of an uncompressed batch: its header, and the record's first block with
     /// its checksum. Does not open a closed segment.
-    pub(crate) fn prefetch_record(&self, position: u64, start: u32) {
-        let views = self.views.load();
+    pub(crate) fn prefetch_record(&self, views: &Views, position: u64, start: u32) {
         let in_batch = HEADER_LEN as u64 + u64::from(start);
         let block = position + in_batch - in_batch % BLOCK_BYTES as u64;
         for (from, len) in [(position, HEADER_LEN), (block, BLOCK_BYTES)] {
-            if let Some(bytes) = self.already_mapped(&views, from, len) {
+            if let Some(bytes) = self.already_mapped(views, from, len) {
                 prefetch(bytes);
             }
         }

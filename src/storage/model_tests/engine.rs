@@ -38,7 +38,8 @@ const LIMITS: SequencerLimits = SequencerLimits {
     in_flight_entries_max: 16,
     index_bytes_max: u64::MAX,
 };
-const MEMORY: MemoryLimits = MemoryLimits { pool: u64::MAX, index: u64::MAX, caches: 3 << 10 };
+pub(super) const MEMORY: MemoryLimits =
+    MemoryLimits { pool: u64::MAX, index: u64::MAX, caches: 3 << 10, reads: 64 << 10 };
 const OPEN_SEGMENTS: u64 = 2;
 
 /// A shard with its driver. Raft is replaced by the rule that synced entries are committed.
@@ -54,7 +55,7 @@ pub(super) struct Engine {
     pub(super) cleanings: usize,
     /// The growth of the log after which a checkpoint is due.
     checkpoint_bytes: u64,
-    budget: Arc<Budget>,
+    pub(super) budget: Arc<Budget>,
 }
 
 impl Engine {
@@ -192,15 +193,18 @@ impl Engine {
     }
 
     pub(super) fn drive(&self) {
-        loop {
-            if let Some(job) = self.shard.next_prepare() {
-                let result = job.run(PrepareMode::Allocate);
-                self.shard.prepared(job, result).unwrap();
-            } else if let Some(job) = self.shard.next_flush() {
-                let result = job.run();
-                self.shard.flushed(job, result).unwrap();
-            } else {
-                return;
+        // A flush that finds no segment for a large entry requests one, which the second round prepares.
+        for _ in 0..2 {
+            loop {
+                if let Some(job) = self.shard.next_prepare() {
+                    let result = job.run(PrepareMode::Allocate);
+                    self.shard.prepared(job, result).unwrap();
+                } else if let Some(job) = self.shard.next_flush() {
+                    let result = job.run();
+                    self.shard.flushed(job, result).unwrap();
+                } else {
+                    break;
+                }
             }
         }
     }

@@ -105,7 +105,7 @@ impl<const N: usize> Newest<N> {
         let Some(root) = root.filter(|root| root.is_large()) else { return };
         for leaf in root.prefetch(keys).leaves() {
             if let Some(segment) = self.segments.get(leaf.segment.into()) {
-                segment.prefetch_record(leaf.position.into(), leaf.start);
+                segment.prefetch_record(&segment.views(), leaf.position.into(), leaf.start);
             }
         }
     }
@@ -205,6 +205,11 @@ impl Shard {
     /// Returns when the next key expires.
     pub fn next_expiry_ms(&self) -> Option<i64> {
         self.state().next_expiry_ms()
+    }
+
+    /// Returns whether a key of a collection has a time to live.
+    pub fn has_expiring(&self, collection: u32) -> bool {
+        self.state().has_expiring(collection)
     }
 
     /// As [`State::expired`].

@@ -10,6 +10,7 @@ impl Shard {
     /// Counts the shard's memory in a budget from now on, whether it fits or not. A second call changes nothing.
     pub fn draw_on(&self, budget: &Arc<Budget>) {
         self.share.get_or_init(|| Share::new(budget));
+        self.segments.pool.get_or_init(|| Arc::clone(budget.reads()));
         self.count_state(&mut self.state());
         self.fit_into_budget();
     }

@@ -98,6 +98,13 @@ impl Records {
         self.payload.len()
     }
 
+    /// Frees the unused capacity of a decompressed buffer, so that [`Records::payload_len`] is its size in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shrunk(self) -> Self {
+        Self { payload: Vec::from(self.payload).into_boxed_slice().into(), ..self }
+    }
+
     /// Returns the number of records according to the header. Reading them all verifies it.
     pub fn count(&self) -> u32 {
         self.count

@@ -26,7 +26,7 @@ use crate::{
         kv::{Replies, stopping},
         watch::watch_here,
     },
-    watch::{PAGE_BYTES, PROGRESS_INTERVAL, Token, part_of},
+    watch::{PAGE_BYTES, PROGRESS_INTERVAL, Token, parse_token, part_of},
 };
 
 /// The number of keys whose time to live is requested at the same time.
@@ -50,6 +50,7 @@ struct Merge {
     parts: Vec<Events>,
     /// The position after the last event that was passed on.
     token: Token,
+    first_token_only: bool,
     /// When the last page was sent, and whether it was synced.
     last_page: Option<(Instant, bool)>,
 }
@@ -61,9 +62,11 @@ pub(in crate::service) async fn serve(
     request: v1::WatchRequest,
     stop: CancellationToken,
 ) -> Result<Replies<v1::WatchReply>, Failure> {
-    let given = (!request.token.is_empty()).then(|| Token::parse(&request.token)).transpose()?;
+    let given = (!request.token.is_empty()).then(|| parse_token(&request.token)).transpose()?;
     let parts = route.shards().into_iter().map(async |shard| {
-        let (part, asks) = (Part::of(&route, shard), request.clone());
+        let part = Part::of(&route, shard);
+        // The merge replaces the tokens of all events.
+        let asks = v1::WatchRequest { first_token_only: true, ..request.clone() };
         let mut pages = match context.node.holder_elsewhere(shard)? {
             None => {
                 watch_here(&context.for_part(part), Arc::clone(&route), asks, stop.child_token())
@@ -81,7 +84,7 @@ pub(in crate::service) async fn serve(
         };
         // The first page has no events, and says where the part begins.
         let first = next_page(&mut pages).await.map_err(|status| failure_in(&status))?;
-        let (token, waiting) = (Token::parse(&first.token)?, VecDeque::new());
+        let (token, waiting) = (parse_token(&first.token)?, VecDeque::new());
         Ok::<_, Failure>(Events {
             shard,
             partitions: part_of(&route, shard, given.as_ref()),
@@ -97,7 +100,8 @@ pub(in crate::service) async fn serve(
     for (number, offset) in (0..).zip(&mut token.offsets) {
         *offset = given.as_ref().map_or(0, |given| given.offset(number));
     }
-    let merge = Merge { route, parts, token, last_page: None };
+    let first_token_only = request.first_token_only;
+    let merge = Merge { route, parts, token, first_token_only, last_page: None };
     Ok(Box::pin(stream::try_unfold(
         (merge, stop, context.clone()),
         async |(mut merge, stop, context)| {
@@ -168,7 +172,7 @@ impl Events {
     /// Cancel safety: nothing is lost.
     async fn read(&mut self) -> Result<(), Status> {
         let page = next_page(&mut self.pages).await?;
-        self.token = Token::parse(&page.token).map_err(|failure| to_status(&failure))?;
+        self.token = parse_token(&page.token).map_err(|failure| to_status(&failure))?;
         (self.waiting, self.is_synced, self.is_compacted) =
             (page.events.into(), page.synced, page.compacted);
         Ok(())
@@ -197,8 +201,10 @@ impl Merge {
             let (mut events, mut bytes) = (Vec::new(), 0);
             self.note_progress();
             while bytes < PAGE_BYTES
-                && let Some(event) = self.take_event()
+                && let Some(mut event) = self.take_event()
             {
+                let has_token = events.is_empty() || !self.first_token_only;
+                event.token = if has_token { self.token.text() } else { String::new() };
                 bytes += event.encoded_len();
                 events.push(event);
             }
@@ -239,17 +245,15 @@ impl Merge {
                 Some((part.waiting.front().filter(|event| event.initial)?.key.clone(), part))
             });
             let first = initial.min_by(|(one, _), (other, _)| one.cmp(other));
-            self.token.initial_after = first.as_ref().map(|(key, _)| key.clone());
-            if let Some((_, part)) = first {
-                return Some(v1::WatchEvent {
-                    token: self.token.text(),
-                    ..part.waiting.pop_front()?
-                });
+            if let Some((key, part)) = first {
+                self.token.pass_initial(key);
+                return part.waiting.pop_front();
             }
+            self.token.initial_after = None;
         }
         let event = self.parts.iter_mut().find_map(|part| part.waiting.pop_front())?;
-        self.token.advance(event.partition, event.version + 1);
-        Some(v1::WatchEvent { token: self.token.text(), ..event })
+        self.token.pass_change(event.partition, event.version);
+        Some(event)
     }
 
     /// Moves the token to the end of each part's page whose events were all passed on.

@@ -32,6 +32,8 @@ pub(super) struct Reader {
     pub(super) sources: Vec<Source>,
     pub(super) keys_only: bool,
     pub(super) prefetches: bool,
+    /// Whether it ends a page early when a source needs the following leaves.
+    pub(super) reads_ahead: bool,
 }
 
 /// Encoded rows.
@@ -45,6 +47,11 @@ pub(super) struct Rows {
 impl Rows {
     pub(super) fn with_capacity(bytes: usize) -> Self {
         Self { encoded: Vec::with_capacity(bytes), count: 0, bytes: 0 }
+    }
+
+    /// Returns whether the rows of the following keys may be appended: no row of `keys` is missing, and the limit is not reached.
+    pub(super) fn may_continue(&self, keys: &Keys, bytes_max: usize) -> bool {
+        self.count == keys.entries().len() && self.bytes < bytes_max
     }
 
     pub(super) fn append(&mut self, following: &Self) {
@@ -85,21 +92,24 @@ impl Reader {
             } else {
                 source.values.with_value(leaf, push)?;
             }
+            if self.reads_ahead && source.values.wants_leaves() {
+                break;
+            }
         }
         Ok(())
     }
 
-    fn prefetch(&self, entries: &[Entry]) {
+    fn prefetch(&mut self, entries: &[Entry]) {
         let entries = entries.get(..PREFETCH_ROWS).unwrap_or(entries);
         for run in entries.chunk_by(|one, other| one.part == other.part) {
-            if let Some(source) = run.first().and_then(|first| self.sources.get(first.part)) {
+            if let Some(source) = run.first().and_then(|first| self.sources.get_mut(first.part)) {
                 source.values.prefetch(run.iter().map(|entry| entry.leaf));
             }
         }
     }
 }
 
-/// The second half of a page, with all that is needed to read it.
+/// A later part of a page, with all that is needed to read it.
 pub(super) struct Job {
     pub(super) reader: Reader,
     pub(super) keys: Keys,

@@ -107,6 +107,18 @@ impl Walk {
         keys
     }
 
+    /// Returns the leaves of a part that are not taken yet.
+    pub(super) fn leaves_of(&self, part: usize) -> impl Iterator<Item = Leaf> {
+        let mut part = self.parts.get(part).cloned();
+        let leaves = std::iter::from_fn(move || {
+            let part = part.as_mut()?;
+            let leaf = part.next_leaf?;
+            part.advance(self.order);
+            Some(leaf)
+        });
+        leaves.take(usize::try_from(self.limit - self.taken).unwrap_or(usize::MAX))
+    }
+
     /// Returns the part whose key comes next. Of equal keys, that of the first part comes first.
     fn next_part(&self) -> Option<usize> {
         let parts = self.parts.iter().enumerate().filter(|(_, part)| part.next_leaf.is_some());

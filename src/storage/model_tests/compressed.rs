@@ -1,0 +1,201 @@
+//! Reads of keys in compressed batches that are several times as large as the cache, on a disk that flips bits.
+
+use std::{collections::BTreeMap, ops::Bound, path::PathBuf};
+
+use prkdb_testkit::Rng;
+use prkdb_types::ProducerStamp;
+
+use super::engine::{COLLECTION, Engine, MEMORY, batch, partition_of};
+use crate::{
+    Found, KeyRange, StorageError, ValueReader,
+    bug::{self, Bug},
+};
+
+const BATCH_RECORDS: usize = 100;
+
+/// The value and the version of each key.
+type Model = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
+
+/// The first byte selects a partition that is compacted.
+fn key(number: usize) -> Vec<u8> {
+    [&[0], &number.to_be_bytes()[5..]].concat()
+}
+
+/// Writes keys in compressed batches.
+fn write(
+    engine: &mut Engine,
+    model: &mut Model,
+    numbers: impl Iterator<Item = usize>,
+    mut value_of: impl FnMut(usize) -> Vec<u8>,
+) {
+    let records: Vec<_> = numbers.map(|number| (key(number), Some(value_of(number)))).collect();
+    for records in records.chunks(BATCH_RECORDS) {
+        let first = engine.accept(&batch(partition_of(&[0]), records, ProducerStamp::NONE));
+        engine.commit();
+        for (version, (key, value)) in (first..).zip(records) {
+            model.insert(key.clone(), (value.clone().unwrap(), version));
+        }
+    }
+}
+
+fn scattered(count: usize) -> impl Iterator<Item = usize> {
+    (0..count).map(move |at| at * 7919 % count)
+}
+
+fn open_scan(engine: &Engine) -> (KeyRange, ValueReader) {
+    let snapshot = engine.shard.scan(COLLECTION).unwrap();
+    (snapshot.range(Bound::Unbounded, Bound::Unbounded), snapshot.values())
+}
+
+/// The keys of a scan that are left, and the content that its snapshot must have.
+struct Scan {
+    rest: KeyRange,
+    values: ValueReader,
+    content: Model,
+}
+
+/// Compares a read with the model. It may fail only while a bit is flipped.
+fn check(
+    read: Result<Found, StorageError>,
+    (value, version): &(Vec<u8>, u64),
+    is_damaged: bool,
+) -> Result<(), String> {
+    match read {
+        Ok(it) if (&it.value[..], it.version, it.timestamp_ms) == (value, *version, 4) => Ok(()),
+        Err(StorageError::Corrupt { .. }) if is_damaged => Ok(()),
+        other => Err(format!("version {version}: {other:?}")),
+    }
+}
+
+/// Returns a file and a position in the batch of a key, often in its header.
+fn draw_position(engine: &Engine, rng: &mut Rng, key: &[u8]) -> (PathBuf, u64) {
+    let leaf = engine.shard.leaf(COLLECTION, key).unwrap();
+    let (_, values) = open_scan(engine);
+    let segment = values.segments.get(leaf.segment.into()).unwrap();
+    let len = segment.read_batch(leaf.position.into()).unwrap().len();
+    let within = rng.pick(&[8, 61, len, len]);
+    (segment.path.clone(), u64::from(leaf.position) + rng.below(within) as u64)
+}
+
+fn run(rng: &mut Rng) -> Result<(), String> {
+    let (mut engine, mut model) = (Engine::new(), Model::new());
+    let count = rng.pick(&[300, 2000]);
+    // The values of later keys are much larger than those from which a scan has estimated its memory.
+    let draw_value = |rng: &mut Rng, number: usize| {
+        let len = rng.below(if number < count * 3 / 4 { 60 } else { 700 });
+        [rng.bytes(len.min(20)), vec![7; len]].concat()
+    };
+    write(&mut engine, &mut model, scattered(count), |number| draw_value(rng, number));
+    let (mut scans, mut share) = (Vec::<Scan>::new(), engine.budget.reads().share());
+    for _ in 0..40 {
+        match rng.below(8) {
+            0 if scans.len() < 3 => {
+                let (rest, values) = open_scan(&engine);
+                scans.push(Scan { rest, values, content: model.clone() });
+            }
+            1 => drop(share.resize(rng.pick(&[0, 0, 20 << 10, 56 << 10]))),
+            2 => {
+                let numbers = scattered(count).skip(rng.below(count));
+                write(&mut engine, &mut model, numbers, |number| draw_value(rng, number));
+                engine.clean();
+            }
+            _ => {}
+        }
+        let aimed = key(rng.below(count));
+        let flipped = (rng.below(2) == 0).then(|| draw_position(&engine, rng, &aimed));
+        let bit = rng.pick(&[0, 1, 2, 3, 4, 5, 6, 7]);
+        let flip =
+            || flipped.iter().for_each(|(at, to)| engine.disk.flip_bit(at, *to, bit).unwrap());
+        let get = |key: &Vec<u8>, is_damaged| {
+            check(engine.shard.get(COLLECTION, key).map(Option::unwrap), &model[key], is_damaged)
+        };
+        flip();
+        get(&aimed, flipped.is_some())?;
+        for Scan { rest, values, content } in &mut scans {
+            values.prefetch(rest.clone().take(rng.below(20)).map(|(_, leaf)| leaf));
+            for _ in 0..rng.below(200) {
+                let Some((key, leaf)) = rest.next() else { break };
+                check(
+                    values.read_before(leaf, || rest.clone()),
+                    &content[&key],
+                    flipped.is_some(),
+                )?;
+            }
+            values.end_page();
+        }
+        // A transient error of the disk leaves nothing in the cache.
+        flip();
+        get(&aimed, false)?;
+        scans.retain(|scan| scan.rest.clone().next().is_some());
+        let reads = engine.budget.reads();
+        assert!(reads.batch_bytes().0 + reads.shared_bytes().0 <= MEMORY.reads);
+    }
+    let reads = std::sync::Arc::clone(engine.budget.reads());
+    drop((engine, scans, share));
+    assert_eq!((reads.batch_bytes().0, reads.shared_bytes().0), (0, 0));
+    Ok(())
+}
+
+#[test]
+fn gets_and_scans_return_the_written_record_or_an_error() {
+    let mut rng = Rng::from_env();
+    for _ in 0..prkdb_testkit::sweep(40) {
+        run(&mut rng).unwrap();
+    }
+}
+
+#[test]
+fn planted_reads_without_a_check_return_damaged_records() {
+    let (mut rng, _planted) = (Rng::from_env(), bug::plant(Bug::ReadsNotChecked));
+    assert!((0..200).any(|_| run(&mut rng).is_err()));
+}
+
+/// Scans all keys. Returns the decompressed bytes, and whether the scan has read ahead.
+fn decompressed_by_scan(engine: &Engine) -> (usize, bool) {
+    let (mut rest, mut values) = open_scan(engine);
+    let (mut bytes, mut has_read_ahead) = (0, false);
+    while let Some((_, leaf)) = rest.next() {
+        if values.wants_leaves() {
+            bytes += values.decompressed_bytes();
+        }
+        values.read_before(leaf, || rest.clone()).unwrap();
+        has_read_ahead |= values.reads_ahead();
+    }
+    (bytes + values.decompressed_bytes(), has_read_ahead)
+}
+
+#[test]
+fn scan_decompresses_a_batch_once_or_once_for_each_run_beyond_the_cache() {
+    // The number of keys, whether they are written in order, and the largest number of passes over the batches.
+    for (count, is_ordered, passes_max) in [(500, false, 1), (6000, true, 1), (6000, false, 20)] {
+        let (mut engine, mut model) = (Engine::new(), Model::new());
+        let numbers = (0..count).zip(scattered(count));
+        let numbers = numbers.map(|(ordered, other)| if is_ordered { ordered } else { other });
+        write(&mut engine, &mut model, numbers, |number| format!("{number:090}").into_bytes());
+        let (bytes, has_read_ahead) = decompressed_by_scan(&engine);
+        assert!(bytes <= passes_max * count * 105, "{count} keys: {bytes} bytes");
+        assert_eq!(has_read_ahead, passes_max > 1, "{count} keys");
+        if count == 500 {
+            assert_eq!(decompressed_by_scan(&engine), (0, false));
+        }
+    }
+}
+
+#[test]
+fn cached_batches_are_dropped_with_the_last_reader_of_their_segment() {
+    let (mut engine, mut model, mut rng) = (Engine::new(), Model::new(), Rng::from_env());
+    write(&mut engine, &mut model, 0..100, |_| rng.bytes(90));
+    let (_, values) = open_scan(&engine);
+    engine.shard.get(COLLECTION, &key(0)).unwrap();
+    let cached = engine.budget.reads().batch_bytes().0;
+    for _ in 0..10 {
+        write(&mut engine, &mut model, 0..100, |_| rng.bytes(90));
+    }
+    engine.clean();
+    // The shard releases a removed segment at the second call.
+    engine.shard.forget_removed();
+    engine.shard.forget_removed();
+    assert!(cached > 0 && engine.budget.reads().batch_bytes().0 == cached);
+    drop(values);
+    assert_eq!(engine.budget.reads().batch_bytes().0, 0);
+}
