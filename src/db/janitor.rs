@@ -20,12 +20,10 @@ use super::{
     engine::{Done, Engine},
     trim::trim,
 };
-use crate::storage::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, kv::state::Expired, sequencer::LogClock};
+use crate::storage::{SweepPace, kv::state::Expired, sequencer::LogClock};
 
 /// Interval of checks for due work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between two batches, so that other writes proceed: at most 50,000 keys a second.
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// The thread.
 pub(super) struct Janitor {
@@ -40,7 +38,8 @@ impl Janitor {
     /// The system cannot create a thread.
     pub(super) fn start(engine: Arc<Engine>, clock_offset: ClockOffset) -> io::Result<Self> {
         let (stop, stopped) = channel();
-        let mut work = Work { engine, stopped, clock: LogClock::default(), clock_offset };
+        let (clock, pace) = (LogClock::default(), SweepPace::default());
+        let mut work = Work { engine, stopped, clock, clock_offset, pace };
         // The first reading of the clock is trusted.
         work.now_ms();
         let thread =
@@ -64,16 +63,15 @@ impl Janitor {
 /// Errors of every write.
 pub(super) fn sweep_at_opening(engine: &Engine) -> Result<(), DbError> {
     let now_ms = engine.clock.wall_ms().max(engine.shard.log_time_ms());
-    sweep_some(engine, now_ms).map(drop)
+    sweep_some(engine, &mut SweepPace::default(), now_ms).map(drop)
 }
 
 /// Appends the tombstones of the keys that expired first. Returns whether there may be more of them.
-fn sweep_some(engine: &Engine, now_ms: i64) -> Result<bool, DbError> {
-    let shard = &engine.shard;
-    if shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
+fn sweep_some(engine: &Engine, pace: &mut SweepPace, now_ms: i64) -> Result<bool, DbError> {
+    let expired = pace.next(&engine.shard, now_ms);
+    if expired.is_empty() {
         return Ok(false);
     }
-    let expired = shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX);
     debug!(count = expired.iter().map(|it| it.keys.len()).sum::<usize>(), "keys expired");
     // All are submitted before the first is awaited, so that they share a sync.
     let replies: Vec<_> = expired.into_iter().map(|it| begin_sweep(engine, it)).collect();
@@ -110,6 +108,7 @@ struct Work {
     /// Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
     clock: LogClock,
     clock_offset: ClockOffset,
+    pace: SweepPace,
 }
 
 impl Work {
@@ -140,8 +139,10 @@ impl Work {
     /// Appends tombstones for all keys that are expired.
     fn sweep(&mut self) -> Result<(), DbError> {
         loop {
-            let now_ms = self.now_ms();
-            if !sweep_some(&self.engine, now_ms)? || self.is_stopped_within(PAUSE) {
+            let (now_ms, start) = (self.now_ms(), self.engine.clock.monotonic());
+            let has_more = sweep_some(&self.engine, &mut self.pace, now_ms)?;
+            let took = self.engine.clock.monotonic().saturating_sub(start);
+            if !has_more || self.is_stopped_within(SweepPace::pause_after(took)) {
                 return Ok(());
             }
         }

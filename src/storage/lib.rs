@@ -13,6 +13,7 @@ pub mod clock;
 pub mod dir;
 pub mod disk;
 mod error;
+mod expiry;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod kv;
@@ -32,6 +33,7 @@ pub use checkpoint::{
     SnapshotReport, SnapshotVersion, inspect_snapshot,
 };
 pub use error::StorageError;
+pub use expiry::SweepPace;
 pub use kv::{
     range::{KeyRange, after_prefix},
     snapshot::ShardSnapshot,

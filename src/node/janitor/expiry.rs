@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use prkdb_storage::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, kv::state::Expired};
+use prkdb_storage::{SweepPace, kv::state::Expired};
 use prkdb_types::headers::Operation;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,16 +20,17 @@ use crate::{
 
 /// Interval of checks for expired keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between two steps, so that other writes proceed: at most 50,000 keys a second.
+/// Pause before a sweep that may have been refused is retried.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Partitions whose tombstones wait in the queue of the shard together, and so share a sync.
-const PARTITIONS_AT_ONCE: usize = 500;
+/// Requests whose tombstones wait in the queue of the shard together, and so share a sync.
+const REQUESTS_AT_ONCE: usize = 500;
 /// The longest wait for a batch.
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Sweeps a shard until `stop`, as soon as it leads.
 pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: CancellationToken) {
     let mut leading = handle.leading();
+    let mut pace = SweepPace::default();
     loop {
         let term = tokio::select! {
             () = stop.cancelled() => return,
@@ -39,16 +40,16 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
             },
         };
         let is_starting = !node.shards().is_open() || !has_previous_level(&node);
-        let mut has_more = sweep(&node, &handle).await;
+        let mut next_in = sweep(&node, &handle, &mut pace).await;
         if is_starting && is_due(&handle, handle.now_ms()) && !stop.is_cancelled() {
             // A shard can lead before the node accepts writes. Reads must wait for a sweep that was not refused.
             tokio::time::sleep(PAUSE).await;
             continue;
         }
         handle.group.note_sweep(term);
-        while has_more && !stop.is_cancelled() {
-            tokio::time::sleep(PAUSE).await;
-            has_more = sweep(&node, &handle).await;
+        while let Some(pause) = next_in.filter(|_| !stop.is_cancelled()) {
+            tokio::time::sleep(pause).await;
+            next_in = sweep(&node, &handle, &mut pace).await;
         }
         tokio::select! {
             () = stop.cancelled() => return,
@@ -67,15 +68,16 @@ fn is_due(handle: &ShardHandle, now_ms: i64) -> bool {
     handle.shard.next_expiry_ms().is_some_and(|next_ms| next_ms <= now_ms)
 }
 
-/// Appends the tombstones of the keys that expired first. Returns whether there may be more.
-async fn sweep(node: &Node, handle: &ShardHandle) -> bool {
-    let now_ms = handle.now_ms();
+/// Appends the tombstones of the keys that expired first. Returns the pause before the next sweep, if there may be more.
+async fn sweep(node: &Node, handle: &ShardHandle, pace: &mut SweepPace) -> Option<Duration> {
+    let (now_ms, start) = (handle.now_ms(), Instant::now());
+    let expired = pace.next(&handle.shard, now_ms);
     if !is_due(handle, now_ms) {
-        return false;
+        return None;
     }
-    let has_more = stream::iter(handle.shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX))
+    let has_more = stream::iter(expired)
         .map(|expired| append(node, handle, expired))
-        .buffer_unordered(PARTITIONS_AT_ONCE)
+        .buffer_unordered(REQUESTS_AT_ONCE)
         .fold(false, |any, is_appended| std::future::ready(any || is_appended))
         .await;
     if let Some(request) = handle.shard.append_for_mirror_expiry(now_ms) {
@@ -84,7 +86,7 @@ async fn sweep(node: &Node, handle: &ShardHandle) -> bool {
             debug!(shard = handle.number, %failure, "cannot expire the keys of a mirror; will retry");
         }
     }
-    has_more
+    has_more.then(|| SweepPace::pause_after(start.elapsed()))
 }
 
 /// Appends the tombstones of one partition. Returns whether there were any.

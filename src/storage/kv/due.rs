@@ -35,7 +35,7 @@ impl Due {
     }
 
     /// Returns the keys that are expired at a time, in the order of their expiry.
-    pub fn expired(&self, log_time_ms: i64) -> impl Iterator<Item = &[u8]> {
+    pub fn expired(&self, log_time_ms: i64) -> impl Iterator<Item = &[u8]> + Clone {
         let expired = self.keys.iter().take_while(move |(at, _)| *at <= log_time_ms);
         expired.map(|(_, key)| key.as_ref())
     }

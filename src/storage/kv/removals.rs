@@ -7,7 +7,10 @@
 //!
 //! This memory is local to the replica, and affects no applied entry, so checkpoints omit it.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    cell::RefCell,
+    collections::{HashMap, VecDeque},
+};
 
 use bytes::Bytes;
 
@@ -21,12 +24,20 @@ pub const REMOVAL_BYTES_MAX: usize = 4 << 20;
 /// The tombstones that were applied last.
 #[derive(Debug, Default)]
 pub struct Removals {
-    // Never iterated, so its order cannot affect results.
-    last: HashMap<(u32, Bytes), Removal>,
-    order: VecDeque<(u64, (u32, Bytes))>,
+    order: VecDeque<(Removal, (u32, Bytes))>,
+    listed: RefCell<Listed>,
     bytes: usize,
     /// Tombstones of this revision and earlier ones may be missing.
     forgotten: u64,
+}
+
+/// The oldest tombstones by their keys. A query lists the others, so tombstones cost no hashing while nothing queries them.
+#[derive(Debug, Default)]
+struct Listed {
+    // Never iterated, so its order cannot affect results.
+    last: HashMap<(u32, Bytes), Removal>,
+    /// How many of [`Removals::order`] are listed.
+    count: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,22 +68,34 @@ impl Removals {
     pub(super) fn push(&mut self, (revision, offset): (u64, u64), collection: u32, key: &[u8]) {
         let key = (collection, Bytes::copy_from_slice(key));
         self.bytes += key.1.len();
-        // The clone counts a reference.
-        self.order.push_back((revision, key.clone()));
-        self.last.insert(key, Removal { revision, offset });
+        self.order.push_back((Removal { revision, offset }, key));
         while self.order.len() > REMOVALS_MAX || self.bytes > REMOVAL_BYTES_MAX {
-            let Some((revision, key)) = self.order.pop_front() else { return };
+            let Some((Removal { revision, .. }, key)) = self.order.pop_front() else { return };
             self.bytes -= key.1.len();
             self.forgotten = revision;
-            if self.last.get(&key).is_some_and(|last| last.revision == revision) {
-                self.last.remove(&key);
+            let listed = self.listed.get_mut();
+            if listed.count > 0 {
+                listed.count -= 1;
+                if listed.last.get(&key).is_some_and(|last| last.revision == revision) {
+                    listed.last.remove(&key);
+                }
             }
         }
     }
 
+    /// Returns the last known tombstone of a key. The clones count references.
+    fn last(&self, collection: u32, key: &Bytes) -> Option<Removal> {
+        let listed = &mut *self.listed.borrow_mut();
+        for (removal, key) in self.order.range(listed.count..) {
+            listed.last.insert(key.clone(), *removal);
+        }
+        listed.count = self.order.len();
+        listed.last.get(&(collection, key.clone())).copied()
+    }
+
     /// Returns whether a key is known to have a tombstone after an offset.
     pub fn is_after(&self, collection: u32, key: &Bytes, offset: u64) -> bool {
-        self.last.get(&(collection, key.clone())).is_some_and(|removed| removed.offset > offset)
+        self.last(collection, key).is_some_and(|removed| removed.offset > offset)
     }
 
     /// Returns whether a key had a tombstone after `revision`.
@@ -83,7 +106,7 @@ impl Removals {
         if revision < self.forgotten {
             return Since::Forgotten;
         }
-        match self.last.get(&(collection, key.clone())) {
+        match self.last(collection, key) {
             Some(removed) if removed.revision > revision => Since::Removed,
             _ => Since::Untouched,
         }
@@ -119,7 +142,13 @@ mod tests {
         assert_eq!(removals.since(1, &key(0), 9), Since::Forgotten);
         assert_eq!(removals.since(1, &key(1), 10), Since::Removed);
         assert_eq!(removals.order.len(), REMOVALS_MAX);
-        assert_eq!(removals.last.len(), REMOVALS_MAX);
+        // Listed tombstones are forgotten too, and later ones are found.
+        for number in REMOVALS_MAX + 1..=REMOVALS_MAX + 2 {
+            removals.push((10 + number as u64, 5), 1, &key(number));
+        }
+        assert!(removals.is_after(1, &key(REMOVALS_MAX + 1), 4));
+        assert!(!removals.is_after(1, &key(REMOVALS_MAX + 1), 5));
+        assert_eq!(removals.listed.get_mut().last.len(), REMOVALS_MAX);
     }
 
     #[test]
@@ -127,6 +156,7 @@ mod tests {
         let mut removals = Removals::default();
         removals.push((1, 0), 1, &key(0));
         removals.push((2, 0), 1, &key(0));
+        assert_eq!(removals.since(1, &key(0), 1), Since::Removed);
         for number in 1..REMOVALS_MAX {
             removals.push((3, 0), 1, &key(number));
         }

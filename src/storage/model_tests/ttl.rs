@@ -11,11 +11,11 @@ use prkdb_types::{
 
 use super::engine::{COLLECTION, Engine, batch, partition_of, put};
 use crate::{
-    ShardSnapshot, bug,
+    SWEEP_KEYS_MAX, ShardSnapshot, SweepPace, bug,
     log::entry::Payload,
     sequencer::{
-        Answer, Basis, Condition, ConflictKind, KeyChange, KeyRead, Transaction, Verdict,
-        WriteRequest,
+        Answer, Basis, Condition, ConflictKind, KeyChange, KeyRead, PutRun, RunPut, Transaction,
+        Verdict, WriteRequest,
     },
 };
 
@@ -25,6 +25,44 @@ fn expiring(key: &[u8], ms: u64) -> WriteRequest {
         *ttl = Some(Ttl::Ms(ms));
     }
     request
+}
+
+/// Expiry removed at most 1,000 keys in 20 ms, so a faster writer filled the index with expired keys.
+#[test]
+fn sweeps_grow_while_keys_expire_faster_than_they_are_removed() {
+    let (mut engine, mut pace) = (Engine::new(), SweepPace::default());
+    let mut numbers = 0_u32..;
+    // Writes some hundreds of keys, and sweeps 20 ms later. Returns the size of that sweep.
+    let mut round = |engine: &mut Engine, hundreds: usize| {
+        for _ in 0..hundreds {
+            let puts = numbers.by_ref().take(100).map(|number| RunPut {
+                key: number.to_be_bytes().to_vec().into(),
+                value: Bytes::new(),
+                timestamp_ms: 3,
+                ttl: Some(Ttl::Ms(1)),
+            });
+            let (partition, puts) = (partition_of(&[0]), puts.collect());
+            let run = PutRun { partition, collection: COLLECTION, producer: None, puts };
+            engine.accept(&WriteRequest::Puts(run.into()));
+        }
+        engine.commit();
+        engine.now_ms += 20;
+        let before = engine.shard.keys(COLLECTION);
+        for expired in pace.next(&engine.shard, engine.now_ms) {
+            engine.accept(&expired.sweep(Operation::Expired));
+        }
+        engine.commit();
+        before - engine.shard.keys(COLLECTION)
+    };
+    for _ in 0..25 {
+        round(&mut engine, 40);
+        assert!(engine.shard.keys(COLLECTION) <= 20_000);
+    }
+    for _ in 0..20 {
+        round(&mut engine, 1);
+    }
+    assert_eq!(engine.shard.keys(COLLECTION), 0);
+    assert_eq!(round(&mut engine, 20), SWEEP_KEYS_MAX as u64);
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl Sequencer {
         let why = [(headers::OPERATION, reason.name().as_bytes())];
         let mut swept = Vec::with_capacity(keys.len());
         let mut passed_over = None;
-        for (key, version) in keys {
+        for (key, version) in state.prefetching(collection, keys, |(key, _)| key) {
             let is_over = |leaf: Leaf| {
                 (leaf.partition, leaf.version) == (partition, *version)
                     && (reason == Operation::Trimmed

@@ -83,6 +83,18 @@ impl State {
         self.indexes.get(&collection)?.tree.get(key)
     }
 
+    /// Returns items whose keys are about to be looked up, and prefetches their pages. Returns none if the collection has
+    /// no key index here.
+    pub(crate) fn prefetching<'a, T>(
+        &'a self,
+        collection: u32,
+        items: &'a [T],
+        key_of: fn(&'a T) -> &'a [u8],
+    ) -> impl Iterator<Item = &'a T> {
+        let index = self.indexes.get(&collection);
+        index.into_iter().flat_map(move |index| index.tree.prefetching(items.iter(), key_of))
+    }
+
     /// Returns whether a partition has a default time to live.
     pub fn has_ttl(&self, partition: u32) -> bool {
         self.catalog.partitions.get(&partition).is_some_and(|put| put.ttl_ms > 0)
@@ -100,7 +112,8 @@ impl State {
         due.sort_unstable_by_key(|(next_ms, collection, _)| (*next_ms, *collection));
         let ready = due.into_iter().flat_map(|(_, collection, index)| {
             // The keys of one collection may all have to wait for the end of a split, a move or a transaction.
-            index.due.expired(time_ms).take(4 * keys_max).filter_map(move |key| {
+            let keys = index.due.expired(time_ms).take(4 * keys_max);
+            index.tree.prefetching(keys, |key| key).filter_map(move |key| {
                 let leaf = index.tree.get(key)?;
                 let is_ready = self.is_at_home(leaf.partition, key) && !index.pending.has(key);
                 is_ready.then_some((collection, key, leaf))

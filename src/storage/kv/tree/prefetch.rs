@@ -57,6 +57,20 @@ impl Tree {
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> bool {
         self.root.is_large() && self.root.prefetch(keys).is_scattered()
     }
+
+    /// Returns the same items, and prefetches the pages of their keys before the caller looks them up.
+    pub(crate) fn prefetching<'k, T>(
+        &self,
+        mut items: impl Iterator<Item = T> + Clone,
+        key_of: fn(T) -> &'k [u8],
+    ) -> impl Iterator<Item = T> {
+        (0_usize..).map_while(move |position| {
+            if position % PREFETCH_KEYS == 0 {
+                self.prefetch(items.clone().map(key_of));
+            }
+            items.next()
+        })
+    }
 }
 
 #[cfg(test)]
