@@ -85,7 +85,8 @@ def read_costs(binary: str, count: int) -> tuple[float, float, float]:
         expect(values.split() == [value for _, value in pairs], "the gets return other values")
         costs = scanned - before, cpu_seconds(pid) - scanned, max(peak, memory_mib(pid, "RssAnon"))
         cache = node.metric('prkdb_budget_limit{resource="decompressed_batches"}') / 2**20
-    print(f"{count:,} keys, a cache of {cache:.0f} MiB: scan {costs[0]:.1f} s, {GETS:,} gets {costs[1]:.2f} s, {costs[2]:.0f} MiB")
+    print(f"{count:,} keys and a cache of {cache:.0f} MiB: a peak of {costs[2]:.0f} MiB")
+    print(f"the node used {costs[0]:.1f} s of CPU time for the scan, and {costs[1]:.2f} s for {GETS:,} gets")
     return costs
 
 
