@@ -134,6 +134,7 @@ fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Fa
         version: VERSION.to_owned(),
         last_recovery: node.last_loss(|_| true),
         accepts_put_runs: true,
+        accepts_change_runs: context.accepts_change_runs(),
         expiring_token: node.security().expiring_token(context.principal()),
     })
 }

@@ -71,8 +71,7 @@ pub struct Args {
     #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
     #[arg(long, value_name = "DUR", value_parser = values::ttl)]
     ttl: Option<Ttl>,
-    /// Write only keys that do not exist, and reject deletions; sends one request per record. With --atomic, write
-    /// nothing if one of the keys exists
+    /// Write only keys that do not exist, and reject deletions. With --atomic, write nothing if one of the keys exists
     #[arg(long, conflicts_with_all = ["checkpoint", "resume"])]
     if_absent: bool,
     /// Write all records in one transaction, or none of them

@@ -1,9 +1,8 @@
 //! `prkdb delete`: deletes single keys, or all keys with a prefix.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, ops::ControlFlow};
 
-use futures_util::future::join_all;
-use prkdb_client::{Client, ClientError, Delete, Scan};
+use prkdb_client::{BulkLimits, Change, Client, ClientError, Condition, Scan};
 use prkdb_documents::{
     failure::{Failure, Result},
     keys,
@@ -30,8 +29,8 @@ Examples:
 
 /// Up to this number of keys are deleted one after the other, so that a failure leaves all later keys in place.
 const SEQUENTIAL_KEYS: usize = 64;
-/// Number of keys of a longer list that are deleted at the same time; the node syncs them together.
-const CONCURRENT_KEYS: usize = 256;
+/// Number of requests in flight for a longer list, which is deleted in bulk.
+const CONCURRENT_REQUESTS: usize = 256;
 /// The output for so many keys with so many bytes in total fits into a pipe, even if every byte is escaped.
 const SMALL_OUTPUT_KEYS: usize = 64;
 const SMALL_OUTPUT_KEY_BYTES: usize = 4096;
@@ -144,26 +143,34 @@ async fn preview(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Resu
 async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
     let collection = args.collection.name(session)?;
     let mut client = session.client_to_write(&collection).await?;
-    let mut missing = Vec::new();
-    let mut deleted = 0;
-    let at_once = if keys.len() <= SEQUENTIAL_KEYS { 1 } else { CONCURRENT_KEYS };
+    let at_once = if keys.len() <= SEQUENTIAL_KEYS { 1 } else { keys.len() };
     if at_once > 1 {
         client.write_as_one_writer();
+        // The time limit is for waiting for a node, not for the whole list.
+        client = client.with_own_timeouts();
     }
-    for keys in keys.chunks(at_once) {
-        let deletes = keys.iter().map(|key| delete(&client, &collection, key, args.if_version));
+    let condition = args.if_version.map(Condition::Version);
+    let deletion = |key: Vec<u8>| Change { key: key.into(), condition, ..Change::default() };
+    let deletions: Vec<Change> = keys.into_iter().map(deletion).collect();
+    let mut missing = Vec::new();
+    let mut deleted = 0;
+    for deletions in deletions.chunks(at_once) {
+        let results = session.writing(delete(&client, &collection, deletions)).await;
         let mut first_failure = None;
-        for (key, existed) in keys.iter().zip(session.writing(join_all(deletes)).await) {
+        for (Change { key, .. }, existed) in deletions.iter().zip(results) {
             match existed {
-                Ok(true) => deleted += 1,
-                Ok(false) => missing.push(key.clone()),
-                Err(failure) => first_failure = first_failure.or(Some(failure)),
+                Some(Ok(true)) => deleted += 1,
+                Some(Ok(false)) => missing.push(key.to_vec()),
+                Some(Err(error)) if first_failure.is_none() => {
+                    let context = format!("delete {}", escape_bytes(key));
+                    first_failure = Some(session::failure(&error).context(context));
+                }
+                Some(Err(_)) | None => {}
             }
         }
         if let Some(failure) = first_failure {
             return Err(midway(failure, deleted).into());
         }
-        // The time limit is for waiting for a node, not for the whole list.
         client = client.with_deadline(session.deadline());
     }
     report(session, deleted, &missing)?;
@@ -190,20 +197,23 @@ pub(crate) fn midway(failure: Failure, deleted: u64) -> Failure {
     failure.into_partial(format!("{deleted} deleted before the error")).details(details.into())
 }
 
-/// Returns whether the key had a value.
+/// Returns for each key whether it had a value; `None` if its deletion was not sent, because another one has failed.
 async fn delete(
     client: &Client,
     collection: &str,
-    key: &[u8],
-    version: Option<u64>,
-) -> std::result::Result<bool, Failure> {
-    let mut delete = Delete::new(collection, key.to_vec());
-    if let Some(version) = version {
-        delete = delete.if_version(version);
-    }
-    let deleted = Box::pin(client.delete(delete)).await;
-    let context = || format!("delete {}", escape_bytes(key));
-    Ok(deleted.map_err(|error| session::failure(&error).context(context()))?.existed == Some(true))
+    deletions: &[Change],
+) -> Vec<Option<std::result::Result<bool, Box<ClientError>>>> {
+    let mut results = vec![None; deletions.len()];
+    let limits = BulkLimits::of_requests(CONCURRENT_REQUESTS);
+    let deleting = client.write_all(collection, deletions, limits, |position, written| {
+        let flow = if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(0) };
+        if let Some(result) = results.get_mut(position) {
+            *result = Some(written.map(|it| it.existed == Some(true)).map_err(Box::new));
+        }
+        flow
+    });
+    Box::pin(deleting).await;
+    results
 }
 
 /// Counts the keys with the prefix, asks, and deletes them; keys that are added meanwhile are deleted too.

@@ -32,7 +32,10 @@ impl Leader {
     /// Returns the refusal that sends a client to this leader.
     pub(crate) fn redirect(self, shard: u32) -> Failure {
         let message = format!("shard {shard} is led by node {}", self.node_id);
-        Failure { leader_address: self.advertised, ..Failure::new(ErrorCode::NotLeader, message) }
+        Failure {
+            leader_address: self.advertised.into(),
+            ..Failure::new(ErrorCode::NotLeader, message)
+        }
     }
 }
 

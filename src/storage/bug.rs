@@ -179,6 +179,10 @@ pub enum Bug {
     RangeCheckedBeforeRetry,
     /// Conditions and deletes ignore the puts of a run until it is applied.
     RunHiddenFromConditions,
+    /// A late attempt of a run of changes is decided again, although its retry was refused.
+    RefusedRunDecidedAgain,
+    /// Conditions ignore a run of changes until it is applied.
+    ChangesHiddenFromConditions,
     /// A duplicate is accepted as a new write if its producer has written a later batch.
     OnlyLastBatchRecognised,
     /// A run of gets with the consistency `follower` does not wait for the leader's read index.

@@ -1,6 +1,7 @@
 //! The engine, driven inline on a simulated disk, against a plain map.
 
 mod backlog;
+mod changes;
 mod compaction;
 mod compressed;
 mod engine;
@@ -64,6 +65,8 @@ enum Step {
     Transaction(Vec<(u8, Option<u8>)>, Isolation),
     /// Puts to one partition, each with a key and a time to live.
     Run(Vec<(u8, Option<u8>)>),
+    /// Conditional puts and deletions in one partition.
+    Changes(Vec<changes::Drawn>),
     Restart,
     Crash,
 }
@@ -80,6 +83,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..12u8).prop_map(Step::Delete),
         2 => prop::collection::vec((0..12u8, any::<Option<u8>>()), 1..20).prop_map(Step::Batch),
         3 => prop::collection::vec((0..12u8, any::<Option<u8>>()), 1..20).prop_map(Step::Run),
+        3 => prop::collection::vec(changes::drawn(), 1..12).prop_map(Step::Changes),
         4 => Just(Step::Commit),
         2 => Just(Step::Hold),
         3 => (prop::collection::vec((0..12u8, any::<Option<u8>>()), 1..5), any::<bool>()).prop_map(
@@ -160,6 +164,7 @@ fn run(mut engine: Engine, steps: Vec<Step>) -> usize {
                     model.insert(vec![key], Kept { value: vec![value], version, ttl_ms, commit });
                 }
             }
+            Step::Changes(drawn) => changes::run(&mut engine, &mut model, drawn),
             Step::Wait(ms) => engine.now_ms += i64::from(ms),
             Step::Sweep(keys_max) => {
                 engine.commit();
@@ -296,9 +301,8 @@ fn the_engine_agrees_with_a_map() {
     assert!(cleanings > prkdb_testkit::sweep(1000), "{cleanings} cleanings in {} cases", cases());
 }
 
-#[test]
-fn planted_cleanings_are_seen_by_the_map() {
-    let planted = bug::plant(Bug::CleanForgetsKeys);
+fn assert_seen_by_the_map(bug: Bug) {
+    let planted = bug::plant(bug);
     let found = TestRunner::new(ProptestConfig {
         failure_persistence: None,
         max_shrink_iters: 0,
@@ -310,6 +314,16 @@ fn planted_cleanings_are_seen_by_the_map() {
     });
     drop(planted);
     assert!(found.is_err());
+}
+
+#[test]
+fn planted_cleanings_are_seen_by_the_map() {
+    assert_seen_by_the_map(Bug::CleanForgetsKeys);
+}
+
+#[test]
+fn planted_run_that_conditions_ignore_is_seen_by_the_map() {
+    assert_seen_by_the_map(Bug::ChangesHiddenFromConditions);
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod backup;
 mod batch;
 mod broken;
 mod budget;
+mod bulk;
 mod cases;
 mod changes;
 mod client_file;

@@ -3,8 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prkdb_proto::v1::{
-    ErrorDetail, ExchangeRequest, GetRequest, MultiGetRequest, Producer, PutRequest, PutRunRequest,
-    exchange_reply::Result as Answer, exchange_request::Operation, put_run_request,
+    ChangeRunRequest, ErrorDetail, ExchangeRequest, GetRequest, MultiGetRequest, Producer,
+    PutRequest, PutRunRequest,
+    change_run_request::{Change, change::Condition},
+    exchange_reply::Result as Answer,
+    exchange_request::Operation,
+    put_run_request,
 };
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt as _, iter, wrappers::ReceiverStream};
@@ -220,5 +224,63 @@ async fn a_run_of_a_producer_is_applied_once_and_an_invalid_run_not_at_all() {
         assert!(id == 1 || reply.existed == [false, true], "{:?}", reply.existed);
     }
     assert_eq!(rig.log_ends("default").await.iter().sum::<u64>(), 2);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn run_of_changes_is_refused_with_each_obstacle_and_applied_once_without_them() {
+    let rig = Rig::start().await;
+    let partition = partition_of(b"k", 3);
+    let names = (0..).map(|number| format!("k{number}"));
+    let mut keys = names.filter(|key| partition_of(key.as_bytes(), 3) == partition);
+    let mut change = |value: Option<&'static str>, condition| Change {
+        key: keys.next().unwrap().into(),
+        value: value.map(Into::into),
+        condition,
+        ..Change::default()
+    };
+    let absent = Some(Condition::IfAbsent(true));
+    let (first, second, missing) =
+        (change(Some(""), absent), change(Some("v"), absent), change(None, None));
+    let too_many: Vec<_> = (0..1001).map(|_| change(Some("v"), None)).collect();
+    let run = |id, changes: &[Change]| ChangeRunRequest {
+        collection: "default".into(),
+        partition,
+        producer: Some(Producer { id, ..Producer::default() }),
+        changes: changes.to_vec(),
+    };
+    let send = async |run| {
+        exchange(&rig, vec![ask(0, Operation::ChangeRun(run))]).await.remove(&0).unwrap()
+    };
+    let both = [first.clone(), second.clone()];
+    for (run, code) in [
+        (run(7, &[]), "invalid_argument"),
+        (run(7, &too_many), "invalid_argument"),
+        (run(7, &[first.clone(), first.clone()]), "invalid_argument"),
+        (run(7, &[Change { value: None, ..first.clone() }]), "invalid_argument"),
+        (run(7, &[Change { ttl_ms: Some(9), ..missing.clone() }]), "invalid_argument"),
+        (run(7, &[first.clone(), Change::default()]), "key_empty"),
+        (ChangeRunRequest { producer: None, ..run(7, &both) }, "invalid_argument"),
+        (ChangeRunRequest { partition: (partition + 1) % 3, ..run(7, &both) }, "wrong_partition"),
+    ] {
+        assert_eq!(refusal(&send(run).await).code, code);
+    }
+    for is_retry in [false, true] {
+        let Answer::Write(reply) = send(run(7, &both)).await else { panic!("refused") };
+        assert_eq!((reply.offset, reply.duplicate), (0, is_retry));
+    }
+    let blocked = run(8, &[Change { condition: None, ..first }, second, missing]);
+    let answer = send(blocked.clone()).await;
+    let listed = refusal(&answer).refused_changes.iter();
+    let listed =
+        listed.map(|it| (it.position, it.error.as_ref().map(|error| error.current_version)));
+    assert_eq!(listed.collect::<Vec<_>>(), [(1, Some(Some(1))), (2, None)]);
+    let again = send(blocked).await;
+    assert_eq!(
+        (&*refusal(&again).code, refusal(&again).refused_changes.len()),
+        ("version_mismatch", 0)
+    );
+    assert!(matches!(send(run(9, &too_many[1..])).await, Answer::Write(_)));
+    assert_eq!(rig.log_ends("default").await.iter().sum::<u64>(), 1002);
     rig.stop().await;
 }

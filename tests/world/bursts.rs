@@ -1,17 +1,19 @@
 //! Bursts of concurrent writes, whose puts share batches. Keys repeat within a burst, among deletes and conditional writes.
+//! Some bursts are sent in bulk, so that their deletes and conditional writes share batches too.
 //!
 //! The log decides the order of the writes. Each response must match a replay of the log, and that order must agree with real time.
 
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    ops::ControlFlow,
     time::Duration,
 };
 
 use futures_util::future::join_all;
 use prkdb_client::{
-    Client, ClientError, Condition, Consumer, ConsumerOptions, Delete, ErrorCode, Get, Outcome,
-    Put, StartAt, Written, wire,
+    BulkLimits, Change, Client, ClientError, Condition, Consumer, ConsumerOptions, Delete,
+    ErrorCode, Get, Outcome, Put, StartAt, Written, wire,
 };
 use tokio::time::sleep;
 
@@ -49,6 +51,33 @@ impl Write {
             }
         }
     }
+}
+
+/// How a burst is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// Each write is a call.
+    Single,
+    /// So many concurrent calls of `write_all` share the writes.
+    Bulk(usize),
+}
+
+/// Returns the result of each change; `None` if it was not sent, because another one has failed.
+pub(crate) async fn write_all(
+    client: &Client,
+    collection: &str,
+    changes: &[Change],
+) -> Vec<Option<Result<Written, ClientError>>> {
+    let mut results = vec![None; changes.len()];
+    let answered = |position: usize, result: Result<Written, ClientError>| {
+        let has_failed = result.as_ref().is_err_and(|it| it.code() != ErrorCode::VersionMismatch);
+        assert!(results[position].replace(result).is_none(), "a change has two results");
+        if has_failed { ControlFlow::Break(0) } else { ControlFlow::Continue(()) }
+    };
+    Box::pin(client.write_all(collection, changes, BulkLimits::of_requests(4), answered)).await;
+    let has_failure = results.iter().flatten().any(Result::is_err);
+    assert!(has_failure || results.iter().all(Option::is_some), "a change has no result");
+    results
 }
 
 #[derive(Debug)]
@@ -142,7 +171,9 @@ impl Bursts {
             while !run.is_ending() {
                 let keys = keys::LETTERS.map(|letter| format!("{letter}{}", self.count.get() / 4));
                 let writes = self.draw(&keys.each_ref().map(String::as_str));
-                tokio::join!(self.send(&client, &writes), sometimes_lose_responses());
+                let form =
+                    chance::one_of(&[Form::Single, Form::Single, Form::Bulk(1), Form::Bulk(2)]);
+                tokio::join!(self.send_as(form, &client, &writes), sometimes_lose_responses());
                 sleep(chance::millis(0..400)).await;
             }
         };
@@ -175,24 +206,45 @@ impl Bursts {
 
     /// Starts the writes together, and waits for all responses.
     pub(crate) async fn send(&self, client: &Client, writes: &[(&str, Write)]) {
+        self.send_as(Form::Single, client, writes).await;
+    }
+
+    pub(crate) async fn send_as(&self, form: Form, client: &Client, writes: &[(&str, Write)]) {
         let burst = self.count.replace(self.count.get() + 1);
         let first = self.calls.borrow().len();
-        let call = async |(number, &(key, write)): (usize, &(&str, Write))| {
-            let timestamp_ms = FIRST_TIMESTAMP_MS + i64::try_from(number).unwrap();
-            let put = Put::new(&self.collection, key.to_owned(), number.to_string())
-                .timestamp_ms(timestamp_ms);
-            let delete = Delete::new(&self.collection, key.to_owned()).timestamp_ms(timestamp_ms);
-            let result = match write {
-                Write::Put => client.put(put).await,
-                Write::PutIf(condition) => client.put(put.only_if(condition)).await,
-                Write::Delete => client.delete(delete).await,
-                Write::DeleteIf(version) => client.delete(delete.if_version(version)).await,
+        let changes: Vec<Change> = (first..).zip(writes).map(change_of).collect();
+        let responses = async {
+            let Form::Bulk(calls) = form else {
+                return join_all(
+                    changes.iter().map(async |it| Some(self.send_one(client, it).await)),
+                )
+                .await;
             };
-            let response = Response::of(write, result);
-            Call { key: key.to_owned(), write, burst, response, stored: None }
+            let parts = changes.chunks(changes.len().div_ceil(calls));
+            let results = join_all(parts.map(|part| write_all(client, &self.collection, part)));
+            results.await.into_iter().flatten().collect()
         };
-        let calls = bounded("a burst", join_all((first..).zip(writes).map(call))).await;
+        let results = bounded("a burst", Box::pin(responses)).await;
+        let calls = writes.iter().zip(results).map(|(&(key, write), result)| {
+            let response = result.map_or(Response::Refused, |result| Response::of(write, result));
+            Call { key: key.to_owned(), write, burst, response, stored: None }
+        });
         self.calls.borrow_mut().extend(calls);
+    }
+
+    async fn send_one(&self, client: &Client, change: &Change) -> Result<Written, ClientError> {
+        let (key, timestamp_ms) = (change.key.clone(), change.timestamp_ms.unwrap());
+        let Some(value) = change.value.clone() else {
+            let delete = Delete::new(&self.collection, key).timestamp_ms(timestamp_ms);
+            return match change.condition {
+                Some(Condition::Version(version)) => {
+                    client.delete(delete.if_version(version)).await
+                }
+                _ => client.delete(delete).await,
+            };
+        };
+        let put = Put::new(&self.collection, key, value).timestamp_ms(timestamp_ms);
+        client.put(change.condition.into_iter().fold(put, Put::only_if)).await
     }
 
     /// Compares the log and the keys with the responses, and counts the situations that the bursts have reached.
@@ -244,6 +296,21 @@ impl Bursts {
     }
 }
 
+/// Returns the change of the call with a number.
+fn change_of((number, &(key, write)): (usize, &(&str, Write))) -> Change {
+    Change {
+        key: key.to_owned().into(),
+        value: write.is_put().then(|| number.to_string().into()),
+        condition: match write {
+            Write::Put | Write::Delete => None,
+            Write::PutIf(condition) => Some(condition),
+            Write::DeleteIf(version) => Some(Condition::Version(version)),
+        },
+        timestamp_ms: Some(FIRST_TIMESTAMP_MS + i64::try_from(number).unwrap()),
+        ..Change::default()
+    }
+}
+
 /// Checks each record of a key against the records before it.
 fn check_replay(run: &Run, log: &[&Call]) {
     for (at, call) in log.iter().enumerate() {
@@ -272,6 +339,9 @@ fn check_response(run: &Run, call: &Call, log: &[&Call]) {
             if (written.partition, written.offset) == (stored.partition, stored.offset) =>
         {
             run.count("burst_writes");
+            let is_in_run = call.write != Write::Put && stored.shared_batch.is_some();
+            run.count_up("changes_in_runs", is_in_run.into());
+            run.count_up("retried_changes_in_runs", (is_in_run && written.duplicate).into());
             run.count_up(
                 "retried_shared_puts",
                 (written.duplicate && stored.shared_batch.is_some()).into(),

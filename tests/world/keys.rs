@@ -4,12 +4,13 @@ use std::{cell::Cell, time::Duration};
 
 use futures_util::future::join_all;
 use prkdb_client::{
-    Client, ClientError, Consistency, Delete, ErrorCode, Get, MultiGet, Outcome, Put,
+    Change, Client, ClientError, Condition, Consistency, Delete, ErrorCode, Get, MultiGet, Outcome,
+    Put,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    chance,
+    bursts, chance,
     deadlines::bounded,
     history::{Did, History},
     run::{Run, refuse_internal},
@@ -34,6 +35,11 @@ fn number(value: &[u8]) -> u64 {
     str::from_utf8(value).unwrap().trim().parse().unwrap()
 }
 
+/// Returns a key of a round, and a neighbour that only calls in bulk write.
+fn twins(letter: &str, round: u64) -> [String; 2] {
+    [format!("{letter}{round}"), format!("{letter}{round}+")]
+}
+
 impl Keys {
     /// Calls until the run ends.
     pub(crate) async fn work(&self, run: &Run) {
@@ -43,12 +49,13 @@ impl Keys {
             while !run.is_ending() {
                 let call = self.calls.replace(self.calls.get() + 1);
                 let key = format!("{}{}", chance::one_of(&LETTERS), call / CALLS_PER_ROUND);
-                let kind = chance::below(8);
+                let kind = chance::below(9);
                 let done = match kind {
                     0 | 1 => self.read(&client, &key, Consistency::Linearizable).await,
                     2 => self.read_anywhere(run, &mut reader, &key).await,
                     6 => self.read_several(run, &client, call / CALLS_PER_ROUND).await,
                     7 => self.read_together(run, &client, call / CALLS_PER_ROUND).await,
+                    8 => self.write_in_bulk(run, &client, call).await,
                     _ => match self.write(&client, &key, call).await {
                         Ok(()) if kind == 3 => self.read_anywhere(run, &mut reader, &key).await,
                         result => result,
@@ -63,6 +70,18 @@ impl Keys {
             }
         };
         join_all((0..CLIENTS).map(client)).await;
+    }
+
+    /// Makes one call, which most often writes in bulk.
+    pub(crate) async fn call_mostly_in_bulk(&self, run: &Run, client: &Client) {
+        let call = self.calls.replace(self.calls.get() + 1);
+        let [key, _] = twins(chance::one_of(&LETTERS), call / CALLS_PER_ROUND);
+        let done = match chance::below(5) {
+            0 => self.read(client, &key, Consistency::Linearizable).await,
+            1 => self.write(client, &key, call).await,
+            _ => self.write_in_bulk(run, client, call).await,
+        };
+        done.err().iter().for_each(refuse_internal);
     }
 
     /// Reads with a drawn consistency at a drawn node. The reader never writes, so it does not know the leader.
@@ -174,13 +193,60 @@ impl Keys {
         answer.map(drop)
     }
 
+    /// Creates and deletes keys of a round in one call. Each key has a twin, so that some of them share a partition.
+    async fn write_in_bulk(
+        &self,
+        run: &Run,
+        client: &Client,
+        call: u64,
+    ) -> Result<(), ClientError> {
+        let round = call / CALLS_PER_ROUND;
+        let letters = (0..=chance::below(2)).map(|_| chance::one_of(&LETTERS));
+        let keys: Vec<String> = letters.flat_map(|it| twins(it, round)).collect();
+        // Every value is written once at most.
+        let values = (1..).map(|position| (!chance::one_in(3)).then_some(position << 32 | call));
+        let values: Vec<Option<u64>> = values.take(keys.len()).collect();
+        let change = |(key, value): (&String, &Option<u64>)| Change {
+            key: key.clone().into(),
+            value: value.map(|value| format!("{value:2000}").into()),
+            condition: value.map(|_| Condition::Absent),
+            ..Change::default()
+        };
+        let changes: Vec<Change> = keys.iter().zip(&values).map(change).collect();
+        let begun = self.history.begin();
+        let results =
+            bounded("a bulk write", bursts::write_all(client, COLLECTION, &changes)).await;
+        let mut done = Ok(());
+        for ((key, value), result) in keys.iter().zip(values).zip(results) {
+            let wanted = value.map_or(Did::Deleted(None), Did::Created);
+            match result {
+                None => {}
+                Some(Ok(written)) => {
+                    let did = value.map_or(Did::Deleted(written.existed), Did::Created);
+                    self.history.answered(key, begun, did);
+                    run.count("bulk_changes");
+                }
+                Some(Err(error)) if error.code() == ErrorCode::VersionMismatch => {
+                    self.history.answered(key, begun, Did::FoundTaken);
+                    run.count("refused_bulk_changes");
+                }
+                Some(Err(error)) => {
+                    refuse_internal(&error);
+                    if error.outcome() != Some(Outcome::NotApplied) {
+                        self.history.unknown(key, begun, wanted);
+                    }
+                    done = Err(error);
+                }
+            }
+        }
+        done
+    }
+
     /// Reads every key once more, and checks all answers.
     pub(crate) async fn check(&self, client: &Client) {
         for round in 0..=self.calls.get() / CALLS_PER_ROUND {
-            for letter in LETTERS {
-                self.read(client, &format!("{letter}{round}"), Consistency::Linearizable)
-                    .await
-                    .unwrap();
+            for key in LETTERS.into_iter().flat_map(|letter| twins(letter, round)) {
+                self.read(client, &key, Consistency::Linearizable).await.unwrap();
             }
         }
         self.history.check().unwrap_or_else(|wrong| panic!("{wrong}"));

@@ -176,7 +176,8 @@ fn one_seed() {
 
 #[test]
 fn seeds_keep_every_promise() {
-    assert_seeds_pass(FAULTS, 4);
+    assert_seeds_pass(FAULTS, 4)
+        .assert_counted(FAULTS, &["changes_in_runs", "refused_bulk_changes"]);
 }
 
 #[test]

@@ -39,6 +39,11 @@ fn scenarios_catch_their_injected_bugs() {
             "is applied twice",
         ),
         ("late_attempt_has_no_effect", "OnlyLastBatchRecognised", "is applied twice"),
+        (
+            "late_attempt_of_a_refused_run_has_no_effect",
+            "RefusedRunDecidedAgain",
+            "world/bursts.rs",
+        ),
         ("late_attempt_has_no_effect", "SequenceNotUsedUp", "a late write replaces a newer one"),
         (
             "writes_see_the_keys_of_a_pending_shared_batch",

@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     backups::Backups,
+    bursts::Form,
     faults, groups,
     half::faults::Fault,
     hosts::{self, Hosts},
@@ -74,8 +75,11 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    shared_batch_is_applied_once_after_a_lost_response: 101, 3, retries::lost_responses;
-    late_attempt_has_no_effect: 102, 3, retries::late_attempts;
+    shared_batch_is_applied_once_after_a_lost_response: 101, 3, retries::lost_responses, Form::Single;
+    run_of_changes_is_applied_once_after_a_lost_response: 171, 3, retries::lost_responses, Form::Bulk(1);
+    late_attempt_has_no_effect: 102, 3, retries::late_attempts, Form::Single;
+    late_attempt_of_a_refused_run_has_no_effect: 172, 3, retries::late_attempts, Form::Bulk(1);
+    bulk_writes_are_linearizable_across_retries_and_an_election: 173, 3, retries::bulk_writes_beside_faults;
     writes_see_the_keys_of_a_pending_shared_batch: 103, 1, retries::keys_of_shared_batches;
     reads_see_an_acknowledged_write_at_a_node_that_is_behind: 104, 3, reads::nodes_that_are_behind;
     node_with_an_old_catalogue_does_not_report_a_new_partition_as_missing: 162, 3, reads::commit_with_an_old_catalogue;

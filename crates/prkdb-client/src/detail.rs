@@ -13,7 +13,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use crate::error::{ConflictKey, Outcome, Refusal};
+use crate::error::{ConflictKey, Outcome, Refusal, RefusedChange};
 
 /// The type that names our detail inside `google.rpc.Status`.
 const DETAIL_TYPE: &str = "type.googleapis.com/prkdb.v1.ErrorDetail";
@@ -43,6 +43,7 @@ pub(crate) fn of_status(status: &Status) -> Refusal {
             current_version: None,
             conflict: None,
             detailed: false,
+            refused_changes: Vec::new(),
         },
     }
 }
@@ -66,6 +67,10 @@ pub(crate) fn refusal(detail: ErrorDetail, status: Option<Code>) -> Refusal {
         collection: detail.conflict_collection,
         key: detail.conflict_key,
     });
+    let refused_changes = detail.refused_changes.into_iter().map(|change| RefusedChange {
+        position: change.position as usize,
+        refusal: change.error.map(|error| Box::new(refusal(error, None))),
+    });
     Refusal {
         code: known.or(status.map(code_of)).unwrap_or(ErrorCode::Internal),
         message,
@@ -75,6 +80,7 @@ pub(crate) fn refusal(detail: ErrorDetail, status: Option<Code>) -> Refusal {
         current_version: detail.current_version,
         conflict,
         detailed: true,
+        refused_changes: refused_changes.collect(),
     }
 }
 

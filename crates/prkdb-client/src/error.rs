@@ -71,6 +71,15 @@ pub struct Refusal {
     pub conflict: Option<ConflictKey>,
     /// Whether the server sent these details; otherwise they were derived from the gRPC code.
     pub detailed: bool,
+    /// For a run of changes: those that prevent it.
+    pub(crate) refused_changes: Vec<RefusedChange>,
+}
+
+/// The position of a change in its run, and its own refusal; `None` for the deletion of a key without a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RefusedChange {
+    pub(crate) position: usize,
+    pub(crate) refusal: Option<Box<Refusal>>,
 }
 
 /// The key on which a transaction failed: another write of it came first.

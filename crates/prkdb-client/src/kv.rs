@@ -53,8 +53,7 @@ impl Put {
     /// [`Ttl::Never`], which overrides the default of the collection.
     #[must_use]
     pub fn ttl(mut self, ttl: impl Into<Ttl>) -> Self {
-        // The protocol reserves the largest number for "never".
-        self.request.ttl_ms = Some(ttl_ms(ttl.into()).unwrap_or(u64::MAX));
+        self.request.ttl_ms = Some(ttl_of_put(ttl.into()));
         self
     }
 
@@ -68,14 +67,6 @@ impl Put {
     #[must_use]
     pub fn if_version(self, version: u64) -> Self {
         self.only_if(Condition::Version(version))
-    }
-
-    /// Only if the key has had no value since its tombstone at this offset. It is not part of the stable API.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn if_deleted_at(mut self, offset: u64) -> Self {
-        self.request.deleted_at = Some(offset);
-        self.if_absent()
     }
 
     /// Only if this holds.
@@ -113,6 +104,11 @@ impl Put {
     pub fn key(&self) -> &Bytes {
         &self.request.key
     }
+}
+
+/// The protocol reserves the largest number for "never".
+pub(crate) fn ttl_of_put(ttl: Ttl) -> u64 {
+    ttl_ms(ttl).unwrap_or(u64::MAX)
 }
 
 fn ttl_ms(ttl: Ttl) -> Option<u64> {

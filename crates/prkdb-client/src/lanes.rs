@@ -243,11 +243,6 @@ impl LaneGuard {
         self.in_flight = in_flight;
     }
 
-    /// Counts a write that was applied.
-    pub(crate) fn advance(&mut self, key: PartitionKey) {
-        self.advance_by(key, 1);
-    }
-
     /// Counts records that were applied.
     pub(crate) fn advance_by(&mut self, key: PartitionKey, records: u32) {
         if let Some(lane) = &mut self.lane {
@@ -292,7 +287,7 @@ mod tests {
         let lanes = Lanes::new();
         let mut first = lanes.take().await.unwrap();
         let producer = first.producer(KEY);
-        first.advance(KEY);
+        first.advance_by(KEY, 1);
         drop(first);
         let second = lanes.take().await.unwrap();
         assert_eq!(second.producer(KEY), Producer { sequence: 1, ..producer });

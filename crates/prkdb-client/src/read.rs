@@ -139,6 +139,7 @@ async fn unary(
                 .map_err(|status| link.fault(status)),
             Operation::Put(_)
             | Operation::PutRun(_)
+            | Operation::ChangeRun(_)
             | Operation::Delete(_)
             | Operation::GetRun(_) => Err(link.wrong_answer("about a read")),
         }

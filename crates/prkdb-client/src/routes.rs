@@ -29,6 +29,10 @@ pub struct Partitions {
     collection: wire::Collection,
     /// Whether the cluster accepted runs of puts when it described the collection.
     pub(crate) accepts_put_runs: bool,
+    /// The same for runs of changes.
+    pub(crate) accepts_change_runs: bool,
+    /// The largest message of the node that described the collection.
+    pub(crate) message_bytes_max: usize,
     table: Arc<PartitionTable>,
     /// The partition that gets the keys from each of these on.
     range_starts: BTreeMap<Bytes, u32>,
@@ -66,6 +70,8 @@ impl Partitions {
         Ok(Self {
             collection: collection.clone(),
             accepts_put_runs: false,
+            accepts_change_runs: false,
+            message_bytes_max: usize::MAX,
             described: Instant::now(),
             table,
             range_starts: ranges.iter().map(|range| range.from.clone()).zip(0..).collect(),

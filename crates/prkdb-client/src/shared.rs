@@ -246,6 +246,9 @@ impl Shared {
             Fault::Final(ClientError::Protocol { address: link.address().to_owned(), reason })
         })?;
         partitions.accepts_put_runs = reply.accepts_put_runs;
+        partitions.accepts_change_runs = reply.accepts_change_runs;
+        partitions.message_bytes_max =
+            usize::try_from(link.message_bytes_max()).unwrap_or(usize::MAX);
         Ok(self.routes.store(partitions))
     }
 }

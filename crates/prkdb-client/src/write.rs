@@ -24,11 +24,13 @@ use crate::{
     shared::Shared,
 };
 
-/// A put or a delete with its time.
+/// A put, a delete or a run of them, with its time.
 #[derive(Debug)]
 pub(crate) enum Write {
     Put(v1::PutRequest),
     Delete(v1::DeleteRequest),
+    /// It goes to the partition of its first key. The node refuses it if another key belongs elsewhere.
+    Run(v1::ChangeRunRequest),
 }
 
 impl Write {
@@ -42,6 +44,7 @@ impl Write {
         match self {
             Self::Put(request) => &request.collection,
             Self::Delete(request) => &request.collection,
+            Self::Run(request) => &request.collection,
         }
     }
 
@@ -49,13 +52,7 @@ impl Write {
         match self {
             Self::Put(request) => &request.key,
             Self::Delete(request) => &request.key,
-        }
-    }
-
-    fn value_bytes(&self) -> usize {
-        match self {
-            Self::Put(request) => request.value.len(),
-            Self::Delete(_) => 0,
+            Self::Run(request) => request.changes.first().map_or(&[], |change| &change.key),
         }
     }
 
@@ -70,6 +67,10 @@ impl Write {
                 request.partition = Some(partition);
                 request.producer = Some(producer);
             }
+            Self::Run(request) => {
+                request.partition = partition;
+                request.producer = Some(producer);
+            }
         }
     }
 
@@ -78,15 +79,22 @@ impl Write {
         match self {
             Self::Put(request) => Operation::Put(request.clone()),
             Self::Delete(request) => Operation::Delete(request.clone()),
+            Self::Run(request) => Operation::ChangeRun(request.clone()),
         }
     }
 
     /// Returns whether the write appended a record: a delete that found nothing appends none.
     fn wrote(&self, reply: &v1::WriteReply) -> bool {
         match self {
-            Self::Put(_) => true,
+            Self::Put(_) | Self::Run(_) => true,
             Self::Delete(_) => reply.existed || reply.duplicate,
         }
+    }
+
+    /// Returns how many records it appends.
+    fn records(&self) -> u32 {
+        let Self::Run(request) = self else { return 1 };
+        u32::try_from(request.changes.len()).unwrap_or(u32::MAX)
     }
 }
 
@@ -137,6 +145,10 @@ impl Shared {
                 self.routes.forget(&partitions);
                 course.lane.iter_mut().for_each(|lane| lane.set_in_flight(false));
                 course.leader = None;
+                if let Write::Run(_) = course.write {
+                    let message = "a split has separated the keys of a run".to_owned();
+                    return Err(ClientError::Request { code: ErrorCode::WrongPartition, message });
+                }
                 if Box::pin(attempts.follow_split()).await {
                     continue;
                 }
@@ -293,7 +305,7 @@ impl Shared {
         {
             self.routes.forget(partitions);
         }
-        let next = attempts.next(fault).await;
+        let next = attempts.next(fault).await.map_err(|error| course.doubted(error, attempts));
         if let Err(error) = &next {
             course.failed(error, attempts.is_in_doubt());
         } else if let Some(lane) = &mut course.lane {
@@ -312,6 +324,16 @@ impl Course {
         let wrote = self.write.wrote(&reply);
         self.settle(wrote);
         reply
+    }
+
+    /// Returns the error with which the write ends. The log notes the refusal of a run only if it lists changes. After any other
+    /// refusal, an earlier attempt may still be applied, so the caller must not send the changes again.
+    fn doubted(&self, error: ClientError, attempts: &Attempts) -> ClientError {
+        let is_open = matches!(self.write, Write::Run(_))
+            && self.may_arrive_late
+            && error.outcome() == Some(Outcome::NotApplied)
+            && error.code() != ErrorCode::VersionMismatch;
+        if is_open { attempts.unknown(error.to_string()) } else { error }
     }
 
     /// Updates the lane according to the last answer; after an unknown outcome the lane is retired.
@@ -334,7 +356,7 @@ impl Course {
         // A lane that is dropped with a write in flight is never used again.
         lane.set_in_flight(!wrote && self.may_arrive_late);
         if wrote {
-            lane.advance(partitions.key(*partition));
+            lane.advance_by(partitions.key(*partition), self.write.records());
         }
     }
 }
@@ -365,12 +387,12 @@ async fn unary(
 }
 
 /// Refuses a write that the server would refuse, since a message above its limit ends the stream for all callers.
-fn check_size(link: &Link, write: &Write, operation: &Operation) -> Result<(), Fault> {
-    if matches!(operation, Operation::Delete(_)) {
-        check_key(write.key(), prkdb_types::limits::MAX_KEY_CEILING)
-            .map_err(|error| Fault::Final(error.into()))?;
-    } else {
-        check_record(link, write.key(), write.value_bytes())?;
+fn check_size(link: &Link, operation: &Operation) -> Result<(), Fault> {
+    match operation {
+        Operation::Put(put) => check_record(link, &put.key, put.value.len())?,
+        Operation::Delete(delete) => check_key(&delete.key, prkdb_types::limits::MAX_KEY_CEILING)
+            .map_err(|error| Fault::Final(error.into()))?,
+        _ => {}
     }
     check_message(link, operation)
 }
@@ -391,6 +413,7 @@ pub(crate) fn check_message(link: &Link, operation: &Operation) -> Result<(), Fa
     let bytes = match operation {
         Operation::Put(request) => request.encoded_len(),
         Operation::PutRun(request) => request.encoded_len(),
+        Operation::ChangeRun(request) => request.encoded_len(),
         Operation::Get(request) => request.encoded_len(),
         Operation::GetRun(request) => request.encoded_len(),
         Operation::Delete(request) => request.encoded_len(),

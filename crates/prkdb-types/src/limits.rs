@@ -55,6 +55,9 @@ pub const EXCHANGE_LANES_MAX: usize = 256;
 /// The maximum number of puts that share a batch (`run-puts`).
 pub const RUN_PUTS_MAX: usize = 256;
 
+/// The maximum number of conditional puts and deletions that share a batch (`run-changes`).
+pub const RUN_CHANGES_MAX: usize = 1000;
+
 /// The maximum number of gets that share a request (`run-gets`).
 pub const RUN_GETS_MAX: usize = 256;
 

@@ -1,24 +1,39 @@
 //! Processes the acknowledgements of batches.
 
-use prkdb_client::{BatchAnswer, BatchFailed, ErrorCode, Outcome};
+use prkdb_client::{BatchAnswer, BatchFailed, ClientError, ErrorCode, Outcome};
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::sequence_after;
 
 use super::{
-    link::Link,
+    conditional::PutResults,
+    link::{Answer, Link},
     pipeline::{Pipeline, SAVE_BATCHES},
 };
 use crate::support::session;
+
+/// Returns whether an error concerns the records themselves, so that no server would accept them.
+pub(super) fn is_rejection(error: &ClientError) -> bool {
+    matches!(
+        error.code(),
+        ErrorCode::KeyEmpty
+            | ErrorCode::KeyTooLarge
+            | ErrorCode::ValueTooLarge
+            | ErrorCode::MessageTooLarge
+            | ErrorCode::BatchInvalid
+            | ErrorCode::VersionMismatch
+    )
+}
 
 impl Pipeline<'_> {
     /// Processes an acknowledgement; `None` means that the stream of batches has ended.
     ///
     /// # Errors
     /// An error after which no further record can be sent.
-    pub(super) fn take(&mut self, answer: Option<BatchAnswer>) -> Result {
+    pub(super) fn take(&mut self, answer: Option<Answer>) -> Result {
         match answer {
             None => Err(self.ended().into()),
-            Some(BatchAnswer::Acked(acked)) => {
+            Some(Answer::Puts(results)) => self.take_puts(results),
+            Some(Answer::Batch(BatchAnswer::Acked(acked))) => {
                 let partition = usize::try_from(acked.partition).unwrap_or(usize::MAX);
                 let lane = self.lane(partition);
                 let Some(batch) = lane.in_flight.pop_front() else { return Ok(()) };
@@ -31,11 +46,10 @@ impl Pipeline<'_> {
                 if let Some(offsets) = &mut self.offsets {
                     offsets.batch(&acked, &batch)?;
                 }
-                self.start_put(partition);
                 if is_due && self.save.is_some() { self.checkpoint() } else { Ok(()) }
             }
-            Some(BatchAnswer::Failed(failed)) => self.failed(&failed),
-            Some(BatchAnswer::NotApplied(batch)) => {
+            Some(Answer::Batch(BatchAnswer::Failed(failed))) => self.failed(&failed),
+            Some(Answer::Batch(BatchAnswer::NotApplied(batch))) => {
                 let partition = usize::try_from(batch.partition).unwrap_or(usize::MAX);
                 let lane = self.lane(partition);
                 if let Some(batch) = lane.in_flight.pop_front() {
@@ -44,6 +58,28 @@ impl Pipeline<'_> {
                 self.go_on(partition)
             }
         }
+    }
+
+    /// Counts the conditional puts of a batch. A failure that is not a rejection ends the run.
+    fn take_puts(&mut self, PutResults { stored, failed }: PutResults) -> Result {
+        let Some(batch) = self.lane(0).in_flight.pop_front() else { return Ok(()) };
+        for entry in stored.into_iter().filter_map(|position| batch.entries.get(position)) {
+            self.tally.count(&entry.record);
+        }
+        let mut first_failure = None;
+        for (position, error) in failed {
+            let Some(entry) = batch.entries.get(position) else { continue };
+            if is_rejection(&error) {
+                self.count_rejected(entry.start, &entry.raw, &error.to_string())?;
+                if self.options.stops_at_error {
+                    self.stop(entry.start.offset);
+                }
+            } else {
+                self.in_doubt += usize::from(error.outcome() != Some(Outcome::NotApplied));
+                first_failure.get_or_insert(error);
+            }
+        }
+        first_failure.map_or(Ok(()), |error| Err(session::failure(&error).into()))
     }
 
     /// Returns why the stream of batches ended too early.
@@ -60,22 +96,13 @@ impl Pipeline<'_> {
     /// A batch that no server would accept is rejected; any other failure ends the run.
     fn failed(&mut self, failed: &BatchFailed) -> Result {
         let partition = usize::try_from(failed.partition).unwrap_or(usize::MAX);
-        let is_rejected = matches!(
-            failed.error.code(),
-            ErrorCode::KeyEmpty
-                | ErrorCode::KeyTooLarge
-                | ErrorCode::ValueTooLarge
-                | ErrorCode::MessageTooLarge
-                | ErrorCode::BatchInvalid
-                | ErrorCode::VersionMismatch
-        );
         let batch = self.lane(partition).in_flight.pop_front();
         if self.is_split(failed) {
             self.lane(partition).returned.extend(batch);
             self.lane(partition).is_split = true;
             return self.go_on(partition);
         }
-        if !is_rejected {
+        if !is_rejection(&failed.error) {
             if failed.error.outcome() != Some(Outcome::NotApplied) {
                 self.in_doubt += batch.as_ref().map_or(0, |batch| batch.entries.len());
             }
@@ -112,11 +139,7 @@ impl Pipeline<'_> {
             Link::Batches { writer, .. } => {
                 writer.resume(number).map_err(|error| session::failure(&error).into())
             }
-            Link::Puts(_) => {
-                self.start_put(partition);
-                Ok(())
-            }
-            Link::Dry => Ok(()),
+            Link::Puts(_) | Link::Dry => Ok(()),
         }
     }
 }

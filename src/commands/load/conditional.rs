@@ -1,18 +1,33 @@
-//! Sends conditional puts: each is a request of its own. Many run at a time, but puts with the same key stay in
-//! order.
+//! Sends the puts of `--if-absent` in bulk. One batch is in flight at a time, so that puts with the same key stay in order, and all
+//! records before a rejected one are stored.
 
-use std::sync::Arc;
+use std::{cell::Cell, ops::ControlFlow, rc::Rc, sync::Arc};
 
-use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use prkdb_client::{BatchAnswer, Client, Partitions, Put, Ttl};
+use bytes::{Bytes, BytesMut};
+use futures_util::future::LocalBoxFuture;
+use prkdb_client::{BulkLimits, Change, Client, ClientError, Condition, Partitions, Ttl};
 use prkdb_documents::failure::Result;
-use prkdb_types::{headers::TTL_MS, murmur2};
+use prkdb_types::headers::TTL_MS;
 
-use super::{lane::Batch, pipeline::Stamps, read::Record};
+use super::{
+    answers::is_rejection,
+    lane::Batch,
+    pipeline::{Options, Stamps},
+    read::Record,
+};
 use crate::support::writer::Writer;
 
-/// Number of lanes for each unit of `--concurrency`. Puts in a lane are sent one after the other.
-pub(super) const LANES: u32 = 16;
+/// Number of requests in flight for each unit of `--concurrency`.
+pub(super) const REQUESTS: usize = 16;
+
+/// The results of a batch. A record that is not listed was not sent.
+#[derive(Debug, Default)]
+pub(crate) struct PutResults {
+    /// The positions of the stored records in their batch.
+    pub(super) stored: Vec<usize>,
+    /// The positions of the other records with their errors, in ascending order.
+    pub(super) failed: Vec<(usize, ClientError)>,
+}
 
 /// Puts in progress.
 pub(crate) struct Puts {
@@ -21,8 +36,11 @@ pub(crate) struct Puts {
     pub(super) partitions: Arc<Partitions>,
     collection: String,
     pub(super) stamps: Stamps,
-    lanes: u32,
-    running: FuturesUnordered<BoxFuture<'static, BatchAnswer>>,
+    limits: BulkLimits,
+    stops_at_error: bool,
+    /// The rest of the batch in flight is not sent.
+    is_cancelled: Rc<Cell<bool>>,
+    running: Option<LocalBoxFuture<'static, PutResults>>,
 }
 
 /// Returns the time to live, which a put has in a separate field.
@@ -53,47 +71,82 @@ impl Puts {
         client: Client,
         collection: String,
         partitions: Arc<Partitions>,
-        stamps: Stamps,
-        concurrency: u16,
+        options: &Options,
     ) -> Result<Self> {
-        let lanes = u32::from(concurrency) * LANES;
-        let (writer, running) = (pin_writer(&client, &partitions)?, FuturesUnordered::new());
-        Ok(Self { client, writer, partitions, collection, stamps, lanes, running })
+        Ok(Self {
+            writer: pin_writer(&client, &partitions)?,
+            client,
+            partitions,
+            collection,
+            stamps: options.stamps.clone(),
+            limits: BulkLimits {
+                requests: options.window * REQUESTS,
+                changes: options.cut.records,
+            },
+            stops_at_error: options.stops_at_error,
+            is_cancelled: Rc::default(),
+            running: None,
+        })
     }
 
-    /// Returns the number of lanes.
-    pub(crate) fn lanes(&self) -> u32 {
-        self.lanes
+    /// Sends a batch. The previous batch must have its results.
+    pub(crate) fn start(&mut self, batch: &Batch) {
+        let changes = changes_of(batch, self.stamps.now_ms());
+        let (client, collection) = (self.client.clone(), self.collection.clone());
+        let (limits, stops_at_error) = (self.limits, self.stops_at_error);
+        let is_cancelled = Rc::clone(&self.is_cancelled);
+        self.running = Some(Box::pin(async move {
+            let mut results = PutResults::default();
+            let answered = |position, written: std::result::Result<_, ClientError>| {
+                let flow = match &written {
+                    _ if is_cancelled.get() => ControlFlow::Break(0),
+                    Err(error) if !is_rejection(error) => ControlFlow::Break(0),
+                    Err(_) if stops_at_error => ControlFlow::Break(position),
+                    _ => ControlFlow::Continue(()),
+                };
+                match written {
+                    Ok(_) => results.stored.push(position),
+                    Err(error) => results.failed.push((position, error)),
+                }
+                flow
+            };
+            client.write_all(&collection, &changes, limits, answered).await;
+            results.failed.sort_unstable_by_key(|(position, _)| *position);
+            results
+        }));
     }
 
-    /// Returns the lane of a key.
-    pub(crate) fn lane(&self, key: &[u8]) -> u32 {
-        murmur2(key) % self.lanes
+    /// Makes the batch in flight end with the requests that were sent.
+    pub(crate) fn cancel(&self) {
+        self.is_cancelled.set(true);
     }
 
-    /// Sends a batch, which contains one record.
-    pub(crate) fn start(&mut self, lane: u32, batch: &Batch) {
-        let Some(entry) = batch.entries.first() else { return };
-        let key = entry.record.key.clone().unwrap_or_default();
-        let value = entry.record.value.clone().unwrap_or_default();
-        let mut put = Put::new(self.collection.clone(), key, value)
-            .timestamp_ms(self.stamps.now_ms())
-            .if_absent();
-        if let Some(ttl) = ttl(&entry.record) {
-            put = put.ttl(ttl);
-        }
-        let client = self.client.clone();
-        self.running
-            .push(Box::pin(async move { BatchAnswer::of_put(lane, client.put(put).await) }));
-    }
-
-    /// Waits for the next answer; forever if no put is in progress.
+    /// Waits for the results of the batch in flight; forever if there is none.
     ///
-    /// Cancel safety: dropping the future loses no answer.
-    pub(crate) async fn next(&mut self) -> BatchAnswer {
-        match self.running.next().await {
-            Some(answer) => answer,
-            None => std::future::pending().await,
-        }
+    /// Cancel safety: dropping the future loses no result.
+    pub(crate) async fn next(&mut self) -> PutResults {
+        let Some(running) = &mut self.running else { return std::future::pending().await };
+        let results = running.await;
+        self.running = None;
+        results
     }
+}
+
+/// Returns the puts of a batch. Their keys and values share one allocation.
+fn changes_of(batch: &Batch, timestamp_ms: i64) -> Vec<Change> {
+    let records = batch.entries.iter().map(|entry| &entry.record);
+    let mut buffer = BytesMut::with_capacity(records.clone().map(Record::payload).sum());
+    let mut copy = |bytes: Option<&[u8]>| -> Bytes {
+        buffer.extend_from_slice(bytes.unwrap_or_default());
+        buffer.split().freeze()
+    };
+    let change = |record: &Record| Change {
+        key: copy(record.key.as_deref()),
+        value: Some(copy(record.value.as_deref())),
+        condition: Some(Condition::Absent),
+        deleted_at: None,
+        ttl: ttl(record),
+        timestamp_ms: Some(timestamp_ms),
+    };
+    records.map(change).collect()
 }

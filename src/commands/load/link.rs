@@ -1,11 +1,14 @@
-//! Target of records: a stream of batches, single puts, or nothing.
+//! Target of records: a stream of batches, conditional puts, or nothing.
 
 use std::sync::Arc;
 
 use prkdb_client::{BatchAnswer, BatchAnswers, BatchWriter, Partitions};
 use prkdb_documents::placement::KeyRule;
 
-use super::{conditional::Puts, read::Record};
+use super::{
+    conditional::{PutResults, Puts},
+    read::Record,
+};
 
 /// Target of records.
 pub(crate) enum Link {
@@ -18,7 +21,7 @@ pub(crate) enum Link {
         /// Maps keys to partitions.
         partitions: Arc<Partitions>,
     },
-    /// Single conditional puts.
+    /// Conditional puts.
     Puts(Puts),
     /// Nothing, with `--dry-run`.
     Dry,
@@ -29,8 +32,7 @@ impl Link {
     pub(crate) fn lanes(&self) -> u32 {
         match self {
             Self::Batches { partitions, .. } => partitions.count(),
-            Self::Puts(puts) => puts.lanes(),
-            Self::Dry => 1,
+            Self::Puts(_) | Self::Dry => 1,
         }
     }
 
@@ -43,8 +45,7 @@ impl Link {
     pub(crate) fn lane(&self, key: &[u8]) -> u32 {
         match self {
             Self::Batches { partitions, .. } => partitions.of(key),
-            Self::Puts(puts) => puts.lane(key),
-            Self::Dry => 0,
+            Self::Puts(_) | Self::Dry => 0,
         }
     }
 
@@ -88,11 +89,19 @@ impl Link {
     }
 }
 
+/// The response to a batch.
+pub(crate) enum Answer {
+    /// It applies to all records of the batch.
+    Batch(BatchAnswer),
+    /// Each conditional put has its own result.
+    Puts(PutResults),
+}
+
 /// Waits for the next acknowledgement; forever with `--dry-run`.
-pub(crate) async fn next_answer(link: &mut Link) -> Option<BatchAnswer> {
+pub(crate) async fn next_answer(link: &mut Link) -> Option<Answer> {
     match link {
-        Link::Batches { answers, .. } => answers.next_ack().await,
-        Link::Puts(puts) => Some(puts.next().await),
+        Link::Batches { answers, .. } => answers.next_ack().await.map(Answer::Batch),
+        Link::Puts(puts) => Some(Answer::Puts(puts.next().await)),
         Link::Dry => std::future::pending().await,
     }
 }

@@ -6,6 +6,14 @@ use tokio::time::Instant;
 
 /// After a pause of the input or the server, `--rate` makes up for at most this much time.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// With `--rate`, the least number of batches per second.
+const PACED_BATCHES: u32 = 10;
+
+/// Returns the batch size at which a rate causes no bursts: the batch of each partition fills within about a second.
+pub(super) fn paced_count(rate: NonZeroU64, partitions: u32) -> usize {
+    let records = rate.get() / u64::from(partitions.max(PACED_BATCHES));
+    usize::try_from(records.max(1)).unwrap_or(usize::MAX)
+}
 
 pub(super) struct Pace {
     /// The time from which the rate counts.

@@ -25,8 +25,6 @@ use super::{
 };
 use crate::support::{progress::Progress, stderr::Stderr, writer::Writer};
 
-/// Number of conditional puts that may wait for an earlier put in the same lane.
-pub(super) const PUTS_WAITING: usize = 1024;
 /// Number of acknowledged batches after which a checkpoint is written: half of what a server remembers.
 pub(super) const SAVE_BATCHES: usize = PRODUCER_WINDOW_BATCHES / 2;
 
@@ -329,6 +327,9 @@ impl<'a> Pipeline<'a> {
     /// The first error; later answers are still awaited.
     pub(crate) async fn drain(&mut self, limit: Duration) -> Result {
         self.stop(0);
+        if let Link::Puts(puts) = &self.link {
+            puts.cancel();
+        }
         let deadline = Instant::now() + limit;
         let mut drained = Ok(());
         while self.lanes.iter().any(|lane| !lane.in_flight.is_empty()) {

@@ -17,6 +17,7 @@ use super::{
     job::{Job, Kind},
     lane::Cut,
     link::Link,
+    pace::paced_count,
     pipeline::{Options, Stamps},
 };
 use crate::support::{
@@ -28,8 +29,6 @@ use crate::support::{
 const OPEN_BYTES_MAX: u64 = 64 << 20;
 /// Size of the headers of a batch and its message, which count against the server's limit.
 pub(super) const MESSAGE_OVERHEAD: u64 = 1024;
-/// With `--rate`, the least number of batches per second.
-const PACED_BATCHES: u32 = 10;
 
 /// The target, options and state of a run.
 pub(crate) struct Prepared {
@@ -61,11 +60,14 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         .any(|collection| collection.settings.is_some_and(|settings| settings.ttl_ms > 0));
     let partitions = client.partitions(&job.collection).await?;
     if let Kind::Puts { if_absent: true } = job.kind {
-        options.cut = Cut { records: 1, bytes: usize::MAX };
         let unlimited = client.with_deadline(None);
-        let stamps = options.stamps.clone();
-        let puts =
-            Puts::new(unlimited, job.collection.clone(), partitions, stamps, job.sending.window)?;
+        let puts = Puts::new(unlimited, job.collection.clone(), partitions, &options)?;
+        // The client divides each batch among the partitions.
+        let bytes = job.run.batch_bytes.saturating_mul(job.sending.window.into());
+        options.cut = Cut {
+            records: (options.cut.records * options.window).min(paced_records(job, 1)?),
+            bytes: usize::try_from(bytes.min(OPEN_BYTES_MAX)).unwrap_or(usize::MAX),
+        };
         return Ok(Prepared { link: Link::Puts(puts), options, state: None, client: Some(client) });
     }
     let (partitions, count) = as_at_the_checkpoint(job, partitions)?;
@@ -289,15 +291,15 @@ fn batch_records(job: &Job<'_>, limits: &wire::Limits, collection: &wire::Collec
     usize::try_from(job.sending.batch_records.min(most)).unwrap_or(usize::MAX)
 }
 
-/// Returns the batch size at which `--rate` causes no bursts: the batch of each partition fills within about a second. A
-/// resumed run must repeat the batches of the first run, whatever its own rate is.
+/// Returns the largest batch that `--rate` allows. A resumed run must repeat the batches of the first run, whatever its own rate is.
 fn paced_records(job: &Job<'_>, partitions: u32) -> Result<usize> {
-    let records = match (&job.run.checkpoint, job.run.rate) {
-        (Some(path), _) if job.run.resume => checkpoint::read(path)?.target.batch_records.into(),
-        (_, Some(rate)) => rate.get() / u64::from(partitions.max(PACED_BATCHES)),
-        (_, None) => u64::MAX,
-    };
-    Ok(usize::try_from(records.max(1)).unwrap_or(usize::MAX))
+    Ok(match (&job.run.checkpoint, job.run.rate) {
+        (Some(path), _) if job.run.resume => {
+            checkpoint::read(path)?.target.batch_records.max(1) as usize
+        }
+        (_, Some(rate)) => paced_count(rate, partitions),
+        (_, None) => usize::MAX,
+    })
 }
 
 fn target(metadata: &wire::MetadataReply, collection: &wire::Collection, cut: &Cut) -> Target {

@@ -5,9 +5,8 @@ use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::limits::PRODUCER_WINDOW_BATCHES;
 
 use super::{
-    lane::Lane,
     link::{Link, next_answer},
-    pipeline::{PUTS_WAITING, Pipeline},
+    pipeline::Pipeline,
 };
 use crate::support::{session, writer::Writer};
 
@@ -15,13 +14,7 @@ impl Pipeline<'_> {
     /// Sends the batches of a lane, as far as the window and the end position allow.
     pub(super) async fn send_waiting(&mut self, partition: usize) -> Result {
         if let Link::Puts(_) = self.link {
-            self.start_put(partition);
-            let waiting =
-                |lanes: &[Lane]| lanes.iter().map(|lane| lane.waiting.len()).sum::<usize>();
-            while self.stop_at.is_none() && waiting(&self.lanes) >= PUTS_WAITING {
-                self.answer().await?;
-            }
-            return Ok(());
+            return self.send_puts(partition).await;
         }
         while self.has_next(partition) {
             if !self.lane(partition).returned.is_empty() {
@@ -52,18 +45,20 @@ impl Pipeline<'_> {
         self.lane(partition).has_next(stop_at)
     }
 
-    /// Sends the next conditional put of a lane, unless one is in progress.
-    pub(super) fn start_put(&mut self, lane: usize) {
-        let Link::Puts(puts) = &mut self.link else { return };
-        let number = u32::try_from(lane).unwrap_or(u32::MAX);
-        let stop_at = self.stop_at;
-        let may_send = |lane: &&mut Lane| lane.in_flight.is_empty() && lane.has_next(stop_at);
-        let Some(lane) = self.lanes.get_mut(lane).filter(may_send) else { return };
-        if let Some(batch) = lane.waiting.pop_front() {
-            puts.start(number, &batch);
-            self.tally.writer = Some(puts.writer);
-            lane.in_flight.push_back(batch);
+    /// Sends the batches of conditional puts, each after the results of the previous one.
+    async fn send_puts(&mut self, lane: usize) -> Result {
+        while self.has_next(lane) {
+            if !self.lane(lane).in_flight.is_empty() {
+                self.answer().await?;
+            } else if let Some(batch) = self.lane(lane).waiting.pop_front()
+                && let Link::Puts(puts) = &mut self.link
+            {
+                puts.start(&batch);
+                self.tally.writer = Some(puts.writer);
+                self.lane(lane).in_flight.push_back(batch);
+            }
         }
+        Ok(())
     }
 
     /// Waits for room in the window, and processes answers meanwhile; `None` if the partition has halted, or if

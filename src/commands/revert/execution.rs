@@ -6,8 +6,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use futures_util::stream;
-use prkdb_client::Condition;
+use prkdb_client::{Change, Condition};
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{
@@ -17,12 +16,12 @@ use super::{
     store::Store,
 };
 use crate::support::{
-    conditional::{Change, GROUP_BYTES, GROUP_WRITES, write_concurrently},
+    conditional::{GROUP_BYTES, GROUP_WRITES, write_all},
     log::Entry,
     writer::Writer,
 };
 
-/// The number of writes in flight. A revert has 256 producer IDs, and the others replace those that an outage retires.
+/// The number of requests in flight. A revert has 256 producer IDs, and the others replace those that an outage retires.
 const CONCURRENCY: usize = 64;
 
 /// What a revert has written so far. It outlives the revert if a signal stops that.
@@ -115,7 +114,10 @@ impl<S: Store> Execution<'_, S> {
                         write.failed_at = Some(offset);
                         write.change.deleted_at =
                             (condition == Condition::Absent).then_some(offset);
-                        ready.push((write, condition));
+                        let is_dropped = prkdb_storage::bug!(RevertPutsUnconditionally)
+                            && write.change.value.is_some();
+                        write.change.condition = (!is_dropped).then_some(condition);
+                        ready.push(write);
                     }
                     None => {}
                 }
@@ -136,21 +138,21 @@ impl<S: Store> Execution<'_, S> {
     }
 
     /// Returns the writes whose condition has failed. After an error, it only waits for the writes in flight.
-    async fn attempt(&mut self, writes: Vec<(Write, Condition)>) -> Result<Vec<Write>> {
+    async fn attempt(&mut self, mut writes: Vec<Write>) -> Result<Vec<Write>> {
         self.written.has_begun.set(true);
+        let changes: Vec<_> = writes.iter_mut().map(|it| std::mem::take(&mut it.change)).collect();
         let (store, mut refused) = (self.store, Vec::new());
-        let send = async |(write, condition): &(Write, Condition)| {
-            let is_dropped =
-                prkdb_storage::bug!(RevertPutsUnconditionally) && write.change.value.is_some();
-            store.write(&write.change, (!is_dropped).then_some(*condition)).await
-        };
-        let answered = |(write, _): (Write, Condition), has_held: bool| {
+        let answered = |position: usize, has_held: Result<bool>| {
+            let has_held = has_held?;
+            let Some((write, change)) = writes.get(position).zip(changes.get(position)) else {
+                return Ok(());
+            };
             if has_held && !self.written.is_announced.replace(true) {
                 (self.announce)();
             }
             if !has_held {
-                refused.push(write);
-            } else if write.change.value.is_some() {
+                refused.push(Write { change: change.clone(), ..*write });
+            } else if change.value.is_some() {
                 self.written.restored.update(|count| count + 1);
                 self.plan.set_outcome(write.index, Action::Restore);
             } else {
@@ -159,7 +161,7 @@ impl<S: Store> Execution<'_, S> {
             }
             Ok(())
         };
-        write_concurrently(stream::iter(writes), CONCURRENCY, send, answered).await?;
+        write_all(store, &changes, CONCURRENCY, answered).await?;
         Ok(refused)
     }
 
@@ -210,12 +212,9 @@ impl<S: Store> Execution<'_, S> {
         };
         let read = self.store.read(&spans, None, visit).await;
         for (index, key, version) in revived {
-            self.store
-                .write(
-                    &Change { key, value: None, ttl: None, deleted_at: None },
-                    Some(Condition::Version(version)),
-                )
-                .await?;
+            let condition = Some(Condition::Version(version));
+            let deletion = Change { key, condition, ..Change::default() };
+            write_all(self.store, &[deletion], 1, |_, has_held| has_held.map(drop)).await?;
             self.written.restored.update(|count| count.saturating_sub(1));
             self.plan.set_outcome(index, Action::Kept);
         }
@@ -231,7 +230,11 @@ fn write_at(plan: &Plan, entry: &Entry<'_>) -> Option<Write> {
     let action = plan.action_at(index, entry).filter(|it| it.is_write())?;
     // A slice would keep its whole batch in memory.
     let value = entry.value.filter(|_| action == Action::Restore).map(Bytes::copy_from_slice);
-    let change =
-        Change { key: Bytes::copy_from_slice(entry.key), value, ttl: entry.ttl, deleted_at: None };
+    let change = Change {
+        key: Bytes::copy_from_slice(entry.key),
+        value,
+        ttl: entry.ttl,
+        ..Change::default()
+    };
     Some(Write { index, change, failed_at: None })
 }

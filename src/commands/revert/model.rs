@@ -8,9 +8,10 @@ mod holes;
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},
+    ops::ControlFlow,
 };
 
-use prkdb_client::{Condition, ErrorCode, Ttl, wire};
+use prkdb_client::{Change, Condition, ErrorCode, Ttl, wire};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_testkit::Rng;
 use prkdb_types::headers::Operation;
@@ -23,7 +24,7 @@ use super::{
     store::Store,
 };
 use crate::support::{
-    conditional::{Change, Target},
+    conditional::{Target, send_singly},
     log::{Bounds, Entry, Span, State},
     writer::Writer,
 };
@@ -353,6 +354,27 @@ impl Connection<'_> {
     }
 }
 
+impl Connection<'_> {
+    async fn write(&self, change: &Change) -> Result<bool> {
+        self.request().await?;
+        let mut log = self.world.log.borrow_mut();
+        let key = change.key[0];
+        let current = log.live(key).map_or(Condition::Absent, |it| Condition::Version(it.offset));
+        let holds = change.condition.is_none_or(|it| it == current);
+        if holds {
+            let value = change.value.as_ref().map(|it| [it[0]]);
+            log.append(Record {
+                key: [key],
+                value,
+                writer: Some(self.writer),
+                ttl: change.ttl,
+                ..Record::default()
+            });
+        }
+        Ok(holds)
+    }
+}
+
 impl Target for Connection<'_> {
     async fn state(&self) -> Result<State> {
         self.request().await?;
@@ -381,23 +403,14 @@ impl Target for Connection<'_> {
         Ok(state)
     }
 
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
-        self.request().await?;
-        let mut log = self.world.log.borrow_mut();
-        let key = change.key[0];
-        let current = log.live(key).map_or(Condition::Absent, |it| Condition::Version(it.offset));
-        let holds = condition.is_none_or(|it| it == current);
-        if holds {
-            let value = change.value.as_ref().map(|it| [it[0]]);
-            log.append(Record {
-                key: [key],
-                value,
-                writer: Some(self.writer),
-                ttl: change.ttl,
-                ..Record::default()
-            });
-        }
-        Ok(holds)
+    async fn send(
+        &self,
+        changes: &[Change],
+        requests: usize,
+        answered: impl FnMut(usize, Result<bool>) -> ControlFlow<()>,
+    ) {
+        send_singly(changes, requests, async |change: &Change| self.write(change).await, answered)
+            .await;
     }
 
     async fn pause(&self, earlier: u32) -> bool {

@@ -1,10 +1,8 @@
 //! Conditional writes to a collection that other clients keep writing, for `revert` and `batch-put --sync`.
 
-use std::{cell::Cell, future::ready, pin::pin, time::Duration};
+use std::{ops::ControlFlow, time::Duration};
 
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
-use prkdb_client::{Client, Condition, Delete, ErrorCode, Put, Ttl};
+use prkdb_client::{BulkLimits, Change, Client, ErrorCode};
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{log::State, session::Session};
@@ -15,22 +13,18 @@ pub(crate) const GROUP_BYTES: usize = 8 << 20;
 /// The pause before the collection is checked again.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A put, or a deletion without a value.
-#[derive(Clone, Debug)]
-pub(crate) struct Change {
-    /// The offset of the key's tombstone, if that is its newest record.
-    pub(crate) deleted_at: Option<u64>,
-    pub(crate) key: Bytes,
-    pub(crate) value: Option<Bytes>,
-    pub(crate) ttl: Option<Ttl>,
-}
-
 /// A collection. The model tests replace the cluster with a log in memory.
 pub(crate) trait Target {
     async fn state(&self) -> Result<State>;
 
-    /// Returns whether the condition has held, so that the change was written.
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool>;
+    /// Sends changes with so many requests in flight. `answered` gets the position of each change, and whether its condition has
+    /// held, so that it was written. After `answered` has broken, a change that gets no result is not written.
+    async fn send(
+        &self,
+        changes: &[Change],
+        requests: usize,
+        answered: impl FnMut(usize, Result<bool>) -> ControlFlow<()>,
+    );
 
     /// Waits briefly, unless the `earlier` pauses have used up the timeout. Returns whether it has waited.
     async fn pause(&self, earlier: u32) -> bool;
@@ -49,32 +43,23 @@ impl Target for Remote<'_> {
         Box::pin(State::of(self.session, &self.client, self.name)).await
     }
 
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
-        let key = change.key.clone();
-        let written = match (&change.value, condition) {
-            (Some(value), _) => {
-                let mut put = Put::new(self.name, key, value.clone());
-                if let Some(condition) = condition {
-                    put = put.only_if(condition);
-                }
-                if let (Some(Condition::Absent), Some(offset)) = (condition, change.deleted_at) {
-                    put = put.if_deleted_at(offset);
-                }
-                if let Some(ttl) = change.ttl {
-                    put = put.ttl(ttl);
-                }
-                Box::pin(self.client.put(put)).await.map(|_| true)
-            }
-            (None, Some(Condition::Version(version))) => {
-                let delete = Delete::new(self.name, key).if_version(version);
-                Box::pin(self.client.delete(delete)).await.map(|it| it.existed == Some(true))
-            }
-            (None, _) => Ok(false),
-        };
-        match written {
-            Err(error) if error.code() == ErrorCode::VersionMismatch => Ok(false),
-            written => Ok(written?),
-        }
+    async fn send(
+        &self,
+        changes: &[Change],
+        requests: usize,
+        mut answered: impl FnMut(usize, Result<bool>) -> ControlFlow<()>,
+    ) {
+        let limits = BulkLimits::of_requests(requests);
+        let sending = self.client.write_all(self.name, changes, limits, |position, written| {
+            let is_put = changes.get(position).is_some_and(|change| change.value.is_some());
+            let has_held = match written {
+                Ok(written) => Ok(is_put || written.existed == Some(true)),
+                Err(error) if error.code() == ErrorCode::VersionMismatch => Ok(false),
+                Err(error) => Err(error.into()),
+            };
+            answered(position, has_held).map_break(|()| 0)
+        });
+        Box::pin(sending).await;
     }
 
     async fn pause(&self, earlier: u32) -> bool {
@@ -113,26 +98,44 @@ pub(crate) async fn readable_state(
     Ok(state)
 }
 
-/// Sends writes concurrently, and passes each one to `answered`, with whether its condition has held.
+/// As [`Target::send`], until `answered` fails.
 ///
 /// # Errors
-/// The first error of `send` or `answered`. After it, the function only waits for the writes in flight.
-pub(crate) async fn write_concurrently<W>(
-    writes: impl Stream<Item = W>,
-    concurrency: usize,
-    send: impl AsyncFn(&W) -> Result<bool>,
-    mut answered: impl FnMut(W, bool) -> Result,
+/// The first error of `answered`. After it, the function only waits for the writes in flight.
+pub(crate) async fn write_all(
+    target: &impl Target,
+    changes: &[Change],
+    requests: usize,
+    mut answered: impl FnMut(usize, Result<bool>) -> Result,
 ) -> Result {
-    let (send, has_failed) = (&send, Cell::new(false));
-    let unsent = writes.take_while(|_| ready(!has_failed.get()));
-    let sent = unsent.map(|write| async move { (send(&write).await, write) });
-    let mut results = pin!(sent.buffer_unordered(concurrency));
-    let mut error = None;
-    while let Some((result, write)) = results.next().await {
-        if let Err(stop) = result.and_then(|has_held| answered(write, has_held)) {
-            has_failed.set(true);
-            error.get_or_insert(stop);
+    let mut first_error = None;
+    let until_error = |position, has_held| match answered(position, has_held) {
+        Ok(()) => ControlFlow::Continue(()),
+        Err(stop) => {
+            first_error.get_or_insert(stop);
+            ControlFlow::Break(())
+        }
+    };
+    target.send(changes, requests, until_error).await;
+    first_error.map_or(Ok(()), Err)
+}
+
+/// Implements [`Target::send`] for a model, which applies each change at a moment of its own.
+#[cfg(test)]
+pub(crate) async fn send_singly(
+    changes: &[Change],
+    requests: usize,
+    write: impl AsyncFn(&Change) -> Result<bool>,
+    mut answered: impl FnMut(usize, Result<bool>) -> ControlFlow<()>,
+) {
+    use futures_util::{StreamExt as _, stream};
+    let (write, has_broken) = (&write, std::cell::Cell::new(false));
+    let unsent = stream::iter(changes.iter().enumerate().take_while(|_| !has_broken.get()));
+    let sent = unsent.map(|(position, change)| async move { (position, write(change).await) });
+    let mut results = std::pin::pin!(sent.buffer_unordered(requests));
+    while let Some((position, has_held)) = results.next().await {
+        if answered(position, has_held).is_break() {
+            has_broken.set(true);
         }
     }
-    error.map_or(Ok(()), Err)
 }

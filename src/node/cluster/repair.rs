@@ -346,7 +346,7 @@ impl Cluster<'_> {
         let message =
             format!("shard {} is damaged here, and led by node {}", handle.number, leader.node_id);
         (self.fitness(leader.node_id, handle.number) != Fitness::Damaged).then(|| Failure {
-            leader_address: leader.advertised,
+            leader_address: leader.advertised.into(),
             ..Failure::new(ErrorCode::NotLeader, message)
         })
     }

@@ -18,15 +18,21 @@ pub fn to_detail(failure: &Failure) -> v1::ErrorDetail {
         Outcome::Unknown => v1::Outcome::Unknown,
     };
     let conflict = failure.conflict.as_deref();
+    let changes = failure.changes.iter().flat_map(|changes| &changes.0);
+    let refused_changes = changes.map(|(position, refusal)| v1::RefusedChange {
+        position: *position,
+        error: refusal.clone().map(|refusal| to_detail(&refusal.into())),
+    });
     v1::ErrorDetail {
         code: failure.code.name().to_owned(),
         message: failure.message.clone().into_owned(),
         hint: failure.hint.clone().into_owned(),
-        leader_address: failure.leader_address.clone(),
+        leader_address: failure.leader_address.to_string(),
         outcome: outcome.into(),
         current_version: failure.current_version,
         conflict_collection: conflict.map_or_default(|key| key.collection.clone()),
         conflict_key: conflict.map_or_default(|key| key.key.clone()),
+        refused_changes: refused_changes.collect(),
     }
 }
 
@@ -76,7 +82,7 @@ fn from_detail(detail: v1::ErrorDetail) -> Failure {
     let failure = Failure::new(code, detail.message).with_hint(detail.hint);
     Failure {
         outcome,
-        leader_address: detail.leader_address,
+        leader_address: detail.leader_address.into(),
         current_version: detail.current_version,
         ..failure
     }

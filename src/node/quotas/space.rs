@@ -150,6 +150,7 @@ fn adds_records(node: &Node, request: &WriteRequest, route: &Route) -> bool {
     let id = route.collection.id;
     match request {
         WriteRequest::Put { .. } | WriteRequest::Puts(_) => true,
+        WriteRequest::Changes(run) => !run.only_deletes(),
         WriteRequest::Batch { batch, partition, .. } => {
             !only_deletes(node, batch, route, *partition)
         }

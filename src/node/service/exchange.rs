@@ -6,6 +6,7 @@
 //! read, and HTTP/2 flow control makes the client wait. When the node stops, the stream ends with that as its reason,
 //! after the replies to everything that was read.
 
+mod changes;
 mod puts;
 mod queues;
 mod reads;
@@ -24,7 +25,7 @@ use futures_util::StreamExt as _;
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
 use prkdb_types::{
     ErrorCode,
-    limits::{RUN_BYTES_MAX, RUN_PUTS_MAX, STREAM_CREDIT_BYTES},
+    limits::{RUN_BYTES_MAX, RUN_CHANGES_MAX, RUN_PUTS_MAX, STREAM_CREDIT_BYTES},
 };
 use prost::Message as _;
 use tokio::{
@@ -179,9 +180,11 @@ impl Reader {
         }
         let Some((request, size)) = ready.pop_front() else { return };
         let mut responder = Responder::new(self, method_of(&request), vec![request.id]);
-        if let Some(Operation::PutRun(run)) = &request.operation {
-            responder.calls_per_response = run.puts.len().clamp(1, RUN_PUTS_MAX);
-        }
+        responder.calls_per_response = match &request.operation {
+            Some(Operation::PutRun(run)) => run.puts.len().clamp(1, RUN_PUTS_MAX),
+            Some(Operation::ChangeRun(run)) => run.changes.len().clamp(1, RUN_CHANGES_MAX),
+            _ => 1,
+        };
         responder.share = share(&self.bytes, size).await;
         if is_limited {
             let queues = queues.get_or_insert_with(|| Queues::start(self));
@@ -220,6 +223,10 @@ impl Reader {
             Some(Operation::PutRun(run)) => {
                 return self.put_run((run, size), responder, deadline).await;
             }
+            Some(Operation::ChangeRun(run)) => {
+                let routed = Box::pin(changes::route(&self.context, run)).await;
+                return self.submit((routed, size), responder, deadline);
+            }
             Some(Operation::Put(put)) => Change::Put(put),
             Some(Operation::Delete(delete)) => Change::Delete(delete),
             Some(Operation::Get(get)) => {
@@ -238,7 +245,17 @@ impl Reader {
         if let Some(answer) = change.earlier_answer(context).await.transpose() {
             return responder.send(answer.map(exchange_reply::Result::Write));
         }
-        let routed = kv::route(context, change).await;
+        self.submit((kv::route(context, change).await, size), responder, deadline);
+    }
+
+    /// Passes a write of `size` bytes to its shard.
+    fn submit(
+        &self,
+        (routed, size): (Result<Routed, Failure>, usize),
+        responder: Responder,
+        deadline: Instant,
+    ) {
+        let context = &self.context;
         let prepared = routed.and_then(|routed| {
             check_deadline(deadline)?;
             let held = context.hold(size)?;
@@ -274,8 +291,13 @@ fn deadline_of(timeout_ms: u32) -> Instant {
 }
 
 fn method_of(request: &v1::ExchangeRequest) -> Method {
-    match request.operation {
-        Some(Operation::Put(_) | Operation::PutRun(_)) => Method::ExchangePut,
+    match &request.operation {
+        Some(Operation::ChangeRun(run)) if run.changes.iter().all(|it| it.value.is_none()) => {
+            Method::ExchangeDelete
+        }
+        Some(Operation::Put(_) | Operation::PutRun(_) | Operation::ChangeRun(_)) => {
+            Method::ExchangePut
+        }
         Some(Operation::Get(_) | Operation::GetRun(_)) => Method::ExchangeGet,
         Some(Operation::Delete(_)) => Method::ExchangeDelete,
         Some(Operation::MultiGet(_)) => Method::ExchangeMultiGet,
@@ -299,10 +321,18 @@ fn wants_previous(request: &v1::ExchangeRequest) -> bool {
     }
 }
 
-/// Returns what a request of `size` bytes counts towards a rate. Each put of a run counts as a request.
+/// Returns what a request of `size` bytes counts towards a rate. Each write of a run counts as a request.
 fn cost_of(request: &v1::ExchangeRequest, size: usize) -> usize {
     let whole = cost(direction_of(request), size);
-    let Some(Operation::PutRun(run)) = &request.operation else { return whole };
-    let each = run.puts.iter().map(|put| cost(Direction::Write, put.key.len() + put.value.len()));
-    whole.max(each.sum())
+    let of_write = |key: &[u8], value: &[u8]| cost(Direction::Write, key.len() + value.len());
+    whole.max(match &request.operation {
+        Some(Operation::PutRun(run)) => {
+            run.puts.iter().map(|it| of_write(&it.key, &it.value)).sum()
+        }
+        Some(Operation::ChangeRun(run)) => {
+            let changes = run.changes.iter();
+            changes.map(|it| of_write(&it.key, it.value.as_deref().unwrap_or_default())).sum()
+        }
+        _ => 0,
+    })
 }

@@ -53,6 +53,8 @@ pub(super) struct Engine {
     /// The times of the entries that were committed.
     pub(super) commits: Vec<i64>,
     pub(super) cleanings: usize,
+    /// The last producer ID that a run of changes has used.
+    pub(super) last_producer: i64,
     /// The growth of the log after which a checkpoint is due.
     checkpoint_bytes: u64,
     pub(super) budget: Arc<Budget>,
@@ -129,6 +131,7 @@ impl Engine {
             now_ms: 5,
             commits: Vec::new(),
             cleanings: 0,
+            last_producer: 0,
             checkpoint_bytes,
         };
         for index in applied + 1..=last {
@@ -286,7 +289,13 @@ impl Engine {
     pub(super) fn start_on(self, disk: SimDisk) -> Self {
         let pool = Arc::clone(self.budget.files());
         let engine = Self::open(disk, pool, self.term + 1, self.checkpoint_bytes);
-        Self { now_ms: self.now_ms, commits: self.commits, cleanings: self.cleanings, ..engine }
+        Self {
+            now_ms: self.now_ms,
+            commits: self.commits,
+            cleanings: self.cleanings,
+            last_producer: self.last_producer,
+            ..engine
+        }
     }
 
     /// Returns the value and version of a key that the model has, unless it is expired.

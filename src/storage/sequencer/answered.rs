@@ -1,4 +1,5 @@
-//! Writes that are answered without a record: a delete that finds nothing, and an `if-absent` put that finds a value.
+//! Writes that are answered without a record: a delete that finds nothing, an `if-absent` put that finds a value, and a run of
+//! changes that cannot all be applied.
 //!
 //! The network may deliver an earlier attempt of such a write later, when the key has changed.
 //! Decided again, it would undo a write that was acknowledged meanwhile. So the answer uses up the
@@ -10,8 +11,8 @@ use prkdb_types::{
 };
 
 use super::{
-    Answer, Condition, KeyWrite, PENDING, Record, Refusal, Sequencer, Verdict, WriteRequest,
-    refused,
+    Answer, Condition, KeyWrite, PENDING, Record, Refusal, RefusedChanges, Sequencer, Verdict,
+    WriteRequest, refused,
 };
 use crate::{
     bug::bug,
@@ -50,6 +51,21 @@ impl Sequencer {
         Err(Verdict::Answered { rests_on: pending, answer })
     }
 
+    /// Refuses another attempt of a refused run. The log does not store which changes have prevented it.
+    pub(super) fn check_answered_run(
+        &self,
+        state: &State,
+        partition: u32,
+        header: &BatchHeader,
+    ) -> Result<(), Verdict> {
+        let key = ProducerKey { partition, producer: header.producer_id };
+        let (window, rests_on) = self.overlay.window(state, key);
+        if window.and_then(|it| it.answered(header)).is_none() || bug!(RefusedRunDecidedAgain) {
+            return Ok(());
+        }
+        Err(Verdict::Answered { rests_on, answer: RefusedChanges::default().into_answer() })
+    }
+
     /// Uses up the sequence of a write that was just decided and is to be answered without a
     /// record. Returns the new verdict: the answer has to wait until the log has this, or for room
     /// in the entry.
@@ -86,6 +102,9 @@ impl Sequencer {
             ) => {
                 let record = Record { timestamp_ms: *timestamp_ms, key, ttl: *ttl, headers };
                 (*partition, *version, record.batch(Some(*stamp), Some(value)))
+            }
+            (WriteRequest::Changes(run), Answer::Refused(Refusal { changes: Some(_), .. })) => {
+                (run.partition, 0, run.batch())
             }
             _ => return verdict,
         };

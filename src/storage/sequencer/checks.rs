@@ -143,11 +143,27 @@ impl Sequencer {
         (self.taken_ms.max(state.log_time_ms()), self.gathering - 1)
     }
 
-    pub(super) fn check_condition(
+    /// Checks a put against the state of its key.
+    pub(super) fn check_put(&self, state: &State, write: &KeyWrite<'_>) -> Result<(), Verdict> {
+        self.check_condition(state, write)?;
+        self.check_index_memory(state, write)
+    }
+
+    /// Checks a deletion against the state of its key, which must have a value.
+    pub(super) fn check_deletion(
         &self,
         state: &State,
         write: &KeyWrite<'_>,
     ) -> Result<(), Verdict> {
+        self.check_condition(state, write)?;
+        if let (None, rests_on) = self.version(state, write)? {
+            let answer = Answer::Absent { partition: write.partition };
+            return Err(Verdict::Answered { rests_on, answer });
+        }
+        Ok(())
+    }
+
+    fn check_condition(&self, state: &State, write: &KeyWrite<'_>) -> Result<(), Verdict> {
         if write.condition == Condition::None {
             return Ok(());
         }

@@ -4,14 +4,11 @@
 //! its puts, the caller submits them one by one.
 
 use bytes::Bytes;
-use prkdb_types::{
-    Batch, BatchBuilder, BatchError, Compression, ErrorCode, ProducerStamp,
-    headers::{self, Ttl, TtlText},
-};
+use prkdb_types::{Batch, ErrorCode, ProducerStamp, headers::Ttl};
 
 use super::{
-    Condition, KeyWrite, Sequencer, Verdict, check_range, overlay::Version, refused,
-    transaction::RECORD_BYTES,
+    Condition, KeyWrite, Record, Sequencer, Verdict, check_range, overlay::Version,
+    record::shared_batch, refused,
 };
 use crate::{
     bug::bug,
@@ -56,16 +53,11 @@ impl PutRun {
             && matches!(refusal, WrongPartition | IndexMemory | MessageTooLarge)
     }
 
-    fn batch(&self) -> Result<Batch, BatchError> {
-        let bytes = self.puts.iter().map(|put| RECORD_BYTES + put.key.len() + put.value.len());
-        let stamp = self.producer.unwrap_or(ProducerStamp::NONE);
-        let mut builder = BatchBuilder::with_capacity(stamp, Compression::None, bytes.sum());
-        for put in &self.puts {
-            let text = put.ttl.map(TtlText::new);
-            let ttl = text.as_ref().map(|text| (headers::TTL_MS, text.as_bytes()));
-            builder.push(put.timestamp_ms, Some(&put.key), Some(&put.value), ttl.as_slice())?;
-        }
-        builder.finish()
+    fn batch(&self) -> Result<Batch, Verdict> {
+        let records = self.puts.iter().map(|RunPut { key, value, timestamp_ms, ttl }| {
+            (Record { timestamp_ms: *timestamp_ms, key, ttl: *ttl, headers: &[] }, Some(&**value))
+        });
+        shared_batch(self.producer.unwrap_or(ProducerStamp::NONE), records)
     }
 }
 
@@ -78,7 +70,7 @@ impl Sequencer {
                 format!("the run has {count} puts, limit {} (run-puts)", PutRun::PUTS_MAX);
             return Err(refused(ErrorCode::MessageTooLarge, message));
         }
-        let batch = run.batch().map_err(|error| refused(error.code(), error.to_string()))?;
+        let batch = run.batch()?;
         let header = batch.header();
         let target = self.target(state, partition)?;
         if bug!(RangeCheckedBeforeRetry) {

@@ -10,7 +10,9 @@ use prkdb_types::{
     headers::{Operation, Ttl},
 };
 
-use super::{MirrorStep, PendingBatch, PutRun, Reshape, transaction::Transaction};
+use super::{
+    ChangeRun, MirrorStep, PendingBatch, PutRun, RefusedChanges, Reshape, transaction::Transaction,
+};
 use crate::TrimPoint;
 
 /// The condition of a write.
@@ -53,6 +55,8 @@ pub enum WriteRequest {
     },
     /// Unconditional puts that share a batch.
     Puts(Arc<PutRun>),
+    /// Conditional puts and deletions that share a batch.
+    Changes(Arc<ChangeRun>),
     /// A tombstone for a key that has a value.
     Delete {
         /// The partition.
@@ -134,6 +138,7 @@ impl WriteRequest {
                 producer.as_ref().map(|stamp| stamp.id)
             }
             Self::Puts(run) => run.producer.map(|stamp| stamp.id),
+            Self::Changes(run) => Some(run.producer.id),
             Self::Batch { batch, .. } => batch.producer(),
             Self::Transaction(transaction) => {
                 transaction.producers.values().next().map(|stamp| stamp.id)
@@ -161,6 +166,7 @@ impl WriteRequest {
                 keys.chain(transaction.events().map(|it| (it.collection, it.partition))).collect()
             }
             Self::Puts(run) => vec![(run.collection, run.partition)],
+            Self::Changes(run) => vec![(run.collection, run.partition)],
             Self::Pending(pending) => vec![(pending.collection, pending.partition)],
             Self::End(_) | Self::Reshape(_) | Self::Control { .. } | Self::Catalog { .. } => {
                 Vec::new()
@@ -243,12 +249,14 @@ pub struct Refusal {
     pub current_version: Option<u64>,
     /// The key on which a transaction conflicts.
     pub conflict: Option<Conflict>,
+    /// For a run of changes: those that prevent it.
+    pub changes: Option<Arc<RefusedChanges>>,
 }
 
 impl Refusal {
     /// Returns a refusal that names no version and no conflict.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), current_version: None, conflict: None }
+        Self { code, message: message.into(), current_version: None, conflict: None, changes: None }
     }
 }
 

@@ -88,28 +88,3 @@ impl BatchAnswers {
         self.answers.recv().await
     }
 }
-
-impl BatchAnswer {
-    /// Returns the result of a put as that of a batch with one record. It is not part of the stable API.
-    #[doc(hidden)]
-    pub fn of_put(partition: u32, result: Result<crate::Written, ClientError>) -> Self {
-        let (token, base_sequence, records) = (0, 0, 1);
-        match result {
-            Ok(crate::Written { offset, revision, append_time_ms, duplicate, .. }) => {
-                Self::Acked(Acked {
-                    token,
-                    partition,
-                    base_sequence,
-                    records,
-                    base_offset: offset,
-                    revision,
-                    append_time_ms,
-                    duplicate,
-                })
-            }
-            Err(error) => {
-                Self::Failed(BatchFailed { token, partition, base_sequence, records, error })
-            }
-        }
-    }
-}

@@ -160,6 +160,7 @@ fn not_taken(code: ErrorCode) -> ClientError {
         current_version: None,
         conflict: None,
         detailed: true,
+        refused_changes: Vec::new(),
     }))
 }
 

@@ -146,6 +146,7 @@ fn out_of_range(message: String, hint: String) -> ClientError {
         current_version: None,
         conflict: None,
         detailed: true,
+        refused_changes: Vec::new(),
     }))
 }
 

@@ -75,6 +75,7 @@ impl admin_server::Admin for Fake {
             version: VERSION.to_owned(),
             last_recovery: 0,
             accepts_put_runs: state.accepts_put_runs,
+            accepts_change_runs: false,
             expiring_token: None,
         }))
     }

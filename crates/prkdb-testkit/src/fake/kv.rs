@@ -72,6 +72,7 @@ impl State {
             Operation::Put(put) => self.write(operation, &put.key, Some(&put.value), put.condition),
             Operation::PutRun(run) => Answer::PutRun(self.put_run(run)),
             Operation::Delete(delete) => self.write(operation, &delete.key, None, None),
+            Operation::ChangeRun(_) => unreachable!("this server does not offer runs of changes"),
         }
     }
 
@@ -164,7 +165,10 @@ impl Fake {
     fn answer(&self, operation: &Operation) -> Reaction {
         let mut state = self.state();
         match operation {
-            Operation::Put(_) | Operation::PutRun(_) | Operation::Delete(_) => {
+            Operation::Put(_)
+            | Operation::PutRun(_)
+            | Operation::ChangeRun(_)
+            | Operation::Delete(_) => {
                 state.writes.push(operation.clone());
             }
             Operation::Get(_) | Operation::MultiGet(_) => state.reads += 1,

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, num::NonZeroU64};
 
-use futures_util::{StreamExt as _, stream};
+use prkdb_client::Change;
 use prkdb_documents::{
     escape::escape_bytes,
     exit,
@@ -18,9 +18,12 @@ use super::{
     writes::{Write, Writes},
 };
 use crate::{
-    load::{atomic::not_written, pace::Pace},
+    load::{
+        atomic::not_written,
+        pace::{Pace, paced_count},
+    },
     support::{
-        conditional::{Target, write_concurrently},
+        conditional::{Target, write_all},
         log::State,
         output::Object,
         writer::Writer,
@@ -103,6 +106,7 @@ pub(super) struct Execution<'a, T> {
     /// The collection when the command began.
     pub(super) before: &'a State,
     pub(super) written: &'a Written,
+    /// The number of requests in flight.
     pub(super) concurrency: usize,
     pub(super) rate: Option<NonZeroU64>,
     /// Called before each group of writes is sent.
@@ -112,7 +116,7 @@ pub(super) struct Execution<'a, T> {
 }
 
 impl<T: Target> Execution<'_, T> {
-    /// Sends all writes. Dropping the future leaves the writes in flight counted as in doubt.
+    /// Sends all writes. Dropping the future leaves the unanswered writes of a group counted as in doubt.
     ///
     /// # Errors
     /// The first failed condition, so that a concurrent write is never replaced; the errors of the file and of the node.
@@ -120,27 +124,17 @@ impl<T: Target> Execution<'_, T> {
         let mut pace = Pace::new();
         while let Some(group) = writes.next_group().await? {
             (self.before_group)();
-            let paced = stream::iter(group).then(|write| {
-                let due = self.rate.map(|rate| pace.admit(rate));
-                async move {
-                    if let Some(due) = due {
-                        tokio::time::sleep_until(due).await;
-                    }
-                    write
+            let at_once = self.rate.map_or(usize::MAX, |rate| paced_count(rate, 1));
+            let mut group = group.into_iter();
+            while group.len() > 0 {
+                let writes: Vec<Write> = group.by_ref().take(at_once).collect();
+                if let Some(rate) = self.rate
+                    && let Some(due) = writes.iter().map(|_| pace.admit(rate)).max()
+                {
+                    tokio::time::sleep_until(due).await;
                 }
-            });
-            let send = async |write: &Write| self.send(write).await;
-            write_concurrently(paced, self.concurrency, send, |write, has_held| {
-                if has_held {
-                    return Ok(());
-                }
-                Err(written_by_another_client(&format!(
-                    "key '{}'",
-                    escape_bytes(&write.change.key)
-                ))
-                .into())
-            })
-            .await?;
+                self.send(writes).await?;
+            }
         }
         if self.written.has_written() {
             check_definition(self.before, &self.target.state().await?)?;
@@ -148,23 +142,38 @@ impl<T: Target> Execution<'_, T> {
         Ok(())
     }
 
-    async fn send(&self, write: &Write) -> Result<bool> {
+    async fn send(&self, writes: Vec<Write>) -> Result {
         let Written { counts, in_doubt, .. } = self.written;
-        let is_dropped =
-            is_injected(Bug::DeletionWithoutCondition) && write.action() == Action::Delete;
-        in_doubt.update(|writes| writes + 1);
-        let result =
-            self.target.write(&write.change, (!is_dropped).then_some(write.condition)).await;
-        if !result.as_ref().is_err_and(leaves_doubt) {
-            in_doubt.update(|writes| writes - 1);
-        }
-        if matches!(result, Ok(true)) {
+        let with_condition = |write: Write| {
+            let action = write.action();
+            let is_dropped = is_injected(Bug::DeletionWithoutCondition) && action == Action::Delete;
+            (action, Change { condition: (!is_dropped).then_some(write.condition), ..write.change })
+        };
+        let (actions, changes): (Vec<Action>, Vec<Change>) =
+            writes.into_iter().map(with_condition).unzip();
+        let mut unanswered = changes.len() as u64;
+        in_doubt.update(|writes| writes + unanswered);
+        let answered = |position: usize, has_held: Result<bool>| {
+            unanswered -= 1;
+            if !has_held.as_ref().is_err_and(leaves_doubt) {
+                in_doubt.update(|writes| writes - 1);
+            }
+            let Some((action, change)) = actions.get(position).zip(changes.get(position)) else {
+                return Ok(());
+            };
+            if !has_held? {
+                let key = format!("key '{}'", escape_bytes(&change.key));
+                return Err(written_by_another_client(&key).into());
+            }
             counts.update(|mut counts| {
-                counts.add(write.action(), 1);
+                counts.add(*action, 1);
                 counts
             });
             (self.after_write)();
-        }
-        result
+            Ok(())
+        };
+        let written = write_all(self.target, &changes, self.concurrency, answered).await;
+        in_doubt.update(|writes| writes - unanswered);
+        written
     }
 }

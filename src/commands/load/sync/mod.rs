@@ -30,7 +30,7 @@ use self::{
 };
 use super::{
     atomic::{self, Changes, Condition, Origin},
-    conditional::LANES,
+    conditional::REQUESTS,
     job::Job,
     prepare::metadata,
     run::check_input_options,
@@ -221,7 +221,7 @@ impl Run<'_> {
                 target: &self.remote,
                 before: &before,
                 written: self.written,
-                concurrency: usize::from(self.job.sending.window) * LANES as usize,
+                concurrency: usize::from(self.job.sending.window) * REQUESTS,
                 rate: self.job.run.rate,
                 before_group: &announce,
                 after_write: &|| progress.advance(1),

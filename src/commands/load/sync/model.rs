@@ -6,11 +6,12 @@ use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     io::{BufReader, Cursor},
+    ops::ControlFlow,
     pin::pin,
     task::{Context, Poll, Waker},
 };
 
-use prkdb_client::{Condition, ErrorCode, Row, wire};
+use prkdb_client::{Change, Condition, ErrorCode, Row, wire};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_testkit::Rng;
 
@@ -26,7 +27,7 @@ use super::{
 use crate::{
     load::read::{Delimited, InputPosition, Item, Reader as _, Scanner},
     support::{
-        conditional::{Change, Target},
+        conditional::{Target, send_singly},
         log::{Bounds, State},
         writer::Writer,
     },
@@ -163,20 +164,14 @@ impl World {
     }
 }
 
-impl Target for World {
-    async fn state(&self) -> Result<State> {
-        self.request().await?;
-        let bounds = (0..PARTITIONS).map(|it| Bounds { end: self.end(it), ..Bounds::default() });
-        Ok(State { bounds: bounds.collect(), ..self.definition.borrow().clone() })
-    }
-
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
+impl World {
+    async fn write(&self, change: &Change) -> Result<bool> {
         self.request().await?;
         let key = str::from_utf8(&change.key).unwrap();
         let found = live(&self.log.borrow())
             .get(key)
             .map_or(Condition::Absent, |it| Condition::Version(it.offset));
-        let holds = condition.is_none_or(|it| it == found);
+        let holds = change.condition.is_none_or(|it| it == found);
         if holds {
             self.append(
                 key,
@@ -187,6 +182,24 @@ impl Target for World {
         }
         let lost = Failure::of(ErrorCode::UnknownOutcome, "the response was lost");
         self.request().await.map(|()| holds).map_err(|_| lost.into())
+    }
+}
+
+impl Target for World {
+    async fn state(&self) -> Result<State> {
+        self.request().await?;
+        let bounds = (0..PARTITIONS).map(|it| Bounds { end: self.end(it), ..Bounds::default() });
+        Ok(State { bounds: bounds.collect(), ..self.definition.borrow().clone() })
+    }
+
+    async fn send(
+        &self,
+        changes: &[Change],
+        requests: usize,
+        answered: impl FnMut(usize, Result<bool>) -> ControlFlow<()>,
+    ) {
+        send_singly(changes, requests, async |change: &Change| self.write(change).await, answered)
+            .await;
     }
 
     async fn pause(&self, _: u32) -> bool {

@@ -3,7 +3,7 @@
 use std::vec;
 
 use bytes::Bytes;
-use prkdb_client::{Condition, Ttl};
+use prkdb_client::{Change, Condition, Ttl};
 use prkdb_documents::failure::Result;
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     load::read::{Item, Record},
-    support::conditional::{Change, GROUP_BYTES},
+    support::conditional::GROUP_BYTES,
 };
 
 /// A change, and what the plan has found for its key.
@@ -78,7 +78,7 @@ impl<'a, I: Input> Writes<'a, I> {
         let deletes_first = is_injected(Bug::DeletionsBeforePuts) && self.deletions.len() > 0;
         let puts = if deletes_first { Ok(Vec::new()) } else { self.next_puts().await };
         let deletion = |(key, version): (Box<[u8]>, u64)| Write {
-            change: Change { key: key.into(), value: None, ttl: None, deleted_at: None },
+            change: Change { key: key.into(), ..Change::default() },
             condition: Condition::Version(version),
         };
         let group = puts.map(|puts| {
@@ -142,7 +142,7 @@ impl<'a, I: Input> Writes<'a, I> {
                     key: record.key.unwrap_or_default().into(),
                     value: record.value.map(Bytes::from),
                     ttl: self.rules.never_expires.then_some(Ttl::Never),
-                    deleted_at: None,
+                    ..Change::default()
                 };
                 puts.push(Write { change, condition });
             }

@@ -1,14 +1,14 @@
 //! Disturbs a revert of each drawn history with an open transaction, a failed request, another client or a change of the collection.
 
-use std::cell::Cell;
+use std::{cell::Cell, ops::ControlFlow};
 
-use prkdb_client::{Condition, ErrorCode};
+use prkdb_client::ErrorCode;
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_testkit::{Rng, sweep};
 
 use super::{
     Allowances, Bounds, Change, Connection, Ending, Entry, KEYS, Log, Record, Span, State, Store,
-    Target, World, Writer, Written, draw_history, draw_selection, put, revert,
+    Target, World, Writer, Written, draw_history, draw_selection, put, revert, send_singly,
 };
 
 /// The number of pauses until the timeout, as in [`Connection`].
@@ -63,6 +63,32 @@ impl Disturbed<'_> {
         }
         Ok(())
     }
+
+    async fn write(&self, change: &Change) -> Result<bool> {
+        self.request()?;
+        if let Disturbance::Change(first, _) = self.disturbance {
+            assert!(self.counters.states.get() <= first, "a write follows a change");
+        }
+        if let Disturbance::Failure(failing) = self.disturbance
+            && failing < self.counters.requests.get()
+        {
+            self.counters.late_writes.update(|count| count + 1);
+        }
+        let overwrite = || {
+            if matches!(self.disturbance, Disturbance::Overwrites) {
+                self.connection.world.log.borrow_mut().append(put(change.key[0], 9));
+            }
+        };
+        if self.counters.writes.replace(self.counters.writes.get() + 1) == 0 {
+            overwrite();
+        }
+        let holds = self.connection.write(change).await?;
+        if holds {
+            self.counters.applied[usize::from(change.value.is_none())].update(|count| count + 1);
+            overwrite();
+        }
+        Ok(holds)
+    }
 }
 
 impl Target for Disturbed<'_> {
@@ -85,30 +111,14 @@ impl Target for Disturbed<'_> {
         Ok(state)
     }
 
-    async fn write(&self, change: &Change, condition: Option<Condition>) -> Result<bool> {
-        self.request()?;
-        if let Disturbance::Change(first, _) = self.disturbance {
-            assert!(self.counters.states.get() <= first, "a write follows a change");
-        }
-        if let Disturbance::Failure(failing) = self.disturbance
-            && failing < self.counters.requests.get()
-        {
-            self.counters.late_writes.update(|count| count + 1);
-        }
-        let overwrite = || {
-            if matches!(self.disturbance, Disturbance::Overwrites) {
-                self.connection.world.log.borrow_mut().append(put(change.key[0], 9));
-            }
-        };
-        if self.counters.writes.replace(self.counters.writes.get() + 1) == 0 {
-            overwrite();
-        }
-        let holds = self.connection.write(change, condition).await?;
-        if holds {
-            self.counters.applied[usize::from(change.value.is_none())].update(|count| count + 1);
-            overwrite();
-        }
-        Ok(holds)
+    async fn send(
+        &self,
+        changes: &[Change],
+        requests: usize,
+        answered: impl FnMut(usize, Result<bool>) -> ControlFlow<()>,
+    ) {
+        send_singly(changes, requests, async |change: &Change| self.write(change).await, answered)
+            .await;
     }
 
     async fn pause(&self, earlier: u32) -> bool {

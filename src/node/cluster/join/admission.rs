@@ -197,7 +197,7 @@ impl Cluster<'_> {
                 (reply.refused, reply.hint) = (failure.message.into(), failure.hint.into());
             }
             // Another node leads, or no node does at present.
-            Err(failure) => reply.leader = failure.leader_address,
+            Err(failure) => reply.leader = failure.leader_address.into(),
         }
         // Another node may lead the metadata shard, and this one others.
         reply.ends = self.replica_ends();

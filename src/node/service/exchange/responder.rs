@@ -156,9 +156,7 @@ impl Responder {
         for (&id, result) in ids.iter().zip(results) {
             let result = result.unwrap_or_else(|failure| {
                 successes -= 1;
-                for _ in 0..self.calls_per_response {
-                    self.context.count(self.method, self.began, Some(&failure));
-                }
+                self.count_failure(&failure);
                 exchange_reply::Result::Error(to_detail(&failure))
             });
             match result {
@@ -183,6 +181,23 @@ impl Responder {
         };
         // If the channel is closed, the client has disconnected.
         let _sent = self.replies.try_send(Outgoing::Responses(responses));
+    }
+
+    fn count_failure(&self, failure: &Failure) {
+        match &failure.changes {
+            None => {
+                for _ in 0..self.calls_per_response {
+                    self.context.count(self.method, self.began, Some(failure));
+                }
+            }
+            // The other changes count when they are sent again.
+            Some(changes) => {
+                for (_, refusal) in &changes.0 {
+                    let failure = refusal.as_ref().map(|it| Failure::new(it.code, ""));
+                    self.context.count(self.method, self.began, failure.as_ref());
+                }
+            }
+        }
     }
 
     pub(super) fn into_reply(self, shape: ReplyShape, held: HeldBytes) -> Reply {
