@@ -1,12 +1,13 @@
 //! `prkdb scan`: prints keys in order.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, ops::ControlFlow};
 
 use prkdb_client::{Client, Listing, Scan, ScanStream};
 use prkdb_documents::{
     failure::{Failure, Result},
     keys::{self, KEYS, ROWS},
 };
+use prkdb_proto::scan_page::RowView;
 use prkdb_types::CollectionName;
 
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
     support::{
         collection_arg::CollectionArg,
         input::{self, Encoding},
-        output::{Cell, Format, Rows},
+        output::Rows,
         session::Session,
         template::{Fields, Template, TemplatePrinter},
     },
@@ -181,7 +182,7 @@ async fn print_formatted(
 ) -> Result {
     // The request has applied the limit.
     session.output.take_limit();
-    while let Some(row) = stream.next_row_view().await? {
+    print_each(stream, |row| {
         let fields = Fields {
             collection,
             partition: row.partition,
@@ -191,28 +192,23 @@ async fn print_formatted(
             value: row.value,
             ..Fields::default()
         };
-        printer.print(&mut session.output, &fields)?;
-    }
-    Ok(())
+        printer.print(&mut session.output, &fields)
+    })
+    .await
+}
+
+async fn print_each(
+    stream: &mut ScanStream,
+    mut print: impl FnMut(&RowView<'_>) -> Result,
+) -> Result {
+    let visit =
+        |row: &RowView<'_>| print(row).map_or_else(ControlFlow::Break, ControlFlow::Continue);
+    stream.visit_rows(visit).await?.map_or(Ok(()), Err)
 }
 
 async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result {
-    if matches!(session.output.options.format, Format::Plain | Format::Csv) {
-        while let Some(row) = stream.next_row_view().await? {
-            // The cells of `keys::row`, without its copies of the key and the value.
-            rows.line(&mut session.output, |line, column| match column {
-                0 => line.stored(row.key),
-                1 => line.stored(row.value),
-                2 => line.number(row.version),
-                3 => line.number(row.partition.into()),
-                _ => line.cell(&row.ttl_ms.map_or(Cell::Absent, Cell::Duration)),
-            })?;
-        }
-    } else {
-        while let Some(row) = stream.next_row().await? {
-            rows.row(&mut session.output, &keys::row(&row))?;
-        }
-    }
+    let output = &mut session.output;
+    print_each(stream, |row| rows.row_of(output, |column| keys::cell(row, column))).await?;
     rows.end(&mut session.output, &session.stderr)?;
     Ok(())
 }

@@ -9,7 +9,7 @@ use chrono::{DateTime, Datelike as _, Local, SecondsFormat, Timelike as _, Utc};
 use serde_json::Value;
 
 use super::{
-    escape::{escape_bytes, one_line},
+    escape::{escape_to, one_line},
     json_text::JsonLine,
     object::Object,
 };
@@ -108,6 +108,45 @@ impl From<&str> for Cell {
     }
 }
 
+/// A value of a long list, which borrows its stored bytes.
+#[derive(Debug)]
+pub enum CellView<'a> {
+    /// As [`Cell::Bytes`].
+    Stored(&'a [u8]),
+    /// As [`Cell::Number`].
+    Number(u64),
+    /// Any other value.
+    Other(Cell),
+}
+
+impl CellView<'_> {
+    /// Returns the value with a copy of its bytes.
+    pub fn into_cell(self) -> Cell {
+        match self {
+            Self::Stored(bytes) => Cell::Bytes(bytes.to_vec()),
+            Self::Number(number) => Cell::Number(number),
+            Self::Other(cell) => cell,
+        }
+    }
+
+    /// As [`Cell::text`].
+    pub fn text(self, units: UnitStyle, time: TimeStyle) -> String {
+        match self {
+            Self::Stored(bytes) => Cell::bytes_text(bytes),
+            other => other.into_cell().text(units, time),
+        }
+    }
+
+    /// As [`Cell::add_to_line`].
+    #[inline]
+    pub fn add_to_line(self, line: &mut JsonLine<'_>, column: &Column, time: TimeStyle) {
+        match self {
+            Self::Stored(bytes) => line.bytes(column.json, Some(bytes)),
+            other => other.into_cell().add_to_line(line, column, time),
+        }
+    }
+}
+
 /// Form of sizes and durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnitStyle {
@@ -200,10 +239,18 @@ impl Cell {
 
     /// As [`Cell::text`], for stored bytes.
     pub fn bytes_text(bytes: &[u8]) -> String {
+        // Most values have few escapes, if any.
+        let mut text = Vec::with_capacity(bytes.len() + 8);
+        Self::add_bytes_text(&mut text, bytes);
+        String::from_utf8(text).unwrap_or_default()
+    }
+
+    /// Appends [`Cell::bytes_text`].
+    pub fn add_bytes_text(text: &mut Vec<u8>, bytes: &[u8]) {
         match bytes {
-            b"" => "-".to_owned(),
-            b"-" => "\\x2d".to_owned(),
-            _ => escape_bytes(bytes),
+            b"" => text.push(b'-'),
+            b"-" => text.extend_from_slice(b"\\x2d"),
+            _ => escape_to(text, bytes),
         }
     }
 
@@ -230,6 +277,7 @@ impl Cell {
     pub fn add_to_line(&self, line: &mut JsonLine<'_>, column: &Column, time: TimeStyle) {
         match self {
             Self::Bytes(bytes) => line.bytes(column.json, Some(bytes)),
+            Self::Number(number) => line.name(column.json, column.unit()).number(*number),
             _ => line.name(column.json, column.unit()).value(&self.json(time)),
         }
     }

@@ -5,32 +5,70 @@
 
 use std::fmt::Write as _;
 
+/// The number of bytes that are checked together.
+const BLOCK_BYTES: usize = 16;
+
 /// Returns bytes as text without control characters, which `--encoding escape` can read.
 pub fn escape_bytes(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    escape_into(&mut text, bytes);
-    text
-}
-
-/// Returns whether bytes are ASCII that [`escape_bytes`] leaves as it is.
-#[expect(
-    clippy::needless_bitwise_bool,
-    reason = "without branches, each instruction checks many bytes"
-)]
-pub fn is_printable(bytes: &[u8]) -> bool {
-    bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~') & (*byte != b'\\'))
+    let mut text = Vec::with_capacity(bytes.len());
+    escape_to(&mut text, bytes);
+    into_string(text)
 }
 
 /// Appends bytes in the form of [`escape_bytes`].
 pub fn escape_into(text: &mut String, bytes: &[u8]) {
-    if is_printable(bytes) {
-        // ASCII is always valid UTF-8.
-        text.push_str(std::str::from_utf8(bytes).unwrap_or_default());
-        return;
+    text.push_str(&escape_bytes(bytes));
+}
+
+/// As [`escape_into`], for output that is collected as bytes.
+pub fn escape_to(text: &mut Vec<u8>, mut bytes: &[u8]) {
+    loop {
+        let (printable, rest) = bytes.split_at(printable_length(bytes));
+        text.extend_from_slice(printable);
+        let Some((first, after_first)) = rest.split_first() else { return };
+        if first.is_ascii() {
+            escape_char(text, char::from(*first));
+            bytes = after_first;
+        } else {
+            // No character of several bytes contains an ASCII byte.
+            let end = rest.iter().position(u8::is_ascii).unwrap_or(rest.len());
+            let (beyond_ascii, after) = rest.split_at(end);
+            escape_beyond_ascii(text, beyond_ascii);
+            bytes = after;
+        }
     }
+}
+
+/// Escaped text is always valid UTF-8.
+fn into_string(text: Vec<u8>) -> String {
+    String::from_utf8(text).unwrap_or_default()
+}
+
+/// Returns the number of leading bytes that are ASCII and need no escape.
+#[expect(
+    clippy::needless_bitwise_bool,
+    reason = "without branches, each instruction checks many bytes"
+)]
+fn printable_length(bytes: &[u8]) -> usize {
+    let is_printable = |byte: &u8| matches!(byte, b' '..=b'~') & (*byte != b'\\');
+    let is_all =
+        |block: &[u8; BLOCK_BYTES]| block.iter().fold(true, |all, it| all & is_printable(it));
+    let (blocks, _) = bytes.as_chunks();
+    let whole = blocks.iter().take_while(|block| is_all(block)).count();
+    // The last block overlaps the one before it.
+    if whole == blocks.len() && bytes.last_chunk().is_some_and(is_all) {
+        return bytes.len();
+    }
+    let checked = whole * BLOCK_BYTES;
+    checked + bytes.iter().skip(checked).take_while(|byte| is_printable(byte)).count()
+}
+
+fn escape_beyond_ascii(text: &mut Vec<u8>, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            escape_char(text, c);
+        if chunk.valid().contains(is_unsafe) {
+            chunk.valid().chars().for_each(|c| escape_char(text, c));
+        } else {
+            text.extend_from_slice(chunk.valid().as_bytes());
         }
         for byte in chunk.invalid() {
             push_hex(text, *byte);
@@ -38,19 +76,15 @@ pub fn escape_into(text: &mut String, bytes: &[u8]) {
     }
 }
 
-fn escape_char(text: &mut String, c: char) {
+fn escape_char(text: &mut Vec<u8>, c: char) {
+    let mut buffer = [0; 4];
     match c {
-        '\\' => text.push_str("\\\\"),
-        '\n' => text.push_str("\\n"),
-        '\r' => text.push_str("\\r"),
-        '\t' => text.push_str("\\t"),
-        c if is_unsafe(c) => {
-            let mut buffer = [0; 4];
-            for byte in c.encode_utf8(&mut buffer).bytes() {
-                push_hex(text, byte);
-            }
-        }
-        c => text.push(c),
+        '\\' => text.extend_from_slice(b"\\\\"),
+        '\n' => text.extend_from_slice(b"\\n"),
+        '\r' => text.extend_from_slice(b"\\r"),
+        '\t' => text.extend_from_slice(b"\\t"),
+        c if is_unsafe(c) => c.encode_utf8(&mut buffer).bytes().for_each(|it| push_hex(text, it)),
+        c => text.extend_from_slice(c.encode_utf8(&mut buffer).as_bytes()),
     }
 }
 
@@ -60,18 +94,18 @@ fn is_unsafe(c: char) -> bool {
         || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{2028}' | '\u{2029}')
 }
 
-fn push_hex(text: &mut String, byte: u8) {
-    // Writing to a String cannot fail.
-    let _ = write!(text, "\\x{byte:02x}");
+fn push_hex(text: &mut Vec<u8>, byte: u8) {
+    let digit = |half: u8| if half < 10 { b'0' + half } else { b'a' + half - 10 };
+    text.extend_from_slice(&[b'\\', b'x', digit(byte >> 4), digit(byte & 15)]);
 }
 
 /// Returns a message on one line, without control characters; backslashes stay unchanged.
 pub fn one_line(message: &str) -> String {
-    let mut text = String::with_capacity(message.len());
+    let mut text = Vec::with_capacity(message.len());
     for c in message.chars() {
-        if c == '\\' { text.push(c) } else { escape_char(&mut text, c) }
+        if c == '\\' { text.push(b'\\') } else { escape_char(&mut text, c) }
     }
-    text
+    into_string(text)
 }
 
 /// Returns the same JSON without characters that a terminal would interpret. JSON itself only escapes those below
@@ -118,6 +152,27 @@ mod tests {
         assert_eq!(escape_bytes("grün \\ \t".as_bytes()), "grün \\\\ \\t");
         assert_eq!(escape_bytes(b"\x00\xff\x1b[2J\n"), "\\x00\\xff\\x1b[2J\\n");
         assert_eq!(escape_bytes("\u{85}\u{202e}".as_bytes()), "\\xc2\\x85\\xe2\\x80\\xae");
+    }
+
+    #[test]
+    fn escape_does_not_depend_on_the_position_in_a_block() {
+        let specials: [(&[u8], &str); 8] = [
+            (b"", ""),
+            (b"\\", r"\\"),
+            (b"\x1f\x7f", r"\x1f\x7f"),
+            (b" ~", " ~"),
+            ("é漢".as_bytes(), "é漢"),
+            ("é\u{2028}é".as_bytes(), r"é\xe2\x80\xa8é"),
+            (b"\xe6\xbc", r"\xe6\xbc"),
+            (b"\xc3\xa9\xa9\r", r"é\xa9\r"),
+        ];
+        for (special, escaped) in specials {
+            for (before, after) in (0..40).flat_map(|it| (0..40).map(move |after| (it, after))) {
+                let (before, after) = ("a".repeat(before), "z".repeat(after));
+                let bytes = [before.as_bytes(), special, after.as_bytes()].concat();
+                assert_eq!(escape_bytes(&bytes), format!("{before}{escaped}{after}"));
+            }
+        }
     }
 
     #[test]

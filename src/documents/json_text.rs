@@ -78,11 +78,26 @@ impl<'a> JsonLine<'a> {
         line
     }
 
-    /// Begins a member; its value must follow.
-    pub(crate) fn name(&mut self, name: &str, suffix: &str) -> &mut Self {
-        for part in [",\"", name, suffix, "\":"] {
-            self.0.extend_from_slice(part.as_bytes());
+    /// Appends a line with an object that has no schema. It must have a member.
+    pub fn item(to: &mut Vec<u8>, add_members: impl FnOnce(&mut JsonLine<'_>)) {
+        let start = to.len();
+        let mut line = JsonLine(to);
+        add_members(&mut line);
+        line.end();
+        if let Some(comma) = to.get_mut(start) {
+            *comma = b'{';
         }
+    }
+
+    /// Begins a member; its value must follow.
+    #[inline]
+    pub(crate) fn name(&mut self, name: &str, suffix: &str) -> &mut Self {
+        self.0.extend_from_slice(b",\"");
+        self.0.extend_from_slice(name.as_bytes());
+        if !suffix.is_empty() {
+            self.0.extend_from_slice(suffix.as_bytes());
+        }
+        self.0.extend_from_slice(b"\":");
         self
     }
 

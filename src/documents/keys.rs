@@ -1,13 +1,14 @@
 //! Keys, their values and their changes as rows and documents.
 
 use prkdb_client::{
-    Row, Value, Written,
+    Value, Written,
     wire::{WatchEvent, watch_event::Type as EventType},
 };
+use prkdb_proto::scan_page::RowView;
 
 use super::{
     Listing,
-    cell::{Cell, Column, Kind, TimeStyle},
+    cell::{Cell, CellView, Column, Kind, TimeStyle},
     object::Object,
 };
 
@@ -50,14 +51,16 @@ pub const CHANGES_SHOWN: usize = 5;
 
 pub const GET: &str = "prkdb.get/1";
 
-pub fn row(row: &Row) -> Vec<Cell> {
-    vec![
-        Cell::Bytes(row.key.to_vec()),
-        Cell::Bytes(row.value.to_vec()),
-        Cell::Number(row.version),
-        Cell::Number(u64::from(row.partition)),
-        row.ttl_ms.map_or(Cell::Absent, Cell::Duration),
-    ]
+/// Returns the value of a row in a column of [`ROWS`] or [`KEYS`].
+#[inline]
+pub fn cell<'a>(row: &RowView<'a>, column: usize) -> CellView<'a> {
+    match column {
+        0 => CellView::Stored(row.key),
+        1 => CellView::Stored(row.value),
+        2 => CellView::Number(row.version),
+        3 => CellView::Number(row.partition.into()),
+        _ => CellView::Other(row.ttl_ms.map_or(Cell::Absent, Cell::Duration)),
+    }
 }
 
 pub fn left(found: &Value) -> Cell {

@@ -1,11 +1,13 @@
 //! Single values, rows in the order of their keys, and changes of keys as events.
 
+use std::ops::ControlFlow;
+
 use futures_util::FutureExt as _;
 use hyper::{
     StatusCode,
     header::{ETAG, IF_NONE_MATCH},
 };
-use prkdb_client::{ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
+use prkdb_client::{ClientError, Delete, ErrorCode, Get, Put, RowView, Scan, Watch, WatchStream};
 use prkdb_documents::{
     Listing, cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
     records::preview, values,
@@ -149,20 +151,38 @@ impl Pages for Rows {
         page.reserve().await?;
         // One row more shows whether the list continues.
         let mut rows = call.client().scan(scan.limit(call.query.limit()? as u64 + 1)).await?;
-        while let Some(mut row) = rows.next_row().await? {
+        let has_more = rows.visit_rows(|row| {
             if page.is_full() {
-                return Ok(self.last.as_deref().map(|last| cursor::next(call, last)));
+                return ControlFlow::Break(());
             }
-            let size = row.value.len();
-            row.value.truncate(preview(&row.value, bytes_max).len());
-            let mut item = self.listing.item(&keys::row(&row), TimeStyle::Utc);
-            if row.value.len() < size {
-                item.add("value_bytes", size);
+            self.add(page, row, bytes_max);
+            ControlFlow::Continue(())
+        });
+        let has_more = has_more.await?.is_some();
+        Ok(self.last.as_deref().filter(|_| has_more).map(|last| cursor::next(call, last)))
+    }
+}
+
+impl Rows {
+    /// Adds a row with at most `bytes_max` bytes of its value.
+    fn add(&mut self, page: &mut Page<'_>, row: &RowView<'_>, bytes_max: usize) {
+        let shown = RowView { value: preview(row.value, bytes_max), ..*row };
+        let is_whole = shown.value.len() == row.value.len();
+        let columns = self.listing.columns.iter().enumerate();
+        let cells = columns.map(|(at, column)| (keys::cell(&shown, at), column));
+        if is_whole && page.takes_lines() {
+            page.add_line(|line| {
+                cells.for_each(|(cell, column)| cell.add_to_line(line, column, TimeStyle::Utc));
+            });
+        } else {
+            let cells: Vec<_> = cells.map(|(cell, _)| cell.into_cell()).collect();
+            let mut item = self.listing.item(&cells, TimeStyle::Utc);
+            if !is_whole {
+                item.add("value_bytes", row.value.len());
             }
             page.add(&item);
-            self.last = Some(row.key.into());
         }
-        Ok(None)
+        row.key.clone_into(self.last.get_or_insert_default());
     }
 }
 

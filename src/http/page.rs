@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hyper::header::HeaderName;
-use prkdb_documents::Listing;
+use prkdb_documents::{Listing, json_text::JsonLine};
 use prkdb_node::quotas;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
@@ -73,6 +73,21 @@ impl<'a> Page<'a> {
     }
 
     pub(super) fn add(&mut self, item: &impl Serialize) {
+        let has_int_strings = self.call.has_int_strings;
+        self.add_with(|text| reply::add_line(text, item, has_int_strings));
+    }
+
+    /// Returns whether rows can be added with [`Page::add_line`], which is faster than [`Page::add`].
+    pub(super) fn takes_lines(&self) -> bool {
+        !self.call.has_int_strings
+    }
+
+    pub(super) fn add_line(&mut self, add_members: impl FnOnce(&mut JsonLine<'_>)) {
+        self.add_with(|text| JsonLine::item(text, add_members));
+    }
+
+    /// Adds the row that `write` appends as an object on one line.
+    fn add_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.text.len() >= SMALL_BYTES {
             let whole = ANSWER_BYTES_MAX + LAST_ROW_BYTES;
             self.text.reserve_exact(whole.saturating_sub(self.text.len()));
@@ -87,7 +102,7 @@ impl<'a> Page<'a> {
             self.text.extend(b",\n");
         }
         let start = self.text.len();
-        reply::add_line(&mut self.text, item, self.call.has_int_strings);
+        write(&mut self.text);
         if let Some(brace) = self.text.get_mut(start).filter(|_| self.has_lines) {
             *brace = b',';
         }
@@ -101,6 +116,10 @@ impl<'a> Page<'a> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.text.is_empty()
+    }
+
+    pub(super) fn rows_left(&self) -> usize {
+        self.left
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -2,7 +2,7 @@
 
 mod codec;
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
 use prkdb_proto::{
@@ -190,13 +190,22 @@ impl ScanStream {
         self.rows.next_row().map(Some).ok_or_else(|| malformed(&self.address))
     }
 
-    /// As [`Self::next_row`], with a row that borrows from its page. It is not part of the stable API.
+    /// Passes the remaining rows to `visit`, which borrows them from their page. Returns the value with which it has broken, if it
+    /// has. It is not part of the stable API.
     #[doc(hidden)]
-    pub async fn next_row_view(&mut self) -> Result<Option<RowView<'_>>, ClientError> {
-        if self.rows.is_empty() && !self.next_page().await? {
-            return Ok(None);
+    pub async fn visit_rows<B>(
+        &mut self,
+        mut visit: impl FnMut(&RowView<'_>) -> ControlFlow<B>,
+    ) -> Result<Option<B>, ClientError> {
+        while self.next_page().await? {
+            while !self.rows.is_empty() {
+                let row = self.rows.next_view().ok_or_else(|| malformed(&self.address))?;
+                if let ControlFlow::Break(value) = visit(&row) {
+                    return Ok(Some(value));
+                }
+            }
         }
-        self.rows.next_view().map(Some).ok_or_else(|| malformed(&self.address))
+        Ok(None)
     }
 
     /// Waits for a page that has rows. Returns false at the end of the scan.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use prost::{
     Message as _,
-    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
+    encoding::{DecodeContext, WireType, decode_key, skip_field},
 };
 
 use crate::v1::{ScanReply, scan_reply::Row};
@@ -59,14 +59,15 @@ impl<'a> RowView<'a> {
         }
     }
 
+    #[inline]
     fn decode(mut bytes: &'a [u8]) -> Option<Self> {
         let mut row = Self::default();
         while !bytes.is_empty() {
-            match decode_key(&mut bytes).ok()? {
+            match take_key(&mut bytes)? {
                 (1, WireType::LengthDelimited) => row.key = take_delimited(&mut bytes)?,
                 (2, WireType::LengthDelimited) => row.value = take_delimited(&mut bytes)?,
                 (field @ 3..=7, WireType::Varint) => {
-                    let number = decode_varint(&mut bytes).ok()?;
+                    let number = take_varint(&mut bytes)?;
                     match field {
                         3 => row.version = number,
                         4 => row.partition = u32::try_from(number).ok()?,
@@ -76,13 +77,52 @@ impl<'a> RowView<'a> {
                     }
                 }
                 (1..=7, _) => return None,
-                (field, kind) => {
-                    skip_field(kind, field, &mut bytes, DecodeContext::default()).ok()?;
-                }
+                (field, kind) => bytes = after_unknown_field(field, kind, bytes)?,
             }
         }
         Some(row)
     }
+}
+
+/// Reads the key of a field. Those of a row have one byte.
+#[inline]
+fn take_key(bytes: &mut &[u8]) -> Option<(u32, WireType)> {
+    let (key, rest) = match **bytes {
+        [key @ 8..0x80, ref rest @ ..] if key & 7 == WireType::Varint as u8 => {
+            ((u32::from(key >> 3), WireType::Varint), rest)
+        }
+        [key @ 8..0x80, ref rest @ ..] if key & 7 == WireType::LengthDelimited as u8 => {
+            ((u32::from(key >> 3), WireType::LengthDelimited), rest)
+        }
+        _ => other_key(bytes)?,
+    };
+    *bytes = rest;
+    Some(key)
+}
+
+#[cold]
+fn other_key(mut bytes: &[u8]) -> Option<((u32, WireType), &[u8])> {
+    Some((decode_key(&mut bytes).ok()?, bytes))
+}
+
+#[cold]
+fn after_unknown_field(field: u32, kind: WireType, mut bytes: &[u8]) -> Option<&[u8]> {
+    skip_field(kind, field, &mut bytes, DecodeContext::default()).ok().map(|()| bytes)
+}
+
+/// Reads a number. The library's function is not inlined, and takes a fifth of the time of `prkdb scan`.
+#[inline]
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            // The tenth byte has room for only one bit.
+            return (shift < 63 || byte < 2).then_some(number);
+        }
+    }
+    None
 }
 
 #[inline]
@@ -103,7 +143,7 @@ fn push_field(page: &mut Vec<u8>, field: u8, kind: WireType, mut number: u64) {
 
 #[inline]
 fn take_delimited<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(decode_varint(bytes).ok()?).ok()?;
+    let len = usize::try_from(take_varint(bytes)?).ok()?;
     bytes.split_off(..len)
 }
 
@@ -121,7 +161,7 @@ impl EncodedRows {
         let mut others = ScanReply::default();
         let mut rest = page.as_ref();
         while !rest.is_empty() {
-            match decode_key(&mut rest).ok()? {
+            match take_key(&mut rest)? {
                 (ROWS_FIELD, WireType::LengthDelimited) => {
                     let len = take_delimited(&mut rest)?.len();
                     let end = page.len() - rest.len();
@@ -142,6 +182,7 @@ impl EncodedRows {
     }
 
     /// Reads the next row. Returns `None` if there is none, or if it is malformed.
+    #[inline]
     pub fn next_view(&mut self) -> Option<RowView<'_>> {
         RowView::decode(self.page.get(self.rows.next()?)?)
     }

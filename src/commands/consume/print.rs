@@ -7,7 +7,7 @@ use prkdb_documents::{
 use prkdb_types::RecordView;
 
 use crate::support::{
-    output::{Cell, Format, Line, Output, Rows, escape_into},
+    output::{Cell, CellView, Format, Line, Output, Rows, escape_into},
     stderr::Stderr,
     template::{Fields, Template, TemplatePrinter},
 };
@@ -76,10 +76,9 @@ impl Printer {
             Format::Plain | Format::Csv => {
                 rows.line(output, |line, column| add_field(&shown, line, column))
             }
-            _ => {
-                let cells: Vec<Cell> = FIELDS.iter().map(|field| cell(&shown, *field)).collect();
-                rows.row(output, &cells)
-            }
+            _ => rows.row_of(output, |column| {
+                FIELDS.get(column).map_or(CellView::Other(Cell::Absent), |it| cell(&shown, *it))
+            }),
         }
     }
 
@@ -108,10 +107,8 @@ impl Printer {
 
 fn add_field(shown: &Shown<'_>, line: &mut Line, column: usize) {
     match FIELDS.get(column) {
-        Some(Field::Key) => line.stored(shown.record.key.unwrap_or_default()),
-        Some(Field::Value) => line.stored(shown.record.value.unwrap_or_default()),
         Some(Field::Collection) => line.escaped(shown.collection.as_bytes()),
-        Some(field) => line.cell(&cell(shown, *field)),
+        Some(field) => line.view(cell(shown, *field)),
         None => {}
     }
 }
@@ -129,20 +126,20 @@ fn add_headers(shown: &Shown<'_>, line: &mut String) {
     }
 }
 
-fn cell(shown: &Shown<'_>, field: Field) -> Cell {
-    let bytes =
-        |bytes: Option<&[u8]>| bytes.map_or(Cell::Absent, |bytes| Cell::Bytes(bytes.to_vec()));
+#[inline]
+fn cell<'a>(shown: &Shown<'a>, field: Field) -> CellView<'a> {
+    let stored = |bytes: Option<_>| bytes.map_or(CellView::Other(Cell::Absent), CellView::Stored);
     match field {
-        Field::Partition => Cell::Number(u64::from(shown.partition)),
-        Field::Offset => Cell::Number(shown.record.offset),
-        Field::Timestamp => Cell::Time(shown.record.timestamp_ms),
-        Field::Key => bytes(shown.record.key),
-        Field::Value => bytes(shown.record.value),
-        Field::Collection => Cell::Text(shown.collection.to_owned()),
+        Field::Partition => CellView::Number(shown.partition.into()),
+        Field::Offset => CellView::Number(shown.record.offset),
+        Field::Timestamp => CellView::Other(Cell::Time(shown.record.timestamp_ms)),
+        Field::Key => stored(shown.record.key),
+        Field::Value => stored(shown.record.value),
+        Field::Collection => CellView::Other(shown.collection.into()),
         Field::Headers => {
             let mut text = String::new();
             add_headers(shown, &mut text);
-            if text.is_empty() { Cell::Absent } else { Cell::Text(text) }
+            CellView::Other(if text.is_empty() { Cell::Absent } else { Cell::Text(text) })
         }
     }
 }

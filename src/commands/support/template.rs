@@ -6,7 +6,7 @@ use prkdb_types::RecordView;
 
 use super::{
     input::unescape,
-    output::{Format, Output, escape_into},
+    output::{Format, Output, escape_to},
     session::Session,
 };
 
@@ -142,10 +142,9 @@ impl Template {
             match part {
                 Part::Text(text) => to.extend_from_slice(text),
                 Part::Code(code) if is_escaped => {
-                    let (mut raw, mut text) = (Vec::new(), String::new());
+                    let mut raw = Vec::new();
                     fields.add(&mut raw, *code);
-                    escape_into(&mut text, &raw);
-                    to.extend_from_slice(text.as_bytes());
+                    escape_to(to, &raw);
                 }
                 Part::Code(code) => fields.add(to, *code),
             }
@@ -206,10 +205,8 @@ fn push_text(parts: &mut Vec<Part>, text: &str) -> std::result::Result<(), Strin
     Ok(())
 }
 
-fn add_number(to: &mut Vec<u8>, number: impl std::fmt::Display) {
-    use std::io::Write as _;
-    // Writing to a Vec cannot fail.
-    let _written = write!(to, "{number}");
+fn add_number(to: &mut Vec<u8>, number: impl itoa::Integer) {
+    to.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
 /// Appends headers as `name=value`, separated by commas.

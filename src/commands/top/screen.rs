@@ -45,7 +45,7 @@ impl View {
             ));
         }
         let keys = format!("q quit  p pause  space refresh  s sort: {}", sorted_by.join(", "));
-        lines.extend([String::new(), cut(&keys, width)]);
+        lines.extend([String::new(), cut(&keys, width).into_owned()]);
         lines.truncate(height);
         lines
     }
@@ -61,7 +61,7 @@ impl View {
             vec![format!("{summary}  {time}"), totals.clone()]
         };
         lines.extend(shorten(problems.clone(), problems.len(), PROBLEM_LINES_MAX));
-        lines.iter().map(|line| cut(&one_line(line), width)).collect()
+        lines.iter().map(|line| cut(&one_line(line), width).into_owned()).collect()
     }
 
     /// Returns the name of the sort column, and the rows with the greatest value first.

@@ -1,8 +1,8 @@
 //! One line of the formats `plain` and `csv`, in a buffer that is reused for each row.
 
-use prkdb_documents::escape::is_printable;
-
-use super::{Cell, Format, Output, TimeStyle, UnitStyle, escape_bytes, formula, one_line};
+use super::{
+    Cell, CellView, Format, Output, TimeStyle, UnitStyle, escape_bytes, formula, one_line,
+};
 
 /// The fields of a line.
 pub struct Line {
@@ -50,17 +50,29 @@ impl Line {
             Cell::Bytes(bytes) => self.stored(bytes),
             Cell::Number(number) => self.number(*number),
             Cell::Time(ms) => self.field(self.time.text_in(*ms, &mut [0; 24]).as_bytes()),
+            Cell::Absent => self.escaped(b""),
             _ if self.is_csv => self.escaped(&cell.csv(self.time)),
             _ => self.field(cell.text(self.units, self.time).as_bytes()),
         }
     }
 
+    /// Adds a value of a long list.
+    #[inline]
+    pub fn view(&mut self, view: CellView<'_>) {
+        match view {
+            CellView::Stored(bytes) => self.stored(bytes),
+            CellView::Number(number) => self.number(number),
+            CellView::Other(cell) => self.cell(&cell),
+        }
+    }
+
     /// Adds stored bytes, as [`Cell::Bytes`] would without a copy.
     pub fn stored(&mut self, bytes: &[u8]) {
-        if self.is_csv || (is_printable(bytes) && bytes != b"-") {
+        if self.is_csv {
             self.escaped(bytes);
         } else {
-            self.field(Cell::bytes_text(bytes).as_bytes());
+            self.begin_field();
+            Cell::add_bytes_text(&mut self.bytes, bytes);
         }
     }
 
@@ -88,18 +100,8 @@ impl Line {
     }
 
     /// Adds a count, an ID or an offset.
-    pub fn number(&mut self, mut number: u64) {
-        let mut digits = [0; 20];
-        let mut first = digits.len();
-        for digit in digits.iter_mut().rev() {
-            *digit = b'0' + (number % 10) as u8;
-            number /= 10;
-            first -= 1;
-            if number == 0 {
-                break;
-            }
-        }
-        self.field(digits.split_at(first).1);
+    pub fn number(&mut self, number: u64) {
+        self.field(itoa::Buffer::new().format(number).as_bytes());
     }
 
     /// Adds a field of CSV, in quotes if RFC 4180 requires them.
@@ -113,19 +115,28 @@ impl Line {
             return self.field(text);
         }
         self.field(b"\"");
-        for part in text.split_inclusive(|byte| *byte == b'"') {
-            self.bytes.extend_from_slice(part);
-            if part.ends_with(b"\"") {
-                self.bytes.push(b'"');
+        // Stored JSON has a quote every few bytes, so a copy of each part would cost more than this loop without branches.
+        let mut buffer = [0; 256 + 1];
+        #[expect(clippy::indexing_slicing, reason = "the buffer has room for any u8")]
+        for piece in text.chunks(127) {
+            let mut end = 0_u8;
+            for byte in piece {
+                buffer[usize::from(end)..][..2].copy_from_slice(&[*byte, b'"']);
+                end = end.wrapping_add(1 + u8::from(*byte == b'"'));
             }
+            self.bytes.extend_from_slice(&buffer[..usize::from(end)]);
         }
         self.bytes.push(b'"');
     }
 
     fn field(&mut self, text: &[u8]) {
+        self.begin_field();
+        self.bytes.extend_from_slice(text);
+    }
+
+    fn begin_field(&mut self) {
         if std::mem::replace(&mut self.has_field, true) {
             self.bytes.push(if self.is_csv { b',' } else { b'\t' });
         }
-        self.bytes.extend_from_slice(text);
     }
 }

@@ -7,13 +7,13 @@ use prkdb_documents::{
 use serde::Serialize;
 
 use super::{
-    cell::{Cell, Column},
+    cell::{Cell, CellView, Column},
     json,
     line::Line,
     object::Object,
     order::compare,
     table::{self, TableStyle},
-    writer::{Format, Output},
+    writer::{Format, Output, OutputOptions},
 };
 use crate::support::stderr::Stderr;
 
@@ -28,7 +28,8 @@ pub struct Rows {
     listing: Listing,
     /// Indexes of the printed columns, in order.
     shown: Vec<usize>,
-    page: Vec<Row>,
+    /// The rows of a table that are not printed yet.
+    page: Vec<Vec<String>>,
     /// Widths of the columns in the previous part of a table.
     widths: Vec<usize>,
     line: Line,
@@ -144,36 +145,47 @@ impl Rows {
     /// # Errors
     /// As [`Output::bytes`].
     pub fn row(&mut self, output: &mut Output, row: &[Cell]) -> Result {
+        self.row_of(output, |column| match row.get(column) {
+            Some(Cell::Bytes(bytes)) => CellView::Stored(bytes),
+            cell => CellView::Other(cell.cloned().unwrap_or(Cell::Absent)),
+        })
+    }
+
+    /// As [`Rows::row`]. `cell` gets the index of each printed column.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn row_of<'a>(
+        &mut self,
+        output: &mut Output,
+        cell: impl Fn(usize) -> CellView<'a>,
+    ) -> Result {
         if output.options.limit.is_some_and(|limit| self.count >= limit) {
             return Ok(());
         }
-        if !matches!(output.options.format, Format::Table | Format::Json | Format::Ndjson) {
-            return self.line(output, |line, column| {
-                row.get(column).into_iter().for_each(|it| line.cell(it));
-            });
+        let OutputOptions { format, units, time, .. } = output.options;
+        if !matches!(format, Format::Table | Format::Json | Format::Ndjson) {
+            return self.line(output, |line, column| line.view(cell(column)));
         }
         self.count += 1;
+        if format == Format::Table {
+            self.page.push(self.shown.iter().map(|at| cell(*at).text(units, time)).collect());
+            return if self.page.len() == TABLE_PAGE { self.flush_page(output) } else { Ok(()) };
+        }
+        let columns = self.listing.columns;
+        let cells = self.shown.iter().filter_map(|at| Some((cell(*at), columns.get(*at)?)));
         if output.takes_json_lines() {
-            let (time, columns) = (output.options.time, self.listing.columns);
-            let cells = self.shown.iter().filter_map(|at| row.get(*at).zip(columns.get(*at)));
             return output.json_line(self.listing.schema, |line| {
                 cells.for_each(|(cell, column)| cell.add_to_line(line, column, time));
             });
         }
-        let row: Row = self.shown.iter().filter_map(|index| row.get(*index).cloned()).collect();
-        match output.options.format {
-            Format::Table => {
-                self.page.push(row);
-                if self.page.len() == TABLE_PAGE { self.flush_page(output) } else { Ok(()) }
-            }
-            Format::Json => {
-                let object = self.object(output, &row, None);
-                self.json_item(output, &object)
-            }
-            _ => {
-                let object = self.object(output, &row, Some(self.listing.schema));
-                output.document(&object)
-            }
+        let schema = (format == Format::Ndjson).then_some(self.listing.schema);
+        let mut object = schema.map_or_else(Object::default, Object::document);
+        cells.for_each(|(cell, column)| cell.into_cell().add_to(&mut object, column, time));
+        if format == Format::Json {
+            self.json_item(output, &object)
+        } else {
+            output.document(&object)
         }
     }
 
@@ -269,14 +281,6 @@ impl Rows {
         self.shown.iter().filter_map(|index| self.listing.columns.get(*index).copied()).collect()
     }
 
-    fn object(&self, output: &Output, row: &Row, schema: Option<&str>) -> Object {
-        let mut object = schema.map_or_else(Object::default, Object::document);
-        for (cell, column) in row.iter().zip(self.columns()) {
-            cell.add_to(&mut object, &column, output.options.time);
-        }
-        object
-    }
-
     fn json_item(&mut self, output: &mut Output, object: &impl Serialize) -> Result {
         let schema = serde_json::Value::from(self.listing.schema);
         let before = if self.has_begun {
@@ -317,10 +321,7 @@ impl Rows {
             has_header,
             is_coloured: output.options.is_coloured,
         };
-        let (units, time) = (output.options.units, output.options.time);
-        let cells = |row: Row| row.iter().map(|cell| cell.text(units, time)).collect();
-        let mut page: Vec<Vec<String>> =
-            std::mem::take(&mut self.page).into_iter().map(cells).collect();
+        let mut page = std::mem::take(&mut self.page);
         let is_chosen = !output.options.columns.is_empty();
         while !self.has_begun
             && !is_chosen
@@ -350,7 +351,7 @@ mod tests {
     use std::{cell::RefCell, io, rc::Rc};
 
     use super::*;
-    use crate::support::output::{Kind, OutputOptions};
+    use crate::support::output::Kind;
     use prkdb_documents::failure::Stop;
 
     const LISTING: Listing = Listing {
@@ -442,5 +443,10 @@ mod tests {
     fn csv_keeps_bytes_and_quotes_what_needs_it() {
         let row = vec![Cell::Bytes(b"a,\"b\"".to_vec()), Cell::Size(1)];
         assert_eq!(print(Format::Csv, vec![row]), "NAME,SIZE\n\"a,\"\"b\"\"\",1\n");
+        for text in [126, 127, 128, 300].map(|count| "\"".repeat(count) + "x") {
+            let row = vec![Cell::Bytes(text.clone().into()), Cell::Size(1)];
+            let expected = format!("NAME,SIZE\n\"{}\",1\n", text.replace('"', "\"\""));
+            assert_eq!(print(Format::Csv, vec![row]), expected);
+        }
     }
 }

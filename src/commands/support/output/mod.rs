@@ -16,8 +16,10 @@ mod writer;
 
 use prkdb_documents::{cell, escape, json, object};
 
-pub use cell::{Cell, Column, Kind, TimeStyle, UnitStyle, readable_duration, readable_size};
-pub use escape::{escape_bytes, escape_into, one_line};
+pub use cell::{
+    Cell, CellView, Column, Kind, TimeStyle, UnitStyle, readable_duration, readable_size,
+};
+pub use escape::{escape_bytes, escape_into, escape_to, one_line};
 pub use line::Line;
 pub use listing::Rows;
 pub use object::Object;

@@ -1,17 +1,17 @@
 //! Formats rows as a table without borders that fits the terminal.
 
-use std::fmt::Write as _;
+use std::{borrow::Cow, fmt::Write as _, iter};
 
-use comfy_table::{
-    CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets::NOTHING,
-};
+use unicode_width::UnicodeWidthStr as _;
 
 use super::cell::Column;
 
 /// Least width of a column that is cut.
 const NARROWEST: usize = 8;
-/// The table library computes the width of a cell and its padding in 16 bits.
+/// A longer cell is cut, because all rows are padded to its width.
 const CELL_BYTES_MAX: usize = u16::MAX as usize - 3;
+/// The spaces between two columns.
+const GAP: usize = 2;
 
 /// Layout of a table.
 #[derive(Clone, Copy, Debug)]
@@ -50,72 +50,98 @@ pub(crate) fn render(
     style: TableStyle,
     least: &mut Vec<usize>,
 ) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    let names: Vec<String> = columns.iter().map(|column| column.name.to_owned()).collect();
-    let widths = widths(natural_widths(columns, rows, least), style);
+    let mut widths = widths(natural_widths(columns, rows, least), style);
     least.clone_from(&widths);
-    table.set_content_arrangement(ContentArrangement::Disabled);
+    let mut cells = Vec::with_capacity((rows.len() + 1) * columns.len());
     if style.has_header {
-        table.set_header(names);
+        cells.extend(columns.iter().map(|column| Shown::of(column.name.into())));
     }
     for row in rows {
-        table.add_row(row.iter().zip(&widths).map(|(cell, width)| limited(cut(cell, *width))));
+        let row = row.iter().map(String::as_str).chain(iter::repeat("")).zip(&widths);
+        cells.extend(row.map(|(cell, width)| Shown::of(limited(cut(cell, *width)))));
     }
-    for (index, (column, width)) in columns.iter().zip(&widths).enumerate() {
-        if let Some(shown) = table.column_mut(index) {
-            shown.set_padding((0, 2));
-            let width = u16::try_from(width + 2).unwrap_or(u16::MAX);
-            shown.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width)));
-            if column.is_right_aligned() {
-                shown.set_cell_alignment(CellAlignment::Right);
-            }
-        }
+    // Columns are measured in characters, and some characters take two places.
+    let lines = cells.chunks(columns.len().max(1));
+    widths.iter_mut().for_each(|width| *width = (*width).min(CELL_BYTES_MAX + 1));
+    for line in lines.clone() {
+        widths.iter_mut().zip(line).for_each(|(width, cell)| *width = cell.width.max(*width));
     }
-    finish(&table.to_string(), style)
+    let mut text = String::with_capacity(cells.iter().map(|it| it.text.len() + 2 * GAP).sum());
+    for (index, line) in lines.enumerate() {
+        let is_bold = index == 0 && style.has_header && style.is_coloured;
+        let bold = if is_bold { anstyle::Style::new().bold() } else { anstyle::Style::new() };
+        add_line(&mut text, columns.iter().zip(&widths).zip(line), bold);
+    }
+    text
 }
 
-/// Cuts a cell that no table can hold.
-fn limited(mut cell: String) -> String {
-    if cell.len() > CELL_BYTES_MAX {
-        cell.truncate(cell.floor_char_boundary(CELL_BYTES_MAX));
-        cell.push('…');
-    }
-    cell
+/// A cell as it is printed.
+struct Shown<'a> {
+    text: Cow<'a, str>,
+    /// The number of places that it takes in a terminal.
+    width: usize,
 }
 
-/// Removes trailing spaces, and makes the header bold if colours are on.
-fn finish(text: &str, style: TableStyle) -> String {
-    let mut out = String::with_capacity(text.len());
-    for (index, line) in text.lines().enumerate() {
-        let line = line.trim_end_matches(' ');
-        if index == 0 && style.has_header && style.is_coloured {
-            let bold = anstyle::Style::new().bold();
-            // Writing to a String cannot fail.
-            let _ = write!(out, "{bold}{line}{bold:#}");
-        } else {
-            out.push_str(line);
-        }
-        out.push('\n');
+impl<'a> Shown<'a> {
+    fn of(text: Cow<'a, str>) -> Self {
+        Self { width: if text.is_ascii() { text.len() } else { text.width() }, text }
     }
-    out
+}
+
+/// Cuts a cell above [`CELL_BYTES_MAX`].
+fn limited(cell: Cow<'_, str>) -> Cow<'_, str> {
+    if cell.len() <= CELL_BYTES_MAX {
+        return cell;
+    }
+    format!("{}…", cell.split_at(cell.floor_char_boundary(CELL_BYTES_MAX)).0).into()
+}
+
+/// Appends the cells of a line, each with its column and the width of that column. No line ends with a space.
+fn add_line<'a>(
+    text: &mut String,
+    cells: impl Iterator<Item = ((&'a Column, &'a usize), &'a Shown<'a>)>,
+    style: anstyle::Style,
+) {
+    const SPACES: &str = "                                ";
+    // Writing to a String cannot fail.
+    let _ = write!(text, "{style}");
+    let mut spaces = 0;
+    for ((column, width), cell) in cells {
+        let padding = width.saturating_sub(cell.width);
+        let before = if column.is_right_aligned() { padding } else { 0 };
+        spaces += before;
+        while spaces > 0 {
+            let (piece, _) = SPACES.split_at(spaces.min(SPACES.len()));
+            text.push_str(piece);
+            spaces -= piece.len();
+        }
+        text.push_str(&cell.text);
+        spaces = padding - before + GAP;
+    }
+    text.truncate(text.trim_end_matches(' ').len());
+    let _ = writeln!(text, "{style:#}");
+}
+
+/// Returns the number of characters of a text.
+fn length(text: &str) -> usize {
+    if text.is_ascii() { text.len() } else { text.chars().count() }
 }
 
 /// Returns the widths that the columns need.
 fn natural_widths(columns: &[Column], rows: &[Vec<String>], least: &[usize]) -> Vec<usize> {
-    let least = least.iter().copied().chain(std::iter::repeat(0));
+    let least = least.iter().copied().chain(iter::repeat(0));
     let names = columns.iter().map(|column| column.name.chars().count());
     let mut widths: Vec<usize> = names.zip(least).map(|(name, least)| name.max(least)).collect();
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(length(cell));
         }
     }
     widths
 }
 
 fn total(widths: &[usize]) -> usize {
-    widths.iter().map(|width| width + 2).sum::<usize>().saturating_sub(2)
+    widths.iter().map(|width| width + GAP).sum::<usize>().saturating_sub(GAP)
 }
 
 /// Reduces the widest columns until the table fits the terminal.
@@ -134,13 +160,13 @@ fn widths(mut widths: Vec<usize>, style: TableStyle) -> Vec<usize> {
 }
 
 /// Shortens a text to a width, and marks the cut.
-pub(crate) fn cut(cell: &str, width: usize) -> String {
-    if cell.chars().count() <= width {
-        return cell.to_owned();
+pub(crate) fn cut(cell: &str, width: usize) -> Cow<'_, str> {
+    if cell.len() <= width || length(cell) <= width {
+        return cell.into();
     }
     let mut text: String = cell.chars().take(width.saturating_sub(1)).collect();
     text.push('…');
-    text
+    text.into()
 }
 
 #[cfg(test)]
@@ -162,6 +188,16 @@ mod tests {
         let expected =
             format!("{:<30}  VERSION\n{}        7\nb{:>38}\n", "KEY", "a".repeat(30), "1041");
         assert_eq!(text, expected);
+    }
+
+    #[test]
+    fn wide_characters_take_two_places_and_only_the_header_is_bold() {
+        let style = TableStyle { width: None, has_header: true, is_coloured: true };
+        let rows = [["漢字é", "7"], ["ab", "10"]].map(|row| row.map(str::to_owned).to_vec());
+        assert_eq!(
+            render(COLUMNS, &rows, style, &mut Vec::new()),
+            "\x1b[1mKEY    VERSION\x1b[0m\n漢字é        7\nab          10\n"
+        );
     }
 
     #[test]
