@@ -23,6 +23,7 @@ use prkdb_documents::{
     records::{OFFSETS, offset_row},
     timestamp::TimestampFormat,
 };
+use prkdb_node::{context::Admission, security::Action};
 use prkdb_types::{
     Compression, ErrorCode,
     batch::{self, BatchBuilder, CheckedBatch, InputError, KeyRules, Keyless},
@@ -170,8 +171,23 @@ fn read(call: &Call) -> Result<Vec<Line>> {
     Ok(lines)
 }
 
+/// Returns the partitions that the client remembers, if the caller may write to them and the collection has not changed since.
+async fn known_partitions(call: &Call) -> Option<Arc<Partitions>> {
+    let known = call.client().known_partitions(&call.name)?;
+    // Without a leader, the check would only delay the request that follows it.
+    call.api.node.leader_of_shard(0)?;
+    // The context has no name, so only the request that follows a refusal is audited.
+    let context = Admission::of_node(&call.api.node).admit(call.caller.clone(), None, None);
+    let route = context.current_route(Action::Write, &call.name).await.ok()?;
+    let (now, then) = (&route.collection, known.collection());
+    ((now.id, now.version) == (then.id, then.version)).then_some(known)
+}
+
 async fn partitions(call: &Call) -> Result<Arc<Partitions>> {
     let create = call.query.get::<NonZeroU32>("create")?;
+    if let Some(known) = known_partitions(call).await {
+        return Ok(known);
+    }
     match call.client().partitions_to_write(&call.name).await {
         Err(error) if error.code() == ErrorCode::CollectionNotFound => {
             let hint = "add ?create=N to create it with N partitions";

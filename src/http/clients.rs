@@ -13,6 +13,7 @@ use prkdb_documents::failure::Failure;
 use prkdb_node::{
     Node,
     security::{Caller, Keys, Principal},
+    service::direct_calls,
 };
 use tokio::{sync::OnceCell, time::Instant};
 
@@ -60,7 +61,7 @@ impl Clients {
     }
 
     /// Returns a client that has exactly the rights of a caller.
-    pub(super) async fn get(&self, node: &Node, caller: &Caller) -> Result<Arc<Connected>> {
+    pub(super) async fn get(&self, node: &Arc<Node>, caller: &Caller) -> Result<Arc<Connected>> {
         let keys = node.security().keys().filter(|_| caller.principal != Principal::Anonymous);
         let slot = self.slot(keys.as_ref().map(|_| caller.forwarded()), keys.as_ref());
         let connect = async || {
@@ -70,6 +71,7 @@ impl Clients {
                 credentials,
                 window_bytes: Some(WINDOW_BYTES),
                 is_for_http_api: true,
+                direct: direct_calls(node, caller, self.grpc.ip()),
                 ..ClientOptions::at(&self.grpc.to_string())?
             };
             let client = Client::connect(options.clone()).await.map_err(not_connected)?;

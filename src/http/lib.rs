@@ -1,7 +1,8 @@
 //! The HTTP API and the console.
 //!
 //! The API is a client of the cluster that runs inside the node, and calls in the name of its own caller. So any node
-//! answers any request, and the gRPC handlers decide all rights. Its documents are those of the command line.
+//! answers any request, and the gRPC handlers decide all rights. For the most frequent requests, the client calls the handlers of its
+//! own node without a socket. Its documents are those of the command line.
 //!
 //! Does not know: shards, leaders, terminals.
 

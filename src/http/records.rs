@@ -29,6 +29,7 @@ use super::{
     continues::Continues,
     events::{self, Events},
     identity::{CollectionId, MARK},
+    limits::ANSWER_BYTES_MAX,
     page::Page,
     paging::{self, Pages},
     reply::{self, invalid},
@@ -41,6 +42,9 @@ const PARTITIONS_MAX: usize = 1024;
 const WAIT_MAX: Duration = Duration::from_secs(55);
 /// A read with a filter answers after this time with what it has found, so that its caller sees progress and can stop.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The guessed size of a record, by which a page limits its first fetch. If that is too little, it fetches more.
+const RECORD_BYTES: u64 = 256;
 
 /// Interval at which an idle event stream checks whether it has passed offsets without records.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -97,8 +101,12 @@ impl Position {
         Ok((position, id.map(CollectionId::parse).transpose()?))
     }
 
-    async fn open(&self, call: &Call, until: BTreeMap<u32, u64>) -> Result<Consumer> {
-        self.open_with(call, ConsumerOptions { until, ..Default::default() }).await
+    /// Opens a consumer that stops at `ends`, for a reader that needs about `bytes`.
+    async fn open(&self, call: &Call, ends: &BTreeMap<u32, u64>, bytes: u64) -> Result<Consumer> {
+        let offsets = self.0.iter().map(|(partition, next)| {
+            (*partition, *next..ends.get(partition).copied().unwrap_or(*next))
+        });
+        Ok(Consumer::open_page(call.client(), &call.name, offsets, bytes).await?)
     }
 
     /// Moves to the offsets that a consumer has reached, after all of its batches were used.
@@ -110,14 +118,13 @@ impl Position {
 
     /// Opens a consumer without an end, which also reads new partitions unless the request selects one.
     async fn follow(&self, call: &Call) -> Result<Consumer> {
-        let reads_added_partitions = call.query.bytes("partition").is_none();
-        self.open_with(call, ConsumerOptions { reads_added_partitions, ..Default::default() }).await
-    }
-
-    async fn open_with(&self, call: &Call, options: ConsumerOptions) -> Result<Consumer> {
         let partitions =
             self.0.iter().map(|(partition, offset)| (*partition, StartAt::Offset(*offset)));
-        let options = ConsumerOptions { partitions: partitions.collect(), ..options };
+        let options = ConsumerOptions {
+            partitions: partitions.collect(),
+            reads_added_partitions: call.query.bytes("partition").is_none(),
+            ..Default::default()
+        };
         Ok(Consumer::open(call.client(), &call.name, options).await?)
     }
 }
@@ -425,7 +432,9 @@ async fn fill(
         return Ok(());
     }
     page.reserve().await?;
-    let (began, mut consumer) = (Instant::now(), position.open(call, ends).await?);
+    let rows = if selection.is_filter() { usize::MAX } else { page.rows_left() };
+    let bytes = (rows as u64).saturating_mul(RECORD_BYTES).min(ANSWER_BYTES_MAX as u64);
+    let (began, mut consumer) = (Instant::now(), position.open(call, &ends, bytes).await?);
     while let Some(batch) = consumer.next_batch().await? {
         let before = position.0.get(&batch.partition).copied();
         add_batch(&batch, position, selection, page)?;
@@ -453,7 +462,12 @@ fn add_batch(
     for record in batch.records() {
         let record = record?;
         if selection.has(&record) {
-            page.add(&AsObject::new(None, batch, &record, selection.preview));
+            let item = AsObject::new(None, batch, &record, selection.preview);
+            if page.takes_lines() && record.value.is_none_or(|it| it.len() <= selection.preview) {
+                page.add_line(|line| item.shown.add_to_line(line, item.fields));
+            } else {
+                page.add(&item);
+            }
         }
         *next = record.offset + 1;
         if page.is_full() {

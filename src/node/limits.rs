@@ -206,6 +206,11 @@ impl Limits {
         Some(Connection::new(from, self.beyond.try_take(1)?, true))
     }
 
+    /// Returns a connection for calls from inside the process, which takes no slot.
+    pub(crate) fn connect_inside(&self, from: IpAddr) -> Connection {
+        Connection::new(from, Taken { budget: Arc::clone(&self.connections), amount: 0 }, false)
+    }
+
     /// Moves a connection to the slots of nodes, after a node has used it.
     pub fn recognise_peer(&self, connection: &Connection) {
         let admitted = &*connection.0;

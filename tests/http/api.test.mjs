@@ -99,6 +99,20 @@ test("a busy partition does not fill every page", async (t) => {
   assert.doesNotMatch(page.next, /^0:1000,/);
 });
 
+test("a page fetches about as much as it returns, whatever the size of its records", async (t) => {
+  const node = await start(t);
+  const fetched = async () => Number(/^prkdb_fetch_bytes_total (\d+)/m.exec(await node.prkdb("metrics -o prometheus"))[1]);
+  // Each append is a batch of 20 KB, so a page needs several fetches.
+  for (let batch = 0; batch < 30; batch++) {
+    await node.append("c/records?create=1", Array.from({ length: 10 }, (_, n) => ({ value: `${batch * 10 + n}`.padEnd(2000) })));
+  }
+  const page = await node.json("collections/c/records?limit=45&after=0:3");
+  assert.deepEqual(page.items.map((item) => Number(item.value)), Array.from({ length: 45 }, (_, n) => n + 3));
+  assert.equal(page.next, "0:48");
+  const bytes = await fetched();
+  assert.ok(bytes >= 90_000 && bytes < 200_000, `${bytes} bytes`);
+});
+
 test("printed records are appended to a collection with another partition count", async (t) => {
   const node = await start(t);
   await node.append("c/records?create=5", numbered(20));

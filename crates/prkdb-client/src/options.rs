@@ -51,6 +51,9 @@ pub struct ClientOptions {
     /// The HTTP API of a node connects, in the name of one of its callers.
     #[doc(hidden)]
     pub is_for_http_api: bool,
+    /// The services of a node in this process. The calls that they have are not sent through the connection to that node.
+    #[doc(hidden)]
+    pub direct: Option<Arc<dyn prkdb_proto::direct::Direct>>,
     /// Nodes before version 0.1.9 are used too, although they ignore the newer fields of requests.
     #[doc(hidden)]
     pub accepts_old_nodes: bool,
@@ -136,6 +139,7 @@ impl Default for ClientOptions {
             window_bytes: None,
             is_probe: false,
             is_for_http_api: false,
+            direct: None,
             accepts_old_nodes: false,
         }
     }

@@ -68,7 +68,10 @@ impl Shared {
                 (None, Some(partitions)) => route.address(partitions),
                 (None, None) => "",
             };
-            let fault = match self.try_read(address, operation(), &attempts).await {
+            let is_for_only_leader =
+                !address.is_empty() && known.as_ref().is_some_and(|it| it.has_one_leader);
+            let server = (address, is_for_only_leader);
+            let fault = match self.try_read(server, operation(), &attempts).await {
                 Ok(result) => return Ok(result),
                 Err(fault) => fault,
             };
@@ -84,18 +87,21 @@ impl Shared {
 
     async fn try_read(
         &self,
-        address: &str,
+        (address, is_for_only_leader): (&str, bool),
         operation: Operation,
         attempts: &Attempts,
     ) -> Result<exchange_reply::Result, Fault> {
         let link = self.link_for_operations(address, attempts).await?;
         check_message(&link, &operation)?;
         match self.options.transport {
-            Transport::Stream => {
+            Transport::Stream if link.direct().is_none() => {
+                link.note_get(is_for_only_leader);
                 let ticket = link.submit(operation, attempts, || {}).await?;
                 link.answer(ticket, attempts).await
             }
-            Transport::Unary => Box::pin(unary(&link, operation, attempts)).await,
+            Transport::Stream | Transport::Unary => {
+                Box::pin(unary(&link, operation, attempts)).await
+            }
         }
     }
 }
@@ -123,26 +129,22 @@ async fn unary(
     attempts: &Attempts,
 ) -> Result<exchange_reply::Result, Fault> {
     let call = pin!(async {
-        let mut kv = link.kv();
-        match operation {
-            Operation::Get(request) => kv
-                .get(attempts.request(request))
-                .await
-                .map(Response::into_inner)
-                .map(exchange_reply::Result::Get)
-                .map_err(|status| link.fault(status)),
-            Operation::MultiGet(request) => kv
-                .multi_get(attempts.request(request))
-                .await
-                .map(Response::into_inner)
-                .map(exchange_reply::Result::MultiGet)
-                .map_err(|status| link.fault(status)),
-            Operation::Put(_)
-            | Operation::PutRun(_)
-            | Operation::ChangeRun(_)
-            | Operation::Delete(_)
-            | Operation::GetRun(_) => Err(link.wrong_answer("about a read")),
-        }
+        let answer = match (operation, link.direct()) {
+            (Operation::Get(request), direct) => {
+                let request = attempts.request(request);
+                let answer = match direct {
+                    Some(direct) => direct.get(request).await,
+                    None => link.kv().get(request).await,
+                };
+                answer.map(Response::into_inner).map(exchange_reply::Result::Get)
+            }
+            (Operation::MultiGet(request), _) => {
+                let answer = link.kv().multi_get(attempts.request(request)).await;
+                answer.map(Response::into_inner).map(exchange_reply::Result::MultiGet)
+            }
+            _ => return Err(link.wrong_answer("about a read")),
+        };
+        answer.map_err(|status| link.fault(status))
     });
     attempts.within(true, link.watch(call)).await
 }

@@ -33,6 +33,8 @@ pub struct Partitions {
     pub(crate) accepts_change_runs: bool,
     /// The largest message of the node that described the collection.
     pub(crate) message_bytes_max: usize,
+    /// Whether one node leads all partitions.
+    pub(crate) has_one_leader: bool,
     table: Arc<PartitionTable>,
     /// The partition that gets the keys from each of these on.
     range_starts: BTreeMap<Bytes, u32>,
@@ -67,8 +69,10 @@ impl Partitions {
             }
         };
         let table = PartitionTable::shared(partitioner, partitions);
+        let leaders = || collection.partitions.iter().map(|place| &place.leader_address);
         Ok(Self {
             collection: collection.clone(),
+            has_one_leader: leaders().min() == leaders().max(),
             accepts_put_runs: false,
             accepts_change_runs: false,
             message_bytes_max: usize::MAX,

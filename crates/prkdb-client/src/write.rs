@@ -194,16 +194,16 @@ impl Shared {
         let producer = lane.producer(partitions.key(partition));
         course.write.address_to(partition, v1::Producer { is_first_attempt, ..producer });
         let operation = course.write.operation();
-        check_size(&link, &course.write, &operation)?;
+        check_size(&link, &operation)?;
         match self.options.transport {
-            Transport::Stream => {
+            Transport::Stream if link.direct().is_none() => {
                 let ticket = link.submit(operation, attempts, || lane.set_in_flight(true)).await?;
                 match link.answer(ticket, attempts).await? {
                     exchange_reply::Result::Write(reply) => Ok(reply),
                     _ => Err(link.wrong_answer("about a write")),
                 }
             }
-            Transport::Unary => {
+            Transport::Stream | Transport::Unary => {
                 lane.set_in_flight(true);
                 Box::pin(unary(&link, operation, attempts)).await
             }
@@ -375,10 +375,11 @@ async fn unary(
     attempts: &Attempts,
 ) -> Result<v1::WriteReply, Fault> {
     let call = pin!(async {
-        let mut kv = link.kv();
-        let answer = match operation {
-            Operation::Put(request) => kv.put(attempts.request(request)).await,
-            Operation::Delete(request) => kv.delete(attempts.request(request)).await,
+        let answer = match (operation, link.direct()) {
+            (Operation::Put(put), Some(direct)) => direct.put(attempts.request(put)).await,
+            (Operation::Put(put), None) => link.kv().put(attempts.request(put)).await,
+            (Operation::Delete(it), Some(direct)) => direct.delete(attempts.request(it)).await,
+            (Operation::Delete(it), None) => link.kv().delete(attempts.request(it)).await,
             _ => return Err(link.wrong_answer("about a write")),
         };
         answer.map(tonic::Response::into_inner).map_err(|status| link.fault(status))

@@ -4,6 +4,8 @@
 //! `tests/generated` keeps it fresh (`UPDATE=1 cargo test --workspace --test generated` writes it).
 
 #[doc(hidden)]
+pub mod direct;
+#[doc(hidden)]
 pub mod membership;
 #[doc(hidden)]
 pub mod scan_page;

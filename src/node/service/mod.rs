@@ -3,6 +3,7 @@
 //! Does not know: how a write is decided, leaders, terminals.
 
 mod convert;
+mod direct;
 mod exchange;
 mod expire;
 mod forwarder;
@@ -24,6 +25,7 @@ mod txn;
 mod watch;
 
 pub use convert::limits as limits_message;
+pub use direct::direct_calls;
 pub use groups::GroupsService;
 pub(crate) use grpc::parse_timeout;
 pub use grpc::{AnswerBytes, Identified};

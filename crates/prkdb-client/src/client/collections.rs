@@ -112,8 +112,12 @@ impl Client {
         message: wire::ListOffsetsRequest,
     ) -> Result<wire::ListOffsetsReply, ClientError> {
         let attempts = self.attempts("list offsets", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.stream().list_offsets(request).await };
+        let call = |link: Arc<Link>, request| async move {
+            match link.direct() {
+                Some(direct) => direct.list_offsets(request).await,
+                None => link.stream().list_offsets(request).await,
+            }
+        };
         self.shared.call(attempts, message, call).await
     }
 

@@ -5,7 +5,10 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
 };
 
@@ -24,19 +27,20 @@ const GET_OVERHEAD_BYTES: usize = 20;
 /// If nothing is in flight, more gets than this are sent as two runs, so that the client and the node work at the same time.
 const UNSPLIT_GETS_MAX: usize = 16;
 
-/// The facts from a server's greeting that decide the size of runs.
-#[derive(Clone, Copy, Debug)]
+/// The facts about a server that decide the size of runs.
+#[derive(Clone, Debug)]
 pub(crate) struct RunLimits {
     pub(crate) message_bytes_max: u64,
-    /// Only then are runs split. In a cluster, the second half would wait for a second confirmation of the leader.
-    pub(crate) is_single_node: bool,
+    /// Whether the server gets all gets of the collection that was read last. Only then are runs split: several leaders already work
+    /// at the same time, and each second half would wait for a second confirmation of its leader.
+    pub(crate) serves_all_gets: Arc<AtomicBool>,
 }
 
 pub(crate) struct Requests {
     queue: mpsc::Receiver<Queued>,
     waiting: Arc<Waiting>,
     run_bytes_max: usize,
-    may_split: bool,
+    may_split: Arc<AtomicBool>,
     /// The second half of a run that was split.
     second: Option<ExchangeRequest>,
     /// The request that has ended the last run.
@@ -65,7 +69,7 @@ impl Requests {
             queue,
             waiting,
             run_bytes_max,
-            may_split: limits.is_single_node,
+            may_split: limits.serves_all_gets,
             second: None,
             following: None,
         }
@@ -114,7 +118,7 @@ impl Requests {
                 operation: Some(Operation::GetRun(run)),
             }
         };
-        if self.may_split
+        if self.may_split.load(Ordering::Relaxed)
             && gets.len() > UNSPLIT_GETS_MAX
             && self.waiting.table().answers.len() <= gets.len()
         {

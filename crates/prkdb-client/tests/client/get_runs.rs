@@ -97,14 +97,33 @@ async fn runs_stay_within_the_size_limits_for_keys_of_any_length() {
     }
 }
 
-// The second half of a split run waited for a second confirmation of the leader.
+// With several leaders, the second half of a split run waited for a second confirmation of its leader. With one leader and without
+// a split, the client, the leader and its follower worked in turn.
 #[tokio::test]
-async fn runs_are_not_split_in_a_cluster() {
-    let (fake, peer) = (Fake::start().await, Fake::start().await);
-    fake.state().peers = vec![v1::Node { id: 2, address: peer.address.clone() }];
-    let (fake, client) = connected_to(fake, true).await;
-    read_together(alike(&client, 17), 0).await;
-    assert_eq!(run_sizes(&fake), [17]);
+async fn runs_are_split_in_a_cluster_only_for_the_only_leader() {
+    for has_one_leader in [false, true] {
+        let (fake, peer) = (Fake::start().await, Fake::start().await);
+        fake.state().peers = vec![v1::Node { id: 2, address: peer.address.clone() }];
+        let (fake, client) = connected_to(fake, true).await;
+        read_together(alike(&client, 17), 0).await;
+        assert_eq!(run_sizes(&fake), [17], "the leaders are not known");
+        let own = client.partitions("default").await.unwrap();
+        if !has_one_leader {
+            fake.state()
+                .stream
+                .leaders
+                .insert((own.of(b"0") + 1) % own.count(), peer.address.clone());
+            client.partitions_to_write("default").await.unwrap();
+        }
+        let mut calls: Vec<_> = (0..17).map(|_| Box::pin(client.get(get(0)))).collect();
+        for call in &mut calls {
+            assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        }
+        for call in calls {
+            call.await.unwrap();
+        }
+        assert_eq!(run_sizes(&fake), if has_one_leader { &[8, 9][..] } else { &[17] });
+    }
 }
 
 #[tokio::test]
