@@ -83,6 +83,19 @@ async fn load_if_absent_stores_every_record_before_the_first_existing_key() {
     }
 }
 
+// The error named the malformed line, so a user who continued there missed the records after the existing key.
+#[test]
+fn load_if_absent_reports_an_existing_key_before_a_later_malformed_line() {
+    let node = Node::start();
+    node.done("put b old");
+    node.write("new", "a,1\nb,2\nc,3\nmalformed\n");
+    for options in ["", "--on-error continue"] {
+        let said = node.run(&format!("batch-put new --if-absent --format delimited {options}"));
+        assert!(said.stderr.contains("new:2: the key has a value"), "{}", said.stderr);
+        node.done("delete a c");
+    }
+}
+
 #[tokio::test]
 async fn runs_respect_the_batch_size_and_the_limit_of_a_message() {
     let node = Node::start();

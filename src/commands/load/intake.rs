@@ -169,7 +169,8 @@ impl Pipeline<'_> {
         reason: &str,
     ) -> Result {
         self.tally.rejected += 1;
-        if self.tally.first_error.is_none() {
+        // The node may reject a record after the reader has rejected a later one.
+        if self.tally.first_error.as_ref().is_none_or(|(line, _)| start.line + 1 < *line) {
             let message = format!("{}:{}: {reason}", self.options.input, start.line + 1);
             self.tally.first_error = Some((start.line + 1, message));
         }
