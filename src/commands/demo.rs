@@ -4,7 +4,7 @@
 
 mod events;
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use prkdb_client::{Client, Get, Put, Scan, wire};
 use prkdb_documents::failure::{Failure, Result};
@@ -66,15 +66,19 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
     let mut node = Node::start(dir.path())?;
     step(
         session,
-        &format!("a node serves at {}, its data is in {}", node.address, dir.path().display()),
+        &format!(
+            "A node has started at {}, with its data in {}.",
+            node.address,
+            dir.path().display()
+        ),
     )?;
     let client = node.connect(session).await?;
     load(session, &client, &mut report).await?;
     single(session, &client, &mut report).await?;
-    let before = count(&client).await?;
-    step(session, &format!("scan --count -c {COLLECTION}: {before} keys"))?;
+    let before = count(&client, COLLECTION).await?;
+    step(session, &format!("A scan of the collection {COLLECTION} counts {before} keys."))?;
     report.add("keys", before);
-    events::produce(session, &client, &mut report).await?;
+    let produced = events::produce(session, &client, &mut report).await?;
     events::consume_from_date(session, &client, &mut report).await?;
 
     node.kill()?;
@@ -82,41 +86,55 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
     let mut node = Node::start(dir.path())?;
     let recovery = begun.elapsed();
     let client = node.connect(session).await?;
-    let after = count(&client).await?;
-    step(session, &format!("kill -9, and started again: ready{}, {after} keys", within(recovery)))?;
+    let (after, puts) = (count(&client, COLLECTION).await?, count(&client, "default").await?);
+    step(
+        session,
+        &format!(
+            "The node was killed with SIGKILL, and was ready again{}. It has {after} keys of flights.",
+            within(recovery)
+        ),
+    )?;
     report.add("recovery_ms", milliseconds(recovery)).add("keys_after", after);
-    events::consume_all(session, &client, &mut report).await?;
-    if before != after {
-        let message = format!("{before} keys before the kill, {after} after it");
+    let consumed = events::consume_all(session, &client, &mut report).await?;
+    let (acknowledged, survived) = (before + u64::from(PUTS) + produced, after + puts + consumed);
+    if (after, puts, consumed) != (before, PUTS.into(), produced) {
+        let message =
+            format!("the node had {acknowledged} records before the kill, and {survived} after it");
         return Err(Failure::of(ErrorCode::Internal, message).into());
     }
     report.add("optimised", IS_OPTIMISED);
     if !IS_OPTIMISED {
         step(
             session,
-            "this build is not optimised; for the whole year, with rates: cargo run --release -- demo",
+            "This build is not optimised. To load the whole year and see the rates, run: cargo run --release -- demo",
         )?;
     }
     if args.keep {
-        node.is_kept = true;
-        let path = dir.keep();
-        step(
-            session,
-            &format!(
-                "the node keeps running: prkdb -s {} scan -c {COLLECTION} --limit 3",
-                node.address
-            ),
-        )?;
-        step(
-            session,
-            &format!("end it with: kill {}; its data is in {}", node.child.id(), path.display()),
-        )?;
-        report.add("server", node.address.as_str()).add("pid", node.child.id());
+        keep(session, &mut node, &dir.keep(), &mut report)?;
     }
+    step(session, &format!("All {survived} acknowledged records have survived the kill."))?;
     if session.output.options.format.is_json() {
         session.output.document(&report)?;
     }
     session.output.flush()
+}
+
+/// Leaves the node running, and says how to use it and stop it.
+fn keep(session: &mut Session, node: &mut Node, path: &Path, report: &mut Object) -> Result {
+    node.is_kept = true;
+    step(
+        session,
+        &format!(
+            "The node keeps running. To read from it, run: prkdb -s {} scan -c {COLLECTION} --limit 3",
+            node.address
+        ),
+    )?;
+    step(
+        session,
+        &format!("Its data is in {}. To stop it, run: kill {}", path.display(), node.child.id()),
+    )?;
+    report.add("server", node.address.as_str()).add("pid", node.child.id());
+    Ok(())
 }
 
 /// Prints a line at once.
@@ -144,7 +162,7 @@ async fn load(session: &mut Session, client: &Client, report: &mut Object) -> Re
     step(
         session,
         &format!(
-            "batch-put of all flights from New York City in {PERIOD}: {} records, {}{}, each on the disk before its answer (sync)",
+            "It has stored all flights from New York City in {PERIOD}: {} records with {}{}. Each was synced before its response.",
             tally.written,
             readable_size(tally.bytes),
             speed(taken, rate)
@@ -177,30 +195,25 @@ fn flights() -> Result<Vec<u8>> {
 async fn single(session: &mut Session, client: &Client, report: &mut Object) -> Result {
     let read = client.get(Get::new(COLLECTION, KEY)).await?;
     let value = read.value.map(|found| escape_bytes(&found.value));
-    step(session, &format!("get '{KEY}' -c {COLLECTION}: {}", value.unwrap_or_default()))?;
+    step(session, &format!("The key {KEY} has the value {}", value.unwrap_or_default()))?;
     let begun = Instant::now();
     for number in 0..PUTS {
         let put = Put::new("default", format!("user:{number}"), "{\"name\": \"Alice\"}");
         client.put(put).await?;
     }
     let taken = begun.elapsed() / PUTS;
-    let each = if IS_OPTIMISED {
-        format!("{} µs each", taken.as_micros())
-    } else {
-        format!("{PUTS} puts")
-    };
+    let each =
+        if IS_OPTIMISED { format!(", in {} µs each", taken.as_micros()) } else { String::new() };
     step(
         session,
-        &format!(
-            "put user:101 '{{\"name\": \"Alice\"}}': {each}, one after the other, on the disk (sync)"
-        ),
+        &format!("It has stored and synced {PUTS} single values, one after the other{each}."),
     )?;
     report.add("put_us", u64::try_from(taken.as_micros()).unwrap_or(u64::MAX));
     Ok(())
 }
 
-async fn count(client: &Client) -> Result<u64> {
-    let mut scan = client.scan(Scan::new(COLLECTION).count_only()).await?;
+async fn count(client: &Client, collection: &str) -> Result<u64> {
+    let mut scan = client.scan(Scan::new(collection).count_only()).await?;
     Ok(scan.finish().await?)
 }
 
@@ -218,5 +231,5 @@ fn within(taken: Duration) -> String {
 }
 
 fn speed(taken: Duration, rate: u64) -> String {
-    if IS_OPTIMISED { format!("{}: {rate} records/s", within(taken)) } else { String::new() }
+    if IS_OPTIMISED { format!("{} ({rate} records/s)", within(taken)) } else { String::new() }
 }

@@ -140,7 +140,8 @@ fn the_demo_shows_rates_only_in_an_optimised_build() {
     assert_eq!(demo.code, 0, "{}", demo.stderr);
     let (text, is_debug) = (demo.text(), cfg!(debug_assertions));
     let count = if is_debug { 27_004 } else { 336_776 };
-    assert!(text.contains(&format!("consume departures: {count} events")), "{text}");
+    let result = format!("All {} acknowledged records have survived the kill.\n", 2 * count + 200);
+    assert!(text.contains(&format!("all {count} events")) && text.ends_with(&result), "{text}");
     assert_eq!(text.contains("records/s"), !is_debug, "{text}");
     assert_eq!(text.contains("cargo run --release -- demo"), is_debug, "{text}");
 }

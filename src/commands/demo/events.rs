@@ -24,8 +24,12 @@ const FROM: (&str, i64, &str) = if IS_OPTIMISED {
     ("2013-01-15T00:00:00Z", 1_358_208_000_000, "events_from_mid_january")
 };
 
-/// Produces every flight, with the aircraft as the key and the hour of departure as the timestamp.
-pub(super) async fn produce(session: &mut Session, client: &Client, report: &mut Object) -> Result {
+/// Produces every flight, with the aircraft as the key and the hour of departure as the timestamp. Returns their number.
+pub(super) async fn produce(
+    session: &mut Session,
+    client: &Client,
+    report: &mut Object,
+) -> Result<u64> {
     let settings = wire::CollectionSettings {
         partitions: 3,
         key_index: wire::KeyIndex::Off.into(),
@@ -53,14 +57,14 @@ pub(super) async fn produce(session: &mut Session, client: &Client, report: &mut
     step(
         session,
         &format!(
-            "produce {COLLECTION} --key-column tailnum --timestamp-column time_hour: {} events, {}{} (sync)",
+            "It has appended the same flights to the stream {COLLECTION}: {} events with {}{}.",
             tally.written,
             readable_size(tally.bytes),
             speed(taken, rate)
         ),
     )?;
     report.add("events", tally.written).add("events_per_second", rate);
-    Ok(())
+    Ok(tally.written)
 }
 
 /// Reads the events from a date on.
@@ -74,25 +78,22 @@ pub(super) async fn consume_from_date(
     let rate = per_second(records, taken);
     step(
         session,
-        &format!(
-            "consume {COLLECTION} --from @{date} --exit-at-end: {records} events{}",
-            speed(taken, rate)
-        ),
+        &format!("A consumer has read the {records} events from {date} on{}.", speed(taken, rate)),
     )?;
     report.add(name, records).add("consumed_per_second", rate);
     Ok(())
 }
 
-/// Reads all events.
+/// Reads all events, and returns their number.
 pub(super) async fn consume_all(
     session: &mut Session,
     client: &Client,
     report: &mut Object,
-) -> Result {
+) -> Result<u64> {
     let (records, taken) = consume(client, StartAt::Earliest).await?;
-    step(session, &format!("consume {COLLECTION}: {records} events{}", within(taken)))?;
+    step(session, &format!("A consumer has read all {records} events{}.", within(taken)))?;
     report.add("events_after", records).add("consume_ms", milliseconds(taken));
-    Ok(())
+    Ok(records)
 }
 
 /// Reads up to the current ends of the partitions; returns the number of records and the duration.
