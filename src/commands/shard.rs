@@ -111,7 +111,12 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
                 failure.hint("prkdb shard list")
             })?;
             shard.replicas.sort_by_key(|replica| replica.node);
-            shard.replicas.iter().map(replica_row).collect()
+            let mut standbys = Vec::new();
+            // The JSON documents call every replica without a vote a learner.
+            if !session.output.options.format.is_json() {
+                standbys = client.status().await?.standbys;
+            }
+            shard.replicas.iter().map(|replica| replica_row(replica, &standbys)).collect()
         }
     };
     session.output.list(listing, rows, &session.stderr)
@@ -173,10 +178,11 @@ pub(crate) async fn await_shards(
     waited.unwrap_or_else(|_| Err(Failure::of(ErrorCode::Deadline, last).hint(hint).into()))
 }
 
-fn replica_row(replica: &ShardReplica) -> Vec<Cell> {
+fn replica_row(replica: &ShardReplica, standbys: &[u64]) -> Vec<Cell> {
     let role = match (replica.is_leader, replica.is_voter) {
         (true, _) => "leader",
         (false, true) => "follower",
+        (false, false) if standbys.contains(&replica.node) => "standby",
         (false, false) => "learner",
     };
     vec![

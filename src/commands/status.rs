@@ -137,7 +137,12 @@ fn print(
     reasons: &[wire::Reason],
     tolerance: Option<u64>,
 ) -> Result {
-    let rows: Vec<Vec<Cell>> = asked.iter().map(|node| row(node, reasons)).collect();
+    let mut rows: Vec<Vec<Cell>> = asked.iter().map(|node| row(node, reasons)).collect();
+    if !session.output.options.format.is_json() {
+        // Only a standby has this role, whose name the JSON documents keep.
+        let roles = rows.iter_mut().flatten().filter(|cell| **cell == Cell::from("learner"));
+        roles.for_each(|role| *role = Cell::from("standby"));
+    }
     let (id, shards, version) = cluster(asked);
     let has_kafka = rows.iter().any(|row| row.last() != Some(&Cell::Absent));
     let columns = NODES.columns.len() - usize::from(!has_kafka);

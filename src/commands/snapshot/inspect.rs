@@ -84,7 +84,7 @@ pub(super) fn run(session: &mut Session, args: &InspectArgs) -> Result {
     let list = |ids: &[u64]| texts(ids).join(",");
     let learners = match learners.as_slice() {
         [] => String::new(),
-        some => format!(", learners {}", list(some)),
+        some => format!(", without a vote {}", list(some)),
     };
     session.stderr.notice(&format!(
         "snapshot {id} of cluster {cluster_id}: term {}, index {}, voters {}{learners}",

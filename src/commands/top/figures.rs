@@ -129,7 +129,7 @@ fn node_row(asked: &Asked, reading: &Reading, lags: &Joined) -> Row {
     let role =
         match asked.answer.as_ref().map(|reply| reply.node.as_ref().map(wire::NodeStatus::role)) {
             Ok(Some(wire::Role::Leader)) => "leader",
-            Ok(Some(wire::Role::Learner)) => "learner",
+            Ok(Some(wire::Role::Learner)) => "standby",
             Ok(_) => "follower",
             Err(_) => "down",
         };

@@ -113,7 +113,7 @@ export function cluster({ signal }) {
     ["Node", id, "short"],
     ["Address", (node) => node.address, "wide"],
     ["Health", (node) => badge(node.health)],
-    ["Role", (node) => node.role, "short"],
+    ["Role", (node) => (node.role === "learner" ? "standby" : node.role), "short"],
     ["Leads", (node) => node.leads && `${node.leads} of ${node.shards} shards`, "short"],
     ["Version", (node) => node.version, "short"],
     ["Lag", (node) => count(node.lag), "number"],
