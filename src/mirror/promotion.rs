@@ -270,7 +270,7 @@ async fn plan(copier: &Copier<'_>, groups: &[GroupState]) -> Result<Plan> {
         {
             let earlier = plan.refusals.len();
             add_promoted(&mut plan, copier, catalog, mirror).await?;
-            let hint = "a Kafka Streams application with offsets in the selected topics needs this topic; drop its collection, and copy and promote it again";
+            let hint = "a Kafka Streams application with offsets in the selected topics needs this topic; if the application has not run at the target, drop its collection, and copy and promote it again";
             let own = plan.refusals.split_off(earlier);
             plan.refusals.extend(own.into_iter().map(|it| it.hint(hint)));
         }
