@@ -263,6 +263,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: prkdb_problem{job="prkdb",instance="bad",code="clean_overdue",severity="degraded"}
+        values: 1+0x20
+      - series: prkdb_problem{job="prkdb",instance="good",code="clean_overdue",severity="degraded"}
+        values: 0+0x20
+    alert_rule_test:
+      - alertname: PrkdbCleanOverdue
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: prkdb, instance: bad, code: clean_overdue, severity: warning}
+            exp_annotations:
+              summary: bad has been unable to erase deleted data for a day
+              description: Fix the cause that prkdb status reports, and run prkdb clean --removable.
+              runbook: prkdb status
+              guide: docs/guide/runbooks.md#deleted-data-stays-on-a-disk
+      - alertname: PrkdbDegraded
+        eval_time: 20m
+
+  - interval: 1m
+    input_series:
       - series: prkdb_certificate_expiry_timestamp_seconds{job="prkdb",instance="bad",certificate="file"}
         values: 1200000+0x1
       - series: prkdb_certificate_expiry_timestamp_seconds{job="prkdb",instance="good",certificate="file"}

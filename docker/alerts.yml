@@ -54,7 +54,7 @@ groups:
 
       - alert: PrkdbDegraded
         expr: |
-          prkdb_problem{severity="degraded",code!~"node_down"} > 0
+          prkdb_problem{severity="degraded",code!~"node_down|clean_overdue"} > 0
           or max by (job, code) (max_over_time(prkdb_problem{code=~"node_down"}[30s])) > 0
         for: 15m
         labels: {severity: warning}
@@ -196,6 +196,15 @@ groups:
           description: Fix the cause that prkdb status reports.
           runbook: prkdb status
           guide: docs/guide/runbooks.md#the-archive-has-a-problem
+
+      - alert: PrkdbCleanOverdue
+        expr: prkdb_problem{code="clean_overdue"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been unable to erase deleted data for a day"
+          description: Fix the cause that prkdb status reports, and run prkdb clean --removable.
+          runbook: prkdb status
+          guide: docs/guide/runbooks.md#deleted-data-stays-on-a-disk
 
       - alert: PrkdbMirrorBehind
         expr: time() - max by (job, collection) (last_over_time(prkdb_mirror_synced_timestamp_seconds[2m])) > 600

@@ -41,6 +41,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Admin/ConfirmBackup", &["backup cluster"]),
     ("Admin/SyncArchive", &["backup cluster"]),
     ("Admin/CreateSnapshot", &["administer cluster"]),
+    ("Admin/Clean", &["administer cluster"]),
     ("Admin/ListSnapshots", &["observe cluster"]),
     ("Admin/PlanOffsetReset", &["observe group", "observe collection"]),
     ("Admin/ResetConsumerOffset", &["reset group", "read collection"]),

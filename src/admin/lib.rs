@@ -15,6 +15,7 @@ mod access;
 mod archive;
 mod audit;
 mod backup;
+mod clean;
 mod cluster;
 mod collections;
 mod debug;
@@ -259,6 +260,22 @@ impl Admin for AdminService {
         let context = self.admission.of(&request);
         let read = observe(&context, snapshots::list);
         context.answer_read(Method::ListSnapshots, read).await
+    }
+
+    type CleanStream = Pin<Box<dyn Stream<Item = Result<v1::CleanReply, Status>> + Send>>;
+
+    async fn clean(
+        &self,
+        request: Request<v1::CleanRequest>,
+    ) -> Result<Response<Self::CleanStream>, Status> {
+        let context = self.admission.of(&request);
+        let opened = async {
+            let replies = Box::pin(clean::open(&context, request.into_inner(), &self.stop)).await?;
+            Ok(context.while_allowed(Box::pin(replies), |context| {
+                context.permits(Action::Administer, Resource::Cluster)
+            }))
+        };
+        context.open_read(Method::Clean, opened).await
     }
 
     type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::BackupReply, Status>> + Send>>;

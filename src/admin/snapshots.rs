@@ -34,12 +34,7 @@ pub(super) async fn create(
     node: &Node,
     wanted: Option<u64>,
 ) -> Result<v1::CreateSnapshotReply, Failure> {
-    let node_id = node.node_id();
-    if let Some(wanted) = wanted.filter(|wanted| *wanted != node_id) {
-        let message = format!("no node {wanted}: this is node {node_id}");
-        return Err(Failure::new(ErrorCode::NodeNotFound, message)
-            .with_hint("prkdb status shows the nodes and their addresses"));
-    }
+    let node_id = super::status::check_node(node, wanted)?;
     // Otherwise a shard could lack a partition that the catalogue has.
     let _catalog_lock = node.catalog_lock().lock().await;
     let mut snapshots = Vec::new();

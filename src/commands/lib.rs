@@ -23,6 +23,7 @@ pub mod archive;
 pub mod backup;
 pub mod batch_put;
 pub mod bench;
+pub mod clean;
 pub mod collection;
 pub mod completions;
 pub mod consume;

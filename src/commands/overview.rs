@@ -7,7 +7,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Run a server", "serve init dev demo"),
     ("Keys and values", "put get delete scan watch batch-put revert ttl expire persist lock"),
     ("Events and consumer groups", "produce consume consumer reset-offset transaction"),
-    ("Collections and settings", "collection partition apply export"),
+    ("Collections and settings", "collection partition apply export clean"),
     ("Cluster management", "member replication leader drain rebalance shard"),
     ("Backup and recovery", "backup archive mirror diff snapshot recover wal"),
     ("Monitoring and troubleshooting", "status health top metrics client doctor debug bench"),

@@ -71,6 +71,11 @@ impl Checkpointer {
         self.0.checkpoint.wake();
     }
 
+    /// Wakes the thread that prepares segments.
+    pub(super) fn wake_preparer(&self) {
+        self.0.prepare.wake();
+    }
+
     /// Runs work that frees space but needs `needed_bytes` first. On a full disk it borrows the reserve.
     pub(super) fn with_room<T>(&self, needed_bytes: u64, work: impl FnOnce() -> T) -> T {
         room::with_room(&self.0, needed_bytes, work)

@@ -1,13 +1,25 @@
 //! Cleans a shard's log: on a thread of its own, slowly enough not to delay writers.
 
-use std::{fmt, sync::Arc, thread, time::Duration};
+mod sweeper;
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError},
+    },
+    thread,
+    time::Duration,
+};
 
 use prkdb_storage::{
-    CleanJob, CleanStep, PASS_KEYS_MAX, Shard, clock::Clock, kv::catalog::Catalog,
-    log::entry::LogId,
+    CleanJob, CleanStep, Marked, NotCleaned, PASS_KEYS_MAX, Shard, clock::Clock,
+    kv::catalog::Catalog, log::entry::LogId,
 };
 use tracing::{debug, warn};
 
+use self::sweeper::Order;
+pub use self::sweeper::{Sweeper, Swept};
 use super::{Activity, Checkpointer, Observer, sidecars};
 
 /// Interval of checks for garbage.
@@ -48,7 +60,8 @@ pub trait Metadata: Send + Sync + fmt::Debug {
 /// The cleaner of one shard.
 #[derive(Debug)]
 pub struct Cleaner {
-    stop: std::sync::mpsc::Sender<()>,
+    stop: Sender<()>,
+    sweeper: Sweeper,
     thread: thread::JoinHandle<()>,
 }
 
@@ -74,13 +87,13 @@ impl Cleaner {
     /// # Errors
     /// The system cannot create a thread.
     pub fn start(parts: CleanerParts) -> std::io::Result<Self> {
-        let (stop, stopped) = std::sync::mpsc::channel();
+        let ((stop, stopped), (sweeper, orders)) = (mpsc::channel(), Sweeper::new());
         let name = format!("clean-{}", parts.number);
         let thread = thread::Builder::new().name(name).spawn(move || {
             let (mut pause, mut forgotten) = (CHECK_INTERVAL, parts.clock.monotonic());
             let (mut retried, mut marked) = (forgotten, forgotten);
-            // Any result but a timeout is a request to stop.
-            while stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            // Orders alternate with the usual cleaning, so that a long sweep does not let garbage fill the disk.
+            while parts.take_order(&orders, pause, &stopped).is_ok() {
                 let now = parts.clock.monotonic();
                 if now.saturating_sub(forgotten) >= READ_TIME_MAX {
                     parts.forget_removed();
@@ -102,19 +115,39 @@ impl Cleaner {
                 }
             }
         })?;
-        Ok(Self { stop, thread })
+        Ok(Self { stop, sweeper, thread })
+    }
+
+    /// Returns a handle for the steps of sweeps.
+    pub fn sweeper(&self) -> Sweeper {
+        self.sweeper.clone()
     }
 
     /// Ends the thread; a cleaning in progress is finished first, without pauses.
     pub fn stop(self) {
-        let Self { stop, thread } = self;
+        let Self { stop, sweeper, thread } = self;
         drop(stop);
+        sweeper.wake();
         // A panic of the thread has ended the process already.
         let _ended = thread.join();
     }
 }
 
 impl CleanerParts {
+    /// Waits for an order, at most for `pause`, and runs it.
+    fn take_order(
+        &self,
+        orders: &Receiver<Order>,
+        pause: Duration,
+        stop: &Receiver<()>,
+    ) -> Result<(), Stopped> {
+        let order = orders.recv_timeout(pause);
+        if stop.try_recv() != Err(TryRecvError::Empty) {
+            return Err(Stopped);
+        }
+        order.map_or(Ok(()), |order| order(self, stop))
+    }
+
     fn forget_removed(&self) {
         // The file system frees the blocks of a removed file when the file is closed.
         let _deleting = self
@@ -124,7 +157,8 @@ impl CleanerParts {
         self.shard.forget_removed();
     }
 
-    fn clean_next(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<Duration, Stopped> {
+    /// Brings the inputs of the next decision up to date.
+    fn prepare(&self) {
         // The next checkpoint commits finished cleanings, if they free enough space.
         self.checkpointer.wake();
         // An idle log wakes no other thread.
@@ -132,6 +166,18 @@ impl CleanerParts {
         if let Some(metadata) = &self.metadata {
             self.shard.follow_metadata(metadata.catalog());
         }
+    }
+
+    fn clean_next(&self, stop: &Receiver<()>) -> Result<Duration, Stopped> {
+        self.prepare();
+        let clean = |job| {
+            Ok(match self.clean(job, stop)? {
+                Ok(()) => Duration::ZERO,
+                // Clean the readable segments, and skip the others.
+                Err(NotCleaned { unreadable: Some(_), .. }) => CHECK_INTERVAL,
+                Err(_) => RETRY_AFTER,
+            })
+        };
         match self.shard.next_cleaning() {
             None => Ok(CHECK_INTERVAL),
             Some(CleanStep::Purge(up_to)) => match self.purge.purge(up_to) {
@@ -139,18 +185,14 @@ impl CleanerParts {
                 Err(reason) => {
                     debug!(shard = self.number, reason, "cannot purge the log; will retry");
                     let earlier = self.shard.next_cleaning_without_purge();
-                    earlier.map_or(Ok(CHECK_INTERVAL), |job| self.clean(job, stop))
+                    earlier.map_or(Ok(CHECK_INTERVAL), clean)
                 }
             },
-            Some(CleanStep::Clean(job)) => self.clean(job, stop),
+            Some(CleanStep::Clean(job)) => clean(job),
         }
     }
 
-    fn clean(
-        &self,
-        job: CleanJob,
-        stop: &std::sync::mpsc::Receiver<()>,
-    ) -> Result<Duration, Stopped> {
+    fn clean(&self, job: CleanJob, stop: &Receiver<()>) -> Result<Result<(), NotCleaned>, Stopped> {
         let started = self.clock.monotonic();
         let _cleaning = self.observer.activities().begin(Activity::Cleaning);
         let mut pace = Pace::new(self.clock.as_ref(), stop, job.garbage_bytes);
@@ -165,8 +207,7 @@ impl CleanerParts {
                 if failed.unreadable.is_some() {
                     self.purge.suspect_damage();
                 }
-                // Clean the readable segments, and skip the others.
-                return Ok(if failed.unreadable.is_some() { CHECK_INTERVAL } else { RETRY_AFTER });
+                return Ok(Err(failed));
             }
         };
         let (read, written) = (done.read_bytes, done.written_bytes);
@@ -178,22 +219,37 @@ impl CleanerParts {
         self.observer.cleaned(read, written, took);
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         debug!(shard = self.number, read, written, ms, "cleaned");
-        if pace.is_stopped { Err(Stopped) } else { Ok(Duration::ZERO) }
+        if pace.is_stopped { Err(Stopped) } else { Ok(Ok(())) }
     }
 
     /// Marks the obsolete records of the compacted partitions that are due.
-    fn mark(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<(), Stopped> {
+    fn mark(&self, stop: &Receiver<()>) -> Result<(), Stopped> {
         let started = self.clock.monotonic();
+        let marked = self.paced(stop, |pace| self.shard.mark_obsolete(PASS_KEYS_MAX, pace))?;
+        self.report(&marked, started);
+        Ok(())
+    }
+
+    /// Runs work that may make passes over partitions.
+    fn paced<T>(
+        &self,
+        stop: &Receiver<()>,
+        work: impl FnOnce(&mut dyn FnMut(u64) -> bool) -> T,
+    ) -> Result<T, Stopped> {
         let mut pace = Pace::new(self.clock.as_ref(), stop, 0);
         let mut compacting = None;
-        let marked = self.shard.mark_obsolete(PASS_KEYS_MAX, &mut |bytes| {
+        let result = work(&mut |bytes| {
             // Most calls find no partition that is due, and read nothing.
             compacting
                 .get_or_insert_with(|| self.observer.activities().begin(Activity::Compacting));
             pace.read(bytes);
             !pace.is_stopped
         });
-        for (partition, error) in marked.failed {
+        if pace.is_stopped { Err(Stopped) } else { Ok(result) }
+    }
+
+    fn report(&self, marked: &Marked, started: Duration) {
+        for (partition, error) in &marked.failed {
             warn!(shard = self.number, partition, %error, "cannot compact a partition");
             self.purge.suspect_damage();
         }
@@ -202,7 +258,6 @@ impl CleanerParts {
             let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
             debug!(shard = self.number, partitions = marked.passes, ms, "marked obsolete records");
         }
-        if pace.is_stopped { Err(Stopped) } else { Ok(()) }
     }
 }
 
@@ -217,7 +272,7 @@ fn pause_after(took: Duration, garbage_bytes: u64) -> Duration {
 /// Pauses the thread after each piece that it has read.
 struct Pace<'a> {
     clock: &'a dyn Clock,
-    stop: &'a std::sync::mpsc::Receiver<()>,
+    stop: &'a Receiver<()>,
     garbage_bytes: u64,
     /// Bytes read since the last pause, and when that ended.
     bytes: u64,
@@ -226,11 +281,7 @@ struct Pace<'a> {
 }
 
 impl<'a> Pace<'a> {
-    fn new(
-        clock: &'a dyn Clock,
-        stop: &'a std::sync::mpsc::Receiver<()>,
-        garbage_bytes: u64,
-    ) -> Self {
+    fn new(clock: &'a dyn Clock, stop: &'a Receiver<()>, garbage_bytes: u64) -> Self {
         Self { clock, stop, garbage_bytes, bytes: 0, since: clock.monotonic(), is_stopped: false }
     }
 
@@ -252,8 +303,7 @@ impl<'a> Pace<'a> {
     }
 
     fn pause(&mut self, pause: Duration) {
-        self.is_stopped =
-            self.stop.recv_timeout(pause) != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        self.is_stopped = self.stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout);
         (self.bytes, self.since) = (0, self.clock.monotonic());
     }
 }

@@ -36,7 +36,7 @@ pub use self::{
     activities::{Activities, Activity, Running},
     ballast::Ballast,
     checkpoints::{Checkpointer, NoCheckpoint},
-    cleaner::{Cleaner, CleanerParts, Metadata, Purge},
+    cleaner::{Cleaner, CleanerParts, Metadata, Purge, Sweeper, Swept},
     syncs::{DiskCall, SyncTimes, Syncs},
     threads::{Driver, DriverParts, FlushMode, Flusher, Observer, Reserve},
 };

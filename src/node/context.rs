@@ -262,12 +262,9 @@ impl Context {
         self.check_open()
     }
 
-    /// As [`Context::authorise`], for a call that a mirror repeats all the time. The audit log records only its refusal.
-    pub(crate) fn authorise_routine(
-        &self,
-        action: Action,
-        resource: Resource<'_>,
-    ) -> Result<(), Failure> {
+    /// As [`Context::authorise`], for a call that is repeated all the time, or only accompanies an audited one. The audit log
+    /// records only its refusal.
+    pub fn authorise_routine(&self, action: Action, resource: Resource<'_>) -> Result<(), Failure> {
         if self.may(action, resource) {
             self.check_open()
         } else {

@@ -62,6 +62,7 @@ pub mod security;
 mod server;
 pub mod service;
 pub mod shards;
+pub mod sweep;
 mod tasks;
 pub mod testing;
 #[cfg(test)]

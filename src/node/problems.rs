@@ -88,6 +88,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("archive_conflict", "Nodes differ in `serve --archive`, or [a copy of the cluster](../guide/archive.md#conflicts) uses the archive."),
     degraded("archive_damaged", "The archive's [folder](../guide/archive.md#the-archive-is-missing) or [one of its objects](../guide/archive.md#damage) is missing or damaged: follow the hint of `prkdb status`."),
     degraded("archive_failing", "A [base backup or the deletion of old objects](../guide/archive.md#background-work-fails) keeps failing: fix the cause that `prkdb status` reports."),
+    degraded("clean_overdue", "A [sweep](../guide/erase.md) has been incomplete for a day, so deleted data stays on the node's disk. Fix the cause that `prkdb status` reports."),
     degraded("mirror_stalled", "A [mirror](mirror.md#errors) has stopped copying. Start `prkdb mirror run`, or fix the error that `prkdb mirror list` shows."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "The key index uses 80 % of its memory limit. Delete keys, or raise `serve --index-memory`."),
@@ -214,6 +215,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
     reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
     reasons.extend(crate::archive::reasons(node));
+    reasons.extend(crate::sweep::overdue(node));
     reasons.extend(crate::reshape::stuck(node, may_see));
     reasons.extend(crate::mirrors::stalled(node, may_see));
     let first = |shard| node.shards().both(shard).next();

@@ -7,6 +7,14 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bug {
+    /// A sweep does not seal the segment that is being written.
+    SweepWithoutRoll,
+    /// A follower sweeps without waiting for the acknowledged writes.
+    SweepWithoutBarrier,
+    /// A sweep ends before a checkpoint has removed the replaced segments.
+    SweepWithoutSecondCheckpoint,
+    /// The lag of compaction counts from the replaced record, and not from the one that replaces it.
+    LagFromReplacedRecord,
     /// A learner is promoted to voter before it has caught up.
     LearnerPromotedEarly,
     /// The response to a heartbeat is dropped after one heartbeat interval, as in version 0.1.9.

@@ -40,7 +40,6 @@ pub use kv::{
 };
 pub use read_ahead::ReadAhead;
 pub use read_pool::{ReadPool, ReadShare};
-pub use shard::Projection;
 pub use shard::{
     CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetch, Fetched, Found, Inheritance,
     Install, Installed, JudgedShard, LogRead, Marked, Newest, NotCleaned, PASS_KEYS_MAX,
@@ -48,5 +47,6 @@ pub use shard::{
     Shard, ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint,
     TrimmedKeys, adopt, room_for_copy,
 };
+pub use shard::{Obstacle, Projection, Rewritten, Sweep, SweepScope, SweepStep};
 pub use stream::{Bounds, SidecarDone, SidecarJob, counts_towards_size};
 pub use values::ValueReader;

@@ -10,6 +10,7 @@ mod jumps;
 mod reshape;
 mod retention;
 mod space;
+mod sweeps;
 mod transactions;
 mod trims;
 mod ttl;
@@ -396,15 +397,19 @@ fn readers_of_values_refuse_a_leaf_that_points_at_another_record() {
 }
 
 #[test]
-fn append_times_are_known_for_each_batch_since_the_start() {
+fn append_times_are_known_before_and_after_a_start() {
     let (mut engine, times) = (Engine::new(), [1000, 5000]);
     for now_ms in times {
         engine.now_ms = now_ms;
         engine.accept(&put(b"a", b"1", None, Condition::None));
         engine.commit();
     }
-    let found = [0, 1].map(|offset| engine.shard.appended_ms(partition_of(b"a"), offset));
-    assert_eq!(found, times.map(Some));
+    for _ in 0..2 {
+        let found = [0, 1, 2].map(|offset| engine.shard.appended_ms(partition_of(b"a"), offset));
+        assert_eq!(found, [Some(1000), Some(5000), None]);
+        engine.tick();
+        engine = engine.restart();
+    }
 }
 
 #[test]

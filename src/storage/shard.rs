@@ -49,7 +49,10 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 
 use self::checkpoint::{Checkpoints, no_streams};
 pub use self::{
-    clean::{CleanDone, CleanJob, CleanStep, Marked, NotCleaned, PASS_KEYS_MAX},
+    clean::{
+        CleanDone, CleanJob, CleanStep, Marked, NotCleaned, Obstacle, PASS_KEYS_MAX, Rewritten,
+        Sweep, SweepScope, SweepStep,
+    },
     consume::{Fetch, Served},
     copy::{CopyPart, ShardCopy, adopt},
     damage::LogRead,

@@ -61,6 +61,9 @@ for checkpoint in none old; do
   prkdb user revoke ads owner:clicks -q || fail "no role is revoked"
   prkdb user drop ads --yes -q || fail "no user is dropped"
   prkdb backup create "$work/$checkpoint.backup" -q || fail "no backup is made"
+  code=0
+  state=$(prkdb clean --removable 2>/dev/null) || code=$?
+  [[ $code = 8 && $state == *"not enough free disk space"* ]] || fail "clean has exited with $code: $state"
   before=$(ends)
   stop
   umount "$work/disk"

@@ -46,6 +46,7 @@ const CASES: &[Case] = &[
     case("archive list", "nourl", "file:///nonexistent", 3),
     case("archive verify", "nourl", "file:///nonexistent", 3),
     case("archive restore", "file:///nonexistent", "file:///nonexistent --data-dir x", 3),
+    case("clean", "", "--removable", 4),
     case("snapshot", "", "--help", 0),
     case("snapshot create", "--nope", "", 4),
     case("snapshot list", "--columns nope", "", 4),

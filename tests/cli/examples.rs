@@ -32,6 +32,7 @@ fn prepare(node: &Node) {
         "snapshot create",
         "collection create flights --if-not-exists",
         "collection create planes --if-not-exists",
+        "collection create customers --cleanup compact --if-not-exists",
         "collection create copy --if-not-exists",
         "collection create events --no-index --if-not-exists",
         "collection create failed --no-index --if-not-exists",

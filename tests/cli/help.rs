@@ -174,9 +174,9 @@ fn help_of_a_command_lists_only_the_names_of_the_global_options() {
         let (own, global) = help.split_once("Global options").unwrap();
         assert!(own.contains("Examples:") && !own.contains("--connect-timeout"), "{help}");
         let tree = prkdb::commands::tree::cli();
-        for name in
-            tree.get_arguments().filter(|it| !it.is_hide_set()).filter_map(clap::Arg::get_long)
-        {
+        let options =
+            tree.get_arguments().filter(|it| !it.is_hide_set() && it.get_id() != "version");
+        for name in options.filter_map(clap::Arg::get_long) {
             assert!(
                 global.contains(&format!("--{name}")) && root.contains(&format!("--{name}")),
                 "{name}"

@@ -14,6 +14,7 @@ mod budget;
 mod bulk;
 mod cases;
 mod changes;
+mod clean;
 mod client_file;
 mod codes;
 mod completing;

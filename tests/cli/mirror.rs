@@ -12,6 +12,7 @@ use prkdb_testkit::{Process, TIME_LIMIT, free_addresses, wait_until};
 use serde_json::Value;
 
 use crate::{
+    clean::{SECRET, clean, has_secret},
     serve::Node,
     support::{Home, NOBODY, Said, lines},
     terminal,
@@ -371,4 +372,24 @@ fn promotion_on_a_terminal_shows_its_plan_and_can_be_declined() {
     session.send_line("n").unwrap();
     terminal::end(session);
     assert_eq!(sites.listed("state"), "running\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn mirror_continues_after_both_sides_are_cleaned() {
+    let sites = Sites::new();
+    sites.source.done(&format!("put -c prices coffee {SECRET}"));
+    sites.mirror("run orders prices --exit-at-end", 0);
+    sites.source.done("delete -c prices coffee");
+    clean(&sites.source, "orders prices", 0);
+    assert!(!has_secret(&sites.source) && has_secret(&sites.target));
+
+    sites.source.done("produce orders lines --partition 1");
+    sites.mirror("run orders prices --exit-at-end", 0);
+    clean(&sites.target, "orders prices", 0);
+    assert!(!has_secret(&sites.target));
+    sites.source.done("put -c prices tea 3");
+    sites.mirror("run orders prices --exit-at-end", 0);
+    sites.assert_equal(RECORDS);
+    sites.assert_equal("scan -c prices --columns key,value,version");
 }

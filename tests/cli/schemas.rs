@@ -148,6 +148,7 @@ fn documents_have_the_fields_they_always_had() {
         ("backup verify b.backup", 0),
         ("backup inspect b.backup", 0),
         ("backup restore b.backup --data-dir q", 9),
+        ("clean --removable", 0),
         ("snapshot create", 0),
         ("snapshot list", 0),
         ("snapshot inspect d/shard-0000000001", 0),

@@ -104,6 +104,8 @@ const READS: &[&str] = &[
     "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
     "Access/ListQuotas", "Access/ListClients", "Members/ListVoters", "Mirrors/List", "Mirrors/Ends", "Mirrors/ReadGroup",
     "Admin/Diagnose", "Admin/SetLogLevel", "Admin/SyncArchive",
+    // It removes only what is removable anyway.
+    "Admin/Clean",
     // It cannot number its attempts without a leader. A late one finds nothing to do, or that a node which it names answers.
     "Members/Recover",
 ];

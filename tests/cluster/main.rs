@@ -10,6 +10,7 @@ mod balance;
 mod calls;
 mod catalogue;
 mod chaos;
+mod clean;
 #[expect(dead_code, reason = "the tests of one node use all of it")]
 #[path = "../kill/clients.rs"]
 mod clients;

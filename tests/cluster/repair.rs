@@ -258,5 +258,22 @@ async fn a_standby_that_loses_its_logs_stays_a_standby() {
     cluster.start_alone(1, &[]);
     cluster.await_repairs(1, 1);
     let roles = cluster.must(0, "shard describe 1 --columns role --no-headers");
-    assert!(roles.lines().count() == 2 && roles.contains("learner"), "{roles}");
+    assert!(roles.lines().count() == 2 && roles.contains("standby"), "{roles}");
+    let status = cluster.must(0, "status --fail-on never");
+    assert!(status.contains("standby") && !status.contains("learner"), "{status}");
+}
+
+#[test]
+fn clean_meets_damage_and_succeeds_after_the_repair() {
+    let cluster = three(&["--scrub-every", "0"]);
+    cluster.delete_customer();
+    cluster.damage(0, 1);
+    let output = cluster.line(1, "clean customers").output().unwrap();
+    assert_eq!(output.status.code(), Some(8), "{output:?}");
+    cluster.await_repairs(0, 1);
+    wait_until("clean succeeds", || {
+        cluster.line(1, "clean customers").output().unwrap().status.success()
+    });
+    assert_eq!(cluster.with_secret(), [0; 0]);
+    assert_eq!(cluster.must(0, "get victim"), MARKER);
 }

@@ -96,6 +96,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Admin/ConfirmBackup": ("back up", "cluster", ""),
     "Admin/SyncArchive": ("back up", "cluster", "before a drop or a truncation, the right to that is enough"),
     "Admin/CreateSnapshot": ("administer", "cluster", ""),
+    "Admin/Clean": ("administer", "cluster", ""),
     "Admin/ListSnapshots": ("a user", "", ""),
     "Admin/PlanOffsetReset": ("see", "group and collections", "changes nothing"),
     "Admin/ResetConsumerOffset": ("own", "group", "and `read` for the collections"),

@@ -215,6 +215,8 @@ impl Run {
     }
 
     pub(crate) async fn kafka_transaction(&mut self, keys: Keys, commits: bool, meanwhile: Step) {
+        // The command would wait for the transaction.
+        let meanwhile = if matches!(meanwhile, Step::Erase) { Step::Clean } else { meanwhile };
         // Compaction must keep the values that an open or aborted transaction has overwritten.
         let keys = Keys { first: self.used_key(keys.first), ..keys };
         let batches = self.draw_batches(keys, 25, true).await;

@@ -1,5 +1,6 @@
 //! The steps of an operator.
 
+use prkdb::commands::clean::stages::{Cleaning, Member, is_clean};
 use prkdb_client::{ClientError, Clock as _, ErrorCode};
 use prkdb_proto::v1::{
     AlterCollectionRequest, Cleanup, PartitionActivity, PartitionState,
@@ -122,6 +123,14 @@ impl Run {
             metric(&self.client, "prkdb_cleaned_bytes").await > before
         })
         .await;
+    }
+
+    pub(crate) async fn erase(&self) {
+        let id = self.client.status().await.unwrap().node.unwrap().id;
+        let members = [Member { id, address: String::new(), client: self.client.clone() }];
+        let cleaning = Cleaning { members: &members, collections: &[], timeout: None };
+        let reports = Box::pin(cleaning.run(|_, _| {})).await;
+        assert!(reports.iter().all(is_clean), "{reports:?}");
     }
 
     pub(crate) async fn restart(&mut self, kills: bool, pause: u64) {

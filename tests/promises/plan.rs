@@ -91,6 +91,8 @@ pub(crate) enum Step {
     Reset(Reset),
     /// Waits until the node has cleaned a segment.
     Clean,
+    /// Runs `prkdb clean --removable`.
+    Erase,
     Restart {
         kills: bool,
         pause: u64,
@@ -271,6 +273,7 @@ impl Draw {
                 let all = [Reset::Earliest, Reset::Latest, Reset::Current, Reset::Time(percent)];
                 Step::Reset(self.rng.pick(&all))
             }
+            61..63 if coin => Step::Erase,
             61..63 => Step::Clean,
             63..65 => Step::Restart { kills: coin, pause: 0 },
             65..70 => Step::Restart { kills: coin, pause: self.rng.pick(&PAUSES) },

@@ -194,6 +194,7 @@ impl Run {
             Step::Rename => self.rename().await,
             Step::Reset(to) => self.reset(Kind::Group, to).await,
             Step::Clean => self.clean().await,
+            Step::Erase => self.erase().await,
             Step::Restart { kills, pause } => self.restart(kills, pause).await,
             Step::Backup => self.back_up().await,
             Step::RestoreNode => self.restore_node().await,

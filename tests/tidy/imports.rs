@@ -17,7 +17,7 @@ const LAYERS: &[&[&str]] = &[
     &["catalog", "context", "forward", "limits", "quotas", "repeats", "security"],
     &["groups", "transactions"],
     &["archive", "batches", "last_backup", "mirrors", "reshape"],
-    &["cluster", "janitor"],
+    &["cluster", "janitor", "sweep"],
     &["problems", "service"],
     &["monitoring"],
     &["server"],

@@ -17,6 +17,7 @@ mod deadlines;
 mod disaster;
 mod disks;
 mod distant;
+mod erasures;
 mod expiry;
 mod faults;
 mod groups;
@@ -102,10 +103,11 @@ const HALF: &str = "half-";
 const DISTANT: &str = "distant-";
 /// Reused names, restores, copied directories, emptied nodes and wrong clocks.
 const ACCIDENTS: &str = "accidents-";
+const ERASURES: &str = "erasures-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 18] = [
+    const KINDS: [&str; 19] = [
         WIDE,
         FAULTS,
         WIDE,
@@ -124,6 +126,7 @@ fn kind_of(seed: u64) -> &'static str {
         HALF,
         DISTANT,
         ACCIDENTS,
+        ERASURES,
     ];
     KINDS[usize::try_from(seed).unwrap() % KINDS.len()]
 }
@@ -168,6 +171,7 @@ fn one_seed() {
         HALF => Story::Half,
         DISTANT => Story::Distant,
         ACCIDENTS => Story::Accidents,
+        ERASURES => Story::Erasures,
         "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
@@ -236,6 +240,11 @@ fn leader_keeps_its_heartbeats_at_the_longest_round_trip_and_a_full_queue() {
 #[test]
 fn accidents_lose_no_write_and_reuse_no_offset() {
     assert_seeds_pass(ACCIDENTS, 10).assert_counted(ACCIDENTS, &accidents::SITUATIONS);
+}
+
+#[test]
+fn clean_and_the_periodic_sweep_erase_removable_values_and_lose_no_write() {
+    assert_seeds_pass(ERASURES, 4).assert_counted(ERASURES, &erasures::SITUATIONS);
 }
 
 #[test]

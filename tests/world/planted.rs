@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    ACCIDENTS, ARCHIVE, DISTANT, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS, REWINDS,
-    RUNBOOKS, SWITCHES, WIDE, print, run, second_failure,
+    ACCIDENTS, ARCHIVE, DISTANT, ERASURES, FAULTS, HALF, MEMBERS, MIRRORS, RECOVERY, RESETS,
+    REWINDS, RUNBOOKS, SWITCHES, WIDE, print, run, second_failure,
     seeds::{Planted, for_seeds, simulate, simulate_named},
 };
 
@@ -206,6 +206,9 @@ planted! {
     planted_copy_that_votes_is_caught: ACCIDENTS, "CopyTrusted", "", ["the acknowledged key"];
     planted_bootstrap_without_init_is_caught: ACCIDENTS, "BootstrapsWithoutInit", "", ["a second cluster has acknowledged"];
     planted_start_that_trusts_its_clock_is_caught: ACCIDENTS, "ClockTrusted", "", ["the acknowledged key"];
+    planted_sweep_without_a_roll_is_caught: ERASURES, "SweepWithoutRoll", "", ["clean has succeeded, and"];
+    planted_sweep_without_a_barrier_is_caught: ERASURES, "SweepWithoutBarrier", "", ["clean has succeeded, and"];
+    planted_sweep_without_a_second_checkpoint_is_caught: ERASURES, "SweepWithoutSecondCheckpoint", "", ["clean has succeeded, and"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

@@ -17,7 +17,7 @@ use crate::{
     accidents,
     archive::{self, Archived},
     bursts::Bursts,
-    chance, disaster, disks, distant, faults, half,
+    chance, disaster, disks, distant, erasures, faults, half,
     hosts::{self, Hosts},
     keys::Keys,
     log, membership, mirrors, mistakes, network,
@@ -67,6 +67,8 @@ pub(crate) enum Story {
     Mistakes,
     /// Reused names, restores, copies, emptied nodes and wrong clocks.
     Accidents,
+    /// `clean` and the periodic sweep among faults.
+    Erasures,
     /// Fixed steps.
     Scenario(&'static Scenario),
 }
@@ -142,6 +144,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Rewinds | Story::Mirrors => rewinds::sizes(seed),
             Story::Runbooks => &[3],
             Story::Accidents => &[1, 3, 3],
+            Story::Erasures => &[3, 3, 3, 4],
             Story::Half => half::sizes(seed),
             Story::Distant => distant::sizes(seed),
             Story::Switches => roles::switches::sizes(seed),
@@ -166,6 +169,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Half => half::live(&run, seed).boxed_local(),
             Story::Distant => distant::live(&run, seed).boxed_local(),
             Story::Accidents => accidents::live(&run, seed).boxed_local(),
+            Story::Erasures => erasures::live(&run, seed).boxed_local(),
             Story::Resets => resets::live(&run).boxed_local(),
             Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),

@@ -108,6 +108,26 @@ impl Shared {
         answer
     }
 
+    /// As [`Shared::call_at`], for a call without an effect that no other node can serve.
+    pub(crate) async fn call_only_at<Ask, Answer, Call>(
+        &self,
+        mut attempts: Attempts,
+        address: &str,
+        message: Ask,
+        call: impl Fn(Arc<Link>, Request<Ask>) -> Call,
+    ) -> Result<Answer, ClientError>
+    where
+        Ask: Clone,
+        Call: Future<Output = Result<Response<Answer>, Status>>,
+    {
+        loop {
+            match self.call_once((&attempts, None), address, &message, &call).await {
+                Ok(answer) => return Ok(answer),
+                Err(fault) => drop(attempts.next(fault).await?),
+            }
+        }
+    }
+
     /// Sends attempts until one is answered, or no more may be made.
     pub(crate) async fn call_until_answered<Ask, Answer, Call>(
         &self,

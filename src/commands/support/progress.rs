@@ -38,6 +38,11 @@ impl Progress {
         self.0.inc(steps);
     }
 
+    /// Sets the number of completed steps.
+    pub(crate) fn reach(&self, steps: u64) {
+        self.0.set_position(steps);
+    }
+
     /// Returns a function that adds bytes to the display, from any thread.
     pub(crate) fn counter(&self) -> impl Fn(u64) + Send + Sync + use<> {
         let bar = self.0.clone();

@@ -41,9 +41,9 @@ pub(crate) use self::{
     backlog::keep_backlog,
     identity::check_shared,
     report::{failed_attempts, hold_time, lag, oldest_point, reasons, traffic},
-    settings::{check_options, options},
+    settings::{check_options, options, window},
     steps::answer,
-    sync::{prepare_last_point, take_last_point},
+    sync::{prepare_last_point, request_point, take_last_point},
     writer::keep,
 };
 pub use self::{

@@ -112,6 +112,11 @@ pub(crate) fn options(node: &Node) -> v1::ArchiveOptions {
     }
 }
 
+/// Returns the window of the cluster's archive, if it has one.
+pub(crate) fn window(node: &Node) -> Option<Duration> {
+    Settings::stored(node).window()
+}
+
 fn milliseconds(window: Duration) -> u64 {
     u64::try_from(window.as_millis()).unwrap_or(u64::MAX)
 }

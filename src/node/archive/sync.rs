@@ -224,6 +224,11 @@ pub(super) async fn last_point(node: &Node) -> Result<i64, Failure> {
     reply.time_ms.ok_or_else(|| unavailable(reply.cause))
 }
 
+/// Requests a restore point from the writer, so that the log before it need not be kept. Returns the time of the point.
+pub(crate) async fn request_point(node: &Arc<Node>) -> Result<i64, Failure> {
+    Box::pin(super::steps::call(node, node.leader_elsewhere(0).as_ref(), Step::LastPoint)).await
+}
+
 /// Requests a restore point before this node stops. Every node does, because its stop may take the quorum from the writer.
 pub(crate) async fn take_last_point(node: &Arc<Node>) {
     if node.config().archive.archive().is_none() {

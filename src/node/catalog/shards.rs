@@ -80,7 +80,7 @@ pub(crate) async fn update_one(
 }
 
 /// Lets a shard apply commands, here or at its leader.
-pub(super) async fn send(node: &Node, shard: u32, records: Vec<Bytes>) -> Result<(), Failure> {
+pub(crate) async fn send(node: &Node, shard: u32, records: Vec<Bytes>) -> Result<(), Failure> {
     match node.leader_elsewhere(shard) {
         Some(leader) => forward::catalog::commands(node, &leader, shard, records).await,
         None => write_commands(node, shard, records, Instant::now() + WRITE_TIME_MAX).await,

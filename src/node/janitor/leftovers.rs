@@ -8,7 +8,12 @@ use bytes::Bytes;
 use prkdb_storage::kv::role::Phase;
 use tracing::debug;
 
-use crate::{core::Node, outcome::Failure, reshape::lineage, shards::ShardHandle};
+use crate::{
+    core::Node,
+    outcome::Failure,
+    reshape::lineage::{self, Settling},
+    shards::ShardHandle,
+};
 
 /// Interval of checks for such partitions.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,7 +33,7 @@ pub(super) async fn remove_all(node: &Node, handle: &ShardHandle) {
 
 /// Removes what the children of splits in a shard and their ancestors no longer need.
 pub(super) async fn tend_splits(node: &Node, handle: &ShardHandle) {
-    if let Err(failure) = Box::pin(lineage::tend(node, handle)).await {
+    if let Err(failure) = Box::pin(lineage::tend(node, handle, Settling::WhenDue)).await {
         debug!(shard = handle.number, %failure, "cannot remove old records of a split; will retry");
     }
 }

@@ -1,7 +1,8 @@
 //! Background work of a shard's leader: tombstones for expired keys ([`expiry`]), and removal of
 //! old records ([`retention`]) and of partitions that have moved away ([`leftovers`]).
 //!
-//! All are entries of the log. Each replica's driver later cleans the garbage from its own files.
+//! All are entries of the log. Each replica later cleans the garbage from its own files, at the latest in a
+//! [sweep](crate::sweep).
 
 mod expiry;
 mod leftovers;
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{core::Node, shards::ShardHandle};
 
+pub(crate) use retention::check as trim_due;
 pub use retention::trim;
 
 /// Work that the leader of a shard repeats.
@@ -51,5 +53,7 @@ pub(super) fn start(
     let pause = leftovers::CHECK_INTERVAL;
     every(pause, |node, handle| Box::pin(leftovers::remove_all(node, handle)));
     every(2 * pause, |node, handle| Box::pin(leftovers::tend_splits(node, handle)));
+    let sweeps = crate::sweep::repeat(Arc::clone(node), Arc::clone(handle));
+    tasks.push(tokio::spawn(stop.clone().run_until_cancelled_owned(sweeps).map(drop)));
     tasks
 }

@@ -22,7 +22,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PARTITIONS_AT_ONCE: usize = 32;
 
 /// Trims the partitions of a shard that are beyond their retention.
-pub(super) async fn check(node: &Node, handle: &ShardHandle) {
+pub(crate) async fn check(node: &Node, handle: &ShardHandle) {
     // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
     let mut due = handle.shard.past_retention(handle.now_ms());
     for request in handle.shard.trim_together(&mut due, node.clock().wall_ms()) {

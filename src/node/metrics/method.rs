@@ -169,6 +169,8 @@ methods! {
     SyncArchive = "Admin/SyncArchive";
     /// The taking of snapshots.
     CreateSnapshot = "Admin/CreateSnapshot";
+    /// The opening of a stage of `clean`.
+    Clean = "Admin/Clean";
     /// The list of snapshots.
     ListSnapshots = "Admin/ListSnapshots";
     /// A standby that begins to follow.

@@ -4,13 +4,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1::reshape_request::Step;
 use prkdb_storage::{
     TOMBSTONE_GRACE_MS, TrimPoint,
     kv::{
         catalog::CollectionEntry,
         compaction::{LAG_MS, TOMBSTONE_RETENTION_MS, milliseconds},
-        lineage::{Lineage, Withdrawal, annex_of, owner_of},
+        lineage::{Lineage, Settlement, Withdrawal, annex_of, owner_of},
         role::Phase,
     },
     sequencer::{Reshape, WriteRequest},
@@ -33,9 +34,25 @@ use crate::{
 /// The unchanged keys in one withdrawal. Their offsets fit into the smallest message.
 const KEYS_AT_ONCE: usize = 50_000;
 
-/// Follows the trims of the ancestors of a shard's children, and settles the compacted children that are due.
-/// Returns the last failure, after it has tried all.
-pub(crate) async fn tend(node: &Node, handle: &ShardHandle) -> Result<(), Failure> {
+/// When a child looks for the values that it has replaced. Its ancestors withdraw them one compaction lag later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Settling {
+    /// Once in each retention of tombstones, or in each interval of the sweeps if that is shorter.
+    WhenDue,
+    /// Now.
+    Now,
+}
+
+/// Follows the trims of the ancestors of a shard's children, and settles the compacted children. Returns the collections in which
+/// an ancestor may still show a replaced value, each with the time at which that is due to end.
+///
+/// # Errors
+/// The last failure, after it has tried all.
+pub(crate) async fn tend(
+    node: &Node,
+    handle: &ShardHandle,
+    settling: Settling,
+) -> Result<Vec<(u32, i64)>, Failure> {
     let (hosted, catalog) = (handle.shard.catalog(), node.catalog());
     let mut children = BTreeMap::<u32, Vec<PartitionPlace>>::new();
     for annex in hosted.annexes().filter(|annex| hosted.phase(annex.partition) == Phase::Serving) {
@@ -45,7 +62,8 @@ pub(crate) async fn tend(node: &Node, handle: &ShardHandle) -> Result<(), Failur
             children.entry(annex.collection).or_default().push(place);
         }
     }
-    let mut result = Ok(());
+    lock(&handle.settlements).retain(|child, _| hosted.partitions.contains_key(child));
+    let (mut result, mut unsettled) = (Ok(()), Vec::new());
     for (id, children) in children {
         let Some(row) = catalog.collections.get(&id).filter(|row| !row.is_dropped) else {
             continue;
@@ -56,10 +74,11 @@ pub(crate) async fn tend(node: &Node, handle: &ShardHandle) -> Result<(), Failur
         for child in children.into_iter().filter(|it| row.place(it.number) == Some(*it)) {
             let before = row.layout.trimmed_before(child.number, log_start);
             result = trim_annex(node, handle, child.partition, before).await.and(result);
-            result = settle(node, handle, row, child).await.and(result);
+            let due = settle(node, handle, row, child, settling).await;
+            result = due.map(|due_ms| unsettled.extend(due_ms.map(|ms| (id, ms)))).and(result);
         }
     }
-    result
+    result.map(|()| unsettled)
 }
 
 /// Deletes the inherited keys that a truncation of some partitions has removed, so that they are gone when it returns.
@@ -128,38 +147,66 @@ pub(super) async fn trim_annex(
     }
 }
 
-/// Lets the ancestors of a compacted child withdraw the values that it has replaced, once in each retention of
-/// tombstones. The child keeps its tombstones until then.
+/// Lets the ancestors of a compacted child withdraw the values that it has replaced. The child keeps its tombstones until
+/// then. Returns when that is due, if it is left for later.
 async fn settle(
     node: &Node,
     handle: &ShardHandle,
     row: &CollectionEntry,
     child: PartitionPlace,
-) -> Result<(), Failure> {
+    settling: Settling,
+) -> Result<Option<i64>, Failure> {
     let range = row.layout.range(child.number).filter(|_| row.settings.cleanup == Cleanup::Compact);
-    let (Some(range), Some(last)) = (range, handle.shard.settled(child.partition)) else {
-        return Ok(());
-    };
-    let (catalog, now_ms) = (node.catalog(), handle.log_time.now().ms);
+    let Some(range) = range else { return Ok(None) };
+    let catalog = node.catalog();
     let time = |name| milliseconds(catalog.properties.get(&row.id)?, name);
+    // A long retention of tombstones must not keep a replaced value from the periodic sweep.
+    let sweeps_ms = u64::try_from(node.config().clean_every.as_millis()).ok().filter(|ms| *ms > 0);
     let interval_ms = time(TOMBSTONE_RETENTION_MS).unwrap_or(TOMBSTONE_GRACE_MS);
-    let old_ms = range.split_ms.saturating_add_unsigned(time(LAG_MS).unwrap_or_default());
-    let is_due = last.at_ms.max(old_ms).saturating_add_unsigned(interval_ms) <= now_ms;
-    if !is_due || handle.shard.log_end(child.partition) <= last.before.max(range.first_offset) {
-        return Ok(());
-    }
-    let shard = Arc::clone(&handle.shard);
-    let walk = move || shard.settlement(child.partition, KEYS_AT_ONCE, now_ms);
-    let Ok(Some((withdrawals, settled))) = tokio::task::spawn_blocking(walk).await else {
-        return Ok(());
-    };
-    if last.before == 0 || settled.unchanged != last.unchanged {
-        for withdrawal in &withdrawals {
-            withdraw(node, row, child.number, withdrawal).await?;
+    let interval_ms = interval_ms.min(sweeps_ms.unwrap_or(u64::MAX));
+    let mut is_current = false;
+    while let Some(last) = handle.shard.settled(child.partition).filter(|_| !is_current) {
+        if handle.shard.log_end(child.partition) <= last.before.max(range.first_offset) {
+            break;
         }
+        let earlier = lock(&handle.settlements).get(&child.partition).cloned();
+        let now_ms = handle.log_time.now().ms;
+        let due_ms = last.at_ms.max(range.split_ms).saturating_add_unsigned(interval_ms);
+        is_current = earlier.is_none();
+        let found = match earlier {
+            Some(earlier) => earlier,
+            None if settling == Settling::WhenDue && due_ms > now_ms => return Ok(Some(due_ms)),
+            None => match find_replaced(handle, child.partition, now_ms).await {
+                Some(found) => found,
+                None => return Ok(Some(now_ms)),
+            },
+        };
+        // The lag counts from the records that replace the values, and the newest of them may be from the moment of the search.
+        let old_ms =
+            time(LAG_MS).filter(|ms| *ms > 0).map(|ms| found.found_ms.saturating_add_unsigned(ms));
+        if old_ms.is_some_and(|ms| ms > handle.log_time.now().ms) {
+            return Ok(old_ms);
+        }
+        if last.before == 0 || found.settled.unchanged != last.unchanged {
+            for withdrawal in &found.withdrawals {
+                withdraw(node, row, child.number, withdrawal).await?;
+            }
+        }
+        let change = Lineage { withdrawals: Vec::new(), settled: Some(found.settled) };
+        write(node, (child.shard, child.partition), change).await?;
+        lock(&handle.settlements).remove(&child.partition);
     }
-    let change = Lineage { withdrawals: Vec::new(), settled: Some(settled) };
-    write(node, (child.shard, child.partition), change).await
+    Ok(None)
+}
+
+/// Searches the keys of a child, and keeps the result until it is used. Returns `None` during a split or a move.
+async fn find_replaced(handle: &ShardHandle, child: u32, now_ms: i64) -> Option<Arc<Settlement>> {
+    let shard = Arc::clone(&handle.shard);
+    let walk = move || shard.settlement(child, KEYS_AT_ONCE, now_ms);
+    let (withdrawals, settled) = tokio::task::spawn_blocking(walk).await.ok()??;
+    let found = Arc::new(Settlement { found_ms: handle.log_time.now().ms, withdrawals, settled });
+    lock(&handle.settlements).insert(child, Arc::clone(&found));
+    Some(found)
 }
 
 /// The oldest ancestor comes first: a younger one may have the tombstones of its values.

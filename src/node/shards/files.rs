@@ -1,6 +1,10 @@
 //! The directories of a node's replicas: created at the first start, opened at every one, removed when replaced.
 
-use std::{io, path::Path, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use prkdb_storage::{
     ShardOptions, TOMBSTONE_GRACE_MS,
@@ -19,6 +23,47 @@ use crate::{Config, Node, NodeError, threads::off_runtime};
 const REMOVED: &str = "removed-";
 /// The prefix of a replica's directory that a recovery has given up. Only the operator deletes it.
 const GIVEN_UP: &str = "given-up-";
+
+fn paths_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, NodeError> {
+    let names = disk.list(dir).map_err(NodeError::io("list", dir))?;
+    Ok(names.iter().map(|name| dir.join(name)).collect())
+}
+
+fn name_of(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn is_quarantined(path: &Path) -> bool {
+    name_of(path).contains(".quarantine-")
+}
+
+/// Returns the files in a replica's directory that a start or a repair has set aside.
+pub(crate) fn quarantined_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, NodeError> {
+    Ok(paths_in(disk, dir)?.into_iter().filter(|path| is_quarantined(path)).collect())
+}
+
+/// Returns the paths in a data directory that may contain records, other than the logs of the replicas in `running`.
+pub(crate) fn with_other_records(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    running: &[PathBuf],
+) -> Result<Vec<PathBuf>, NodeError> {
+    let mut found = paths_in(disk, data_dir)?;
+    found.retain(|path| {
+        is_quarantined(path)
+            || [REMOVED, GIVEN_UP, ReplicaDir::INCOMING]
+                .iter()
+                .any(|it| name_of(path).starts_with(it))
+    });
+    for replica in ReplicaDir::list(disk, data_dir)? {
+        if running.iter().any(|path| path == replica.path()) {
+            found.extend(quarantined_in(disk, replica.path())?);
+        } else {
+            found.push(replica.path().to_owned());
+        }
+    }
+    Ok(found)
+}
 
 /// Works on the logs of a data directory, on a thread that may block.
 pub(crate) async fn on_site<T: Send + 'static>(

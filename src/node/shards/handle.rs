@@ -1,6 +1,7 @@
 //! The handle of a shard, for services and background tasks.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     sync::{
         Arc, Mutex,
@@ -10,8 +11,12 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use prkdb_driver::{Checkpointer, NoCheckpoint, signal::lock};
-use prkdb_storage::{Shard, ShardCopy, dir::ReplicaDir, kv::catalog::CONTROL_PARTITION};
+use prkdb_driver::{Checkpointer, NoCheckpoint, Sweeper, signal::lock};
+use prkdb_storage::{
+    Shard, ShardCopy,
+    dir::ReplicaDir,
+    kv::{catalog::CONTROL_PARTITION, lineage::Settlement},
+};
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::watch,
@@ -55,6 +60,11 @@ pub struct ShardHandle {
     /// The term its sequencer is open in; 0 = closed.
     pub(crate) open_term: watch::Receiver<u64>,
     pub(crate) checkpointer: Checkpointer,
+    pub(crate) sweeper: Sweeper,
+    /// Since when its periodic sweep is incomplete, and why.
+    pub(crate) incomplete_sweep: Mutex<Option<(Instant, String)>>,
+    /// By child of a split, the withdrawals that wait for the end of the compaction lag.
+    pub(crate) settlements: Mutex<BTreeMap<u32, Arc<Settlement>>>,
     /// The time of its log.
     pub(crate) log_time: SharedLogTime,
     /// How far the wall clock is ahead of the log's time, where it is not followed.

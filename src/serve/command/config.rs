@@ -69,6 +69,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     set(&mut config.index_memory, args.index_memory);
     set(&mut config.transactional_id_memory, args.transactional_id_memory);
     set(&mut config.scrub_every, args.scrub_every);
+    set(&mut config.clean_every, args.clean_every);
     set(&mut config.scrub_rate, args.scrub_rate);
     set(&mut config.move_rate, args.move_rate);
     set(&mut config.repairs_per_day, args.repairs_per_day);

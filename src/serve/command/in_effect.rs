@@ -124,6 +124,7 @@ fn limits(config: &Config) -> Keys {
         ("index_memory", number(config.index_memory)),
         ("transactional_id_memory", number(config.transactional_id_memory)),
         ("scrub_every", text(time(config.scrub_every))),
+        ("clean_every", text(time(config.clean_every))),
         ("scrub_rate", number(config.scrub_rate)),
         ("move_rate", number(config.move_rate)),
         ("no_repair", Some((!config.repairs).into())),

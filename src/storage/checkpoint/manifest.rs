@@ -71,7 +71,7 @@ pub(crate) fn checkpoint_name(log_id: u64, generation: u64) -> String {
 }
 
 /// Returns whether a name is that of a checkpoint, complete or temporary.
-pub(super) fn is_checkpoint(name: &str) -> bool {
+pub(crate) fn is_checkpoint(name: &str) -> bool {
     let Some(stem) = name.strip_suffix(".checkpoint").or(name.strip_suffix(".checkpoint-new"))
     else {
         return false;

@@ -32,7 +32,9 @@ mod version;
 pub(crate) use job::{Capture, checkpoint_room, write_checkpoint};
 pub use job::{CheckpointDone, CheckpointJob, CheckpointResult, Finished as CheckpointFinished};
 pub(crate) use load::{Loaded, Opened, find, load_copy, refuse_history};
-pub(crate) use manifest::{MANIFEST, Manifest, adopt, checkpoint_name, commit, current, stage};
+pub(crate) use manifest::{
+    MANIFEST, Manifest, adopt, checkpoint_name, commit, current, is_checkpoint, stage,
+};
 pub(crate) use memory::InMemory;
 pub(crate) use renumber::Renumber;
 pub use scan::CopyScan;

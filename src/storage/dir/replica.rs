@@ -62,6 +62,9 @@ pub struct ReplicaDir {
 }
 
 impl ReplicaDir {
+    /// The prefix of [`ReplicaDir::incoming`].
+    pub const INCOMING: &str = "incoming-";
+
     /// Names the directory that a shard gets at a node's first start.
     pub fn first(data_dir: &Path, shard: u32) -> Self {
         Self::named(data_dir, shard, None)
@@ -190,7 +193,7 @@ impl ReplicaDir {
 
     /// Returns where the replica collects the files of a snapshot that it is sent.
     pub fn incoming(&self) -> PathBuf {
-        self.sibling("incoming-")
+        self.sibling(Self::INCOMING)
     }
 
     /// Returns a path beside this one that differs in its prefix.

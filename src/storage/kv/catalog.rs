@@ -250,6 +250,12 @@ impl Catalog {
         self.has_hosted(partition) && !self.partitions.contains_key(&partition)
     }
 
+    /// Returns whether a split or a move has copied records into a partition, or is at work on it.
+    pub fn has_copies(&self, partition: u32) -> bool {
+        let has_moved = |role: &Role| role.epoch_base > 0 || role.phase() != Phase::Serving;
+        is_annex(partition) || self.role(partition).is_some_and(has_moved)
+    }
+
     /// Returns the role of a hosted partition, if it has one.
     pub fn role(&self, partition: u32) -> Option<&Role> {
         self.roles.get(&partition)

@@ -83,6 +83,17 @@ pub struct Settled {
     pub unchanged: u64,
 }
 
+/// The values of its ancestors that a child had replaced at some time.
+#[derive(Debug)]
+pub struct Settlement {
+    /// That time, by the log.
+    pub found_ms: i64,
+    /// What hides these values.
+    pub withdrawals: Vec<Withdrawal>,
+    /// What holds once all ancestors hide them.
+    pub settled: Settled,
+}
+
 /// The state of one partition as a parent and as a child, or a change of it. Field numbers are format.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Lineage {

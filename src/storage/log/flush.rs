@@ -26,13 +26,15 @@ impl Log {
             return None;
         }
         let first_bytes = self.pending.front()?.bytes;
-        let is_rolling = !self.active.as_ref().is_some_and(|active| active.has_room(first_bytes));
+        let is_full = !self.active.as_ref().is_some_and(|active| active.has_room(first_bytes));
+        let needed_bytes = SEGMENT_HEADER_BYTES as u64 + first_bytes + SEGMENT_MARGIN_BYTES;
+        let is_rolling = is_full || (self.is_sealing() && self.preparation.has_ready(needed_bytes));
         if is_rolling && self.unsynced.is_some() {
             // Keep all unsynced entries in one segment, as with a single group.
             return None;
         }
         if is_rolling {
-            self.roll(first_bytes)?;
+            self.roll(needed_bytes, is_full)?;
         }
         let job = self.cut_group()?;
         self.group_in_flight = true;
@@ -66,14 +68,12 @@ impl Log {
         }
     }
 
-    /// Continues in the next prepared segment that has room for an entry.
-    fn roll(&mut self, entry_bytes: u64) -> Option<()> {
-        let next = self
-            .preparation
-            .take(SEGMENT_HEADER_BYTES as u64 + entry_bytes + SEGMENT_MARGIN_BYTES)?;
+    /// Continues in the next prepared segment that has so many bytes.
+    fn roll(&mut self, needed_bytes: u64, is_full: bool) -> Option<()> {
+        let next = self.preparation.take(needed_bytes)?;
         if let Some(full) = self.active.take() {
             full.segment.seal(full.position);
-            self.preparation.has_rolled = true;
+            self.preparation.has_rolled = is_full;
             if full.position < full.capacity {
                 let tail = full.position..full.capacity;
                 self.stale_tails.push((Arc::clone(&full.segment), tail));

@@ -65,11 +65,11 @@ pub(crate) struct HistoryWriter {
 }
 
 impl HistoryWriter {
-    /// Begins one.
+    /// Begins one that counts as created at a time.
     ///
     /// # Errors
     /// Errors of the disk.
-    pub(crate) fn create(home: &Home, number: u64) -> Result<Self, StorageError> {
+    pub(crate) fn create(home: &Home, number: u64, created_ms: i64) -> Result<Self, StorageError> {
         let path = home.path(number);
         let failed = |source| StorageError::io("create history segment", &path)(source);
         // Discard the leftover of an interrupted cleaning.
@@ -91,7 +91,7 @@ impl HistoryWriter {
             first_index: 0,
             synced_lsn: 0,
             hard_state: HardState::default(),
-            created_ms: 0,
+            created_ms,
             file_bytes: 0,
         };
         if let Err(error) = file.write_at(0, &[IoSlice::new(page.encode().as_slice())]) {

@@ -49,8 +49,10 @@ pub(super) struct Preparation {
     is_under_way: bool,
     /// Size that a waiting entry needs at least; 0 = none waits.
     wanted_bytes: u64,
-    /// A segment has been filled.
+    /// The last segment that was sealed was full.
     pub(super) has_rolled: bool,
+    /// A segment with a lower number is sealed as soon as another one is ready.
+    pub(super) seals_before: u64,
     is_full: bool,
     /// The disk reserve is in use.
     is_on_reserve: bool,
@@ -78,6 +80,16 @@ impl Preparation {
             self.to_remove.push_back(passed_over.segment);
         }
         self.ready.pop_front()
+    }
+
+    /// Returns whether a segment is ready that has room for `bytes`, header included.
+    pub(super) fn has_ready(&self, bytes: u64) -> bool {
+        self.ready.iter().any(|ready| ready.capacity >= bytes)
+    }
+
+    /// Returns the number of the oldest segment that is ready, or else of the next one to be created.
+    pub(super) fn first_unwritten(&self) -> u64 {
+        self.ready.front().map_or(self.next_number, |ready| ready.segment.number)
     }
 
     /// Adds a segment that is ready.
@@ -252,7 +264,7 @@ impl Log {
         };
         let has_enough = self.preparation.ready.len() >= ahead
             || self.preparation.ready_bytes() >= READY_BYTES_ENOUGH;
-        !has_enough || self.preparation.wanted_bytes > 0
+        !has_enough || self.preparation.wanted_bytes > 0 || self.waits_to_seal()
     }
 
     fn next_create(&mut self) -> Option<Task> {
@@ -274,6 +286,10 @@ impl Log {
         let wanted = self.preparation.wanted_bytes.next_multiple_of(SEGMENT_HEADER_BYTES as u64);
         if self.preparation.is_full || self.preparation.is_on_reserve {
             // The remaining space, the reserve included, must serve votes and admitted writes.
+            return first.max(wanted);
+        }
+        if self.waits_to_seal() {
+            // The log has not grown, and a sweep should not wait for a large segment.
             return first.max(wanted);
         }
         // A start keeps the last segment's unused tail until the first write: it holds nothing, and would double the next

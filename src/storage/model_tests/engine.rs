@@ -1,6 +1,6 @@
 //! A shard with its driver, inline.
 
-use std::{path::Path, sync::Arc};
+use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use prkdb_testkit::Rng;
@@ -12,7 +12,7 @@ use prkdb_types::{
 
 use super::{Kept, Model};
 use crate::{
-    CleanStep, Shard, ShardOptions,
+    CleanStep, Install, Obstacle, Shard, ShardOptions, Sweep, SweepScope, SweepStep,
     budget::{Budget, MemoryLimits, MemoryUse},
     clock::SeededRng,
     disk::{Disk as _, FilePool, sim::SimDisk},
@@ -233,19 +233,84 @@ impl Engine {
             // Each leaves less for the next.
             assert!(round < 1000, "cleaning comes to no end");
             let Some(step) = self.shard.next_cleaning() else { return };
-            match step {
-                CleanStep::Purge(up_to) => {
-                    self.shard.purge(up_to).unwrap();
-                    self.drive();
-                }
-                CleanStep::Clean(job) => {
-                    let done = job.run(&mut |_| {}).unwrap();
-                    self.shard.cleaned(job, done, &mut || {}).unwrap();
-                    self.cleanings += 1;
-                    self.checkpoint();
-                }
+            self.run_cleaning(step);
+        }
+    }
+
+    fn run_cleaning(&mut self, step: CleanStep) {
+        match step {
+            CleanStep::Purge(up_to) => {
+                self.shard.purge(up_to).unwrap();
+                self.drive();
+            }
+            CleanStep::Clean(job) => {
+                let done = job.run(&mut |_| {}).unwrap();
+                self.shard.cleaned(job, done, &mut || {}).unwrap();
+                self.cleanings += 1;
+                self.checkpoint();
             }
         }
+    }
+
+    /// Commits an entry that changes nothing, and takes a checkpoint.
+    pub(super) fn tick(&mut self) {
+        self.commit();
+        let records = vec![WriteRequest::empty_record()];
+        self.accept(&WriteRequest::Reshape(Arc::new(Reshape::Host { records, first_offset: 0 })));
+        self.commit();
+        self.checkpoint();
+    }
+
+    pub(super) fn begin_sweep(&mut self, scope: SweepScope) -> Sweep {
+        self.commit();
+        let boundary = self.shard.seal().unwrap();
+        self.drive();
+        assert!(!self.shard.waits_to_seal());
+        self.tick();
+        self.shard.begin_sweep(boundary, scope, self.now_ms).unwrap()
+    }
+
+    /// Takes one step of a sweep, whose passes have so many keys. Returns whether the sweep is done.
+    pub(super) fn sweep_step(&mut self, sweep: &mut Sweep, keys: usize) -> Result<bool, Obstacle> {
+        match self.shard.sweep(sweep, true, keys, &mut |_| true) {
+            SweepStep::Marked(marked) => assert!(marked.failed.is_empty(), "{marked:?}"),
+            SweepStep::Clean(step) => self.run_cleaning(step),
+            SweepStep::Busy => self.checkpoint(),
+            SweepStep::Wait(obstacle) => return Err(obstacle),
+            SweepStep::Done => {
+                self.tick();
+                assert_eq!((sweep.unreadable(), self.shard.left_by(sweep).unwrap()), (None, None));
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Runs a sweep until it is done, or must wait.
+    pub(super) fn sweep(&mut self, scope: SweepScope) -> Result<Sweep, Obstacle> {
+        let mut sweep = self.begin_sweep(scope);
+        for _ in 0..1000 {
+            if self.sweep_step(&mut sweep, 1000)? {
+                return Ok(sweep);
+            }
+        }
+        panic!("the sweep does not end");
+    }
+
+    /// Continues with a new replica that has installed a snapshot of the last checkpoint.
+    pub(super) fn replaced_by_snapshot(self) -> Self {
+        let copy = self.shard.copy().unwrap().unwrap();
+        let empty = Self::without_partitions();
+        let prepared =
+            empty.shard.prepare_snapshot(&copy, &mut |_| ControlFlow::Continue(())).unwrap();
+        let mark = empty.shard.mark().unwrap();
+        empty.drive();
+        let Install::Done(installed) = empty.shard.install(prepared, mark).unwrap() else {
+            panic!("not installed")
+        };
+        empty.shard.clear_away(*installed);
+        assert_eq!(empty.shard.open_transactions(), self.shard.open_transactions());
+        self.start_on(empty.disk.clone_image())
     }
 
     pub(super) fn commit(&mut self) -> Option<Applied> {

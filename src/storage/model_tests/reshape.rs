@@ -280,6 +280,10 @@ impl World {
                     engine.shard.mark_obsolete(1000, &mut |_| true);
                     engine.clean();
                 }
+                6 if engine.now_ms / 10 % 4 == 0 => {
+                    let swept = engine.sweep(crate::SweepScope::WholeLog);
+                    assert!(matches!(swept, Ok(_) | Err(crate::Obstacle::Held)), "{swept:?}");
+                }
                 _ => drop(engine.commit()),
             }
             engine.now_ms += 10;

@@ -4,7 +4,7 @@
 mod moves;
 mod readers;
 
-use std::{collections::BTreeMap, ops::ControlFlow};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prkdb_testkit::Rng;
@@ -17,7 +17,7 @@ use prkdb_types::{
 
 use super::engine::{Engine, draw_target, skip};
 use crate::{
-    Install,
+    Obstacle, SweepScope,
     bug::{self, Bug},
     disk::sim::Loss,
     kv::role::Role,
@@ -346,19 +346,7 @@ impl World {
     /// Goes on with a new replica that has installed a snapshot.
     fn replace_replica(mut self) -> Self {
         self.clean();
-        let copy = self.engine.shard.copy().unwrap().unwrap();
-        let empty = Engine::without_partitions();
-        let prepared =
-            empty.shard.prepare_snapshot(&copy, &mut |_| ControlFlow::Continue(())).unwrap();
-        let mark = empty.shard.mark().unwrap();
-        empty.drive();
-        let Install::Done(installed) = empty.shard.install(prepared, mark).unwrap() else {
-            panic!("not installed")
-        };
-        empty.shard.clear_away(*installed);
-        assert_eq!(empty.shard.open_transactions(), self.engine.shard.open_transactions());
-        let disk = empty.disk.clone_image();
-        Self { engine: self.engine.start_on(disk), ..self }
+        Self { engine: self.engine.replaced_by_snapshot(), ..self }
     }
 }
 
@@ -379,7 +367,11 @@ fn run(seed: u64, counts: &mut Counts) {
             1..3 => (world, counts.power_cuts) = (world.cut_power(), counts.power_cuts + 1),
             3..5 => world.trim(&mut counts.jumps),
             5..10 => world.expire(counts),
-            10..22 => world.clean(),
+            10..21 => world.clean(),
+            21 => {
+                let swept = world.engine.sweep(SweepScope::WholeLog);
+                assert!(matches!(swept, Ok(_) | Err(Obstacle::Held)), "{swept:?}");
+            }
             // A quarter of the histories keep dense offsets.
             215.. if !seed.is_multiple_of(4) => world.jump(&mut counts.jumps),
             200.. => {

@@ -13,7 +13,7 @@ use prkdb_types::{
 use super::{
     ChangeRun, MirrorStep, PendingBatch, PutRun, RefusedChanges, Reshape, transaction::Transaction,
 };
-use crate::TrimPoint;
+use crate::{TrimPoint, kv::catalog::CONTROL_PARTITION};
 
 /// The condition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -172,6 +172,13 @@ impl WriteRequest {
                 Vec::new()
             }
         }
+    }
+
+    /// Returns a metadata record that changes nothing. Unlike a blank entry, its entry advances the log's time, and is indexed.
+    pub fn empty_record() -> Bytes {
+        let trim = Trim { partition: CONTROL_PARTITION, log_start: 0, bytes: 0 };
+        // No partition has this ID, so no leader skips the record as one that it has applied.
+        ShardCommand { id: u64::MAX, version: 0, change: Some(ShardChange::Trim(trim)) }.to_record()
     }
 
     /// Removes the oldest records of a partition.

@@ -99,6 +99,11 @@ impl Checkpoints {
         !self.retired.is_empty() && self.retired_bytes() >= enough
     }
 
+    /// Returns whether the last attempt has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed_at.is_some()
+    }
+
     /// Returns the number of the next manifest. No number is used twice: after a failed commit the manifest on disk may
     /// name that checkpoint, so its file must stay unchanged.
     pub(super) fn next_generation(&mut self) -> u64 {

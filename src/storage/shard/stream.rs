@@ -201,11 +201,19 @@ impl Shard {
 
     /// Returns when the first committed batch at or after an offset was appended, if this replica knows that.
     pub fn appended_ms(&self, partition: u32, offset: u64) -> Option<i64> {
-        let appended = self.look_up(|stream| {
-            let (from, _) = stream.visibility.next_run(partition, offset, u64::MAX);
-            stream.appended_ms(partition, from)
-        });
-        appended.ok()?
+        let (from, _) = self.stream().visibility.next_run(partition, offset, u64::MAX);
+        let in_memory = self.look_up(|stream| stream.appended_ms(partition, from)).ok()?;
+        in_memory.or_else(|| {
+            let frames = self.look_up(|stream| stream.frames_from(partition, from, 1)).ok()?;
+            // The entry of a copy has the time of the copy.
+            (!self.catalog().has_copies(partition)).then(|| self.entry_ms(&frames).ok())??
+        })
+    }
+
+    /// Reads the append time of the first of some frames from its entry.
+    pub(super) fn entry_ms(&self, frames: &Frames) -> Result<Option<i64>, StorageError> {
+        let read = |frame: &FrameRef| self.segment(frames)?.append_ms_at(frame.position.into());
+        frames.frames.first().map(read).transpose()
     }
 
     /// Returns the offsets of the first batch that a fetch from `from` reads, without those below `from`. The range is empty

@@ -28,8 +28,8 @@ impl AppendTimes {
 }
 
 impl StreamIndex {
-    /// Returns when the first batch at or after an offset was appended. It is unknown for a batch from before the start, and
-    /// for one that a cleaning, a split or a move has copied.
+    /// Returns when the first batch at or after an offset was appended, unless that was before the start, or a cleaning, a
+    /// split or a move has copied it.
     pub(crate) fn appended_ms(&self, partition: u32, offset: u64) -> Option<i64> {
         let found = self.frames_from(partition, offset, 1);
         let frame = found.frames.first()?;

@@ -68,6 +68,8 @@ pub(crate) struct StreamIndex {
     /// The offsets of open and aborted transactions.
     pub(crate) visibility: Visibility,
     pub(super) append_times: AppendTimes,
+    /// The number of passes that have marked a partition since the start.
+    pub(crate) passes: u64,
 }
 
 /// A partition.
@@ -144,6 +146,7 @@ impl StreamIndex {
             spared: BTreeMap::new(),
             visibility: Visibility::default(),
             append_times: AppendTimes::default(),
+            passes: 0,
         }
     }
 
@@ -292,6 +295,17 @@ impl StreamIndex {
             }
         }
         Frames::default()
+    }
+
+    /// Returns the partitions that have frames in a segment; `None` if its tracks are missing or damaged.
+    pub(super) fn partitions_in(&self, segment: u64) -> Option<Vec<u32>> {
+        if segment == self.current {
+            return Some(self.tracks.keys().copied().collect());
+        }
+        let tracks = self.finished.get(&segment)?;
+        // Reading the partitions is what finds the damage.
+        let partitions = tracks.partitions();
+        (!tracks.is_damaged()).then_some(partitions)
     }
 
     pub(super) fn view<T>(

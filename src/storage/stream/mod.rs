@@ -11,6 +11,7 @@
 //! - `marks`: append times of a partition. `usage`: how much of a segment is still needed. `weigh`: the same in bytes.
 //! - `tombstones`: when those of a key index may be removed.
 //! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition, for compaction and retention.
+//! - `removable`: whether a sweep must rewrite a segment.
 //! - `rate`: how many records a partition gets in a second.
 //! - `clean`: updates all of these after a cleaning.
 //!
@@ -23,6 +24,7 @@ mod index;
 mod marks;
 mod obsolete;
 mod rate;
+mod removable;
 mod sidecar;
 mod sizes;
 mod tombstones;
@@ -35,6 +37,7 @@ pub(super) use clean::Replacement;
 pub use index::Bounds;
 pub(super) use index::{Frames, StreamIndex};
 pub(super) use obsolete::{BySegment, Findings, Pass};
+pub(super) use removable::Removable;
 pub use sidecar::{SidecarDone, SidecarJob};
 pub use sizes::counts_towards_size;
 pub(super) use tombstones::Tombstones;

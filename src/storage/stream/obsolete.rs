@@ -62,6 +62,8 @@ pub(super) struct Marking {
     settled_to: u64,
     /// The fingerprint of the records that it has withdrawn as a parent, and whether a pass has still to mark them.
     withdrawn: (u64, bool),
+    /// [`StreamIndex::passes`] after its last pass.
+    last_pass: u64,
 }
 
 /// Tombstones whose values are removed, and whose retention runs.
@@ -106,7 +108,13 @@ impl Marking {
             skipped: None,
             settled_to: u64::MAX,
             withdrawn: (0, false),
+            last_pass: 0,
         }
+    }
+
+    /// Returns whether a later pass may mark a record before an offset, even if nothing more is written.
+    pub(super) fn is_undecided_before(&self, end: u64) -> bool {
+        self.marked_to < end || self.first_tombstone.is_some_and(|first| first < end)
     }
 
     /// Starts and ends the retention of tombstones. It starts when no obsolete value is left before them: a reader may
@@ -206,7 +214,6 @@ impl StreamIndex {
         let is_due = due_to > marked_to
             || bytes_after(marked_to) * 100 >= bytes_after(0) * rules.dirty_percent;
         let is_dirty = end > marked_to && is_due;
-        let log_start = self.bounds(number).log_start;
         let marking = self.marking(number)?;
         // Stays so if the pass fails.
         marking.skipped = Some((end, tombstones_before));
@@ -217,9 +224,30 @@ impl StreamIndex {
         {
             return None;
         }
+        self.pass_to(number, end)
+    }
+
+    /// Returns a pass up to an offset, whether it pays off or not.
+    pub(crate) fn pass_to(&mut self, number: u32, end: u64) -> Option<Pass> {
+        let log_start = self.bounds(number).log_start;
+        let marking = self.marking(number)?;
+        let Marking { marked_to, tombstones_before, .. } = *marking;
+        let (new_from, end) = (marked_to.max(log_start), end.max(marked_to));
         marking.due_to = end;
-        let (new_from, known) = (marked_to.max(log_start), marking.obsolete.clone());
-        Some(Pass { log_start, new_from, end, tombstones_before, known })
+        Some(Pass { log_start, new_from, end, tombstones_before, known: marking.obsolete.clone() })
+    }
+
+    /// Returns whether a pass has marked a partition up to an offset, since so many passes were made.
+    pub(crate) fn is_marked_to(&self, number: u32, end: u64, passes: u64) -> bool {
+        let marking = self.partitions.get(&number).and_then(|known| known.marking.as_ref());
+        marking.is_none_or(|marking| marking.last_pass > passes && marking.marked_to >= end)
+    }
+
+    /// Starts and ends the retention of the tombstones in all marked partitions.
+    pub(crate) fn age_marked_tombstones(&mut self, now_ms: i64) {
+        for marking in self.partitions.values_mut().filter_map(|it| it.marking.as_mut()) {
+            marking.age_tombstones(now_ms);
+        }
     }
 
     /// Returns the offset up to which a partition is in finished segments that have nothing later than a time.
@@ -240,10 +268,12 @@ impl StreamIndex {
     /// Records the result of a pass.
     pub(crate) fn passed(&mut self, partition: u32, findings: Findings) {
         let Findings { marked_to, obsolete, first_tombstone } = findings;
+        self.passes += 1;
+        let last_pass = self.passes;
         let Some(marking) = self.marking(partition) else { return };
         assert!(marked_to >= marking.marked_to, "a pass continues the one before");
         (marking.marked_to, marking.first_tombstone) = (marked_to, first_tombstone);
-        marking.skipped = None;
+        (marking.skipped, marking.last_pass) = (None, last_pass);
         let shared = obsolete.into_iter().map(|(segment, found)| (segment, Arc::new(found)));
         self.set_obsolete(partition, shared.collect());
     }

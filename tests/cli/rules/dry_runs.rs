@@ -27,6 +27,7 @@ const EXAMPLES: &[(&str, &str, i32)] = &[
     ("member replace", "2", 3),
     ("replication add", "127.0.0.1:1", 4),
     ("rebalance", "--shards 2 --replicas 1", 0),
+    ("clean", "--removable", 0),
     ("recover", "--lost 2", 3),
 ];
 

@@ -318,3 +318,21 @@ fn a_recovery_aborts_open_transactions_ends_watch_tokens_and_leaves_a_cluster_th
     assert_eq!(restored.committed(), BTreeMap::from([("committed".to_owned(), 3)]));
     restored.cluster.must(0, "collection create new");
 }
+
+#[test]
+fn clean_reports_an_open_transaction_and_erases_it_after_its_abort() {
+    let scene = Scene::start(1, "--no-index");
+    let mut producer = Producer::start(&scene.kafka, "id", HOUR_MS);
+    producer.write_all("kept");
+    producer.end(true).unwrap();
+    producer.write_all(crate::clean::SECRET);
+    let output = scene.cluster.line(0, "clean t -o csv").output().unwrap();
+    let is_reported =
+        output.status.code() == Some(8) && text(&output).contains("an open transaction");
+    assert!(is_reported && scene.cluster.with_secret() == [0], "{output:?}");
+
+    producer.end(false).unwrap();
+    scene.cluster.must(0, "clean t");
+    assert_eq!(scene.cluster.with_secret(), [0; 0]);
+    assert_eq!(scene.committed(), BTreeMap::from([("kept".to_owned(), 3)]));
+}

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use prkdb_types::ErrorKind;
+use tonic::Status;
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
 use super::{Client, Health};
-use crate::{attempts::Effect, backup::BackupStream, error::ClientError, link::Link, wire};
+use crate::{attempts::Effect, backup::BackupStream, detail, error::ClientError, link::Link, wire};
 
 impl Client {
     /// Returns the status of the server.
@@ -67,6 +68,37 @@ impl Client {
         let call =
             |link: Arc<Link>, request| async move { link.admin().list_snapshots(request).await };
         self.shared.call(attempts, message, call).await
+    }
+
+    /// Runs one stage of `prkdb clean` on the node at an address, or on the server if that is empty, and returns its report.
+    /// `progress` gets the bytes that are rewritten so far. The deadline covers only the first response.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn clean(
+        &self,
+        address: &str,
+        message: wire::CleanRequest,
+        mut progress: impl FnMut(u64),
+    ) -> Result<wire::CleanReport, ClientError> {
+        // A stage can always be repeated.
+        let attempts = self.attempts("clean", Effect::None);
+        let call = |link: Arc<Link>, request| async move {
+            let opened = link.admin().clean(request).await?;
+            Ok(opened.map(|replies| (replies, link.address().to_owned())))
+        };
+        let (mut replies, address) =
+            self.shared.call_only_at(attempts, address, message, call).await?;
+        let status = loop {
+            match replies.message().await {
+                Ok(Some(wire::CleanReply { report: Some(report), .. })) => return Ok(report),
+                Ok(Some(reply)) => progress(reply.read_bytes),
+                Ok(None) => break Status::unavailable("the stream ended without a report"),
+                Err(status) if detail::is_transport(&status) => break status,
+                Err(status) => return Err(ClientError::from_status(&status)),
+            }
+        };
+        Err(ClientError::Broken { operation: "clean", address, source: Arc::new(status) })
     }
 
     /// Starts a backup of the server: the files of every shard, each as of one entry.

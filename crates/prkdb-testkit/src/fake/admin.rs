@@ -11,6 +11,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 #[tonic::async_trait]
 impl admin_server::Admin for Fake {
     type BackupStream = Replies<v1::BackupReply>;
+    type CleanStream = Replies<v1::CleanReply>;
 
     unimplemented_calls! {
         plan_offset_reset(v1::PlanOffsetResetRequest) -> v1::PlanOffsetResetReply;
@@ -18,6 +19,7 @@ impl admin_server::Admin for Fake {
         stop_replication(v1::StopReplicationRequest) -> v1::StopReplicationReply;
         set_log_level(v1::SetLogLevelRequest) -> v1::SetLogLevelReply;
         create_snapshot(v1::CreateSnapshotRequest) -> v1::CreateSnapshotReply;
+        clean(v1::CleanRequest) -> Self::CleanStream;
         list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsReply;
     }
 

@@ -154,6 +154,12 @@ impl State {
         })
     }
 
+    /// Returns the collections with a key that has expired at a time, and has no tombstone.
+    pub(crate) fn with_expired(&self, time_ms: i64) -> Vec<u32> {
+        let due = self.indexes.iter().filter_map(|(id, it)| Some((*id, it.due.next_ms()?)));
+        due.filter(|(_, next_ms)| *next_ms <= time_ms).map(|(id, _)| id).collect()
+    }
+
     /// Returns whether a key of a collection has a time to live.
     pub(crate) fn has_expiring(&self, collection: u32) -> bool {
         self.indexes.get(&collection).is_some_and(|index| index.due.next_ms().is_some())

@@ -13,6 +13,8 @@ const DELAYED_PERCENT: u64 = 5;
 const EXPIRING_PERCENT: u64 = 3;
 /// This many full segments are cleaned at once, at most.
 const RUN_SEGMENTS_MAX: u64 = 8;
+/// A segment is merged with a neighbour that is cleaned if it has less than this part of a full one.
+pub(super) const SMALL_PARTS: u64 = 8;
 /// The most bytes that are cleaned at once: all of them may be live, and positions in a segment have 32 bits.
 const RUN_BYTES_MAX: u64 = 2 << 30;
 
@@ -34,6 +36,8 @@ pub(super) struct Candidate {
     pub(super) has_disposable_damage: bool,
     /// It waits for its retention.
     pub(super) is_postponed: bool,
+    /// During a sweep, whether it must be rewritten. Its figures do not count then.
+    pub(super) is_dirty: Option<bool>,
 }
 
 impl Candidate {
@@ -66,8 +70,8 @@ impl Candidate {
 
     pub(super) fn is_worth_it(&self) -> bool {
         let is_garbage = self.garbage_bytes * 100 >= self.bytes * GARBAGE_PERCENT;
-        self.is_available()
-            && (is_garbage || self.has_disposable_damage || self.is_compacted_enough())
+        let pays_off = is_garbage || self.has_disposable_damage || self.is_compacted_enough();
+        self.is_available() && self.is_dirty.unwrap_or(pays_off)
     }
 
     /// Returns whether most of what a cleaning would copy is about to be removed.
@@ -127,7 +131,7 @@ pub(super) fn choose(candidates: &[Candidate], bytes_max: u64) -> Option<Vec<u64
         .enumerate()
         .filter(|(_, it)| it.is_worth_it())
         .max_by_key(|(_, it)| it.garbage_bytes)?;
-    let is_small = |it: &Candidate| it.is_available() && it.left_bytes() < bytes_max / 8;
+    let is_small = |it: &Candidate| it.is_available() && it.left_bytes() < bytes_max / SMALL_PARTS;
     let is_good = |it: &Candidate| it.is_worth_it() || is_small(it);
     let chosen = candidates.get(best)?;
     let (mut left, mut read) = (chosen.left_bytes(), chosen.bytes);

@@ -14,6 +14,7 @@ use prkdb_types::{DecompressLimit, RecordView, Records};
 use super::Shard;
 use crate::{
     StorageError,
+    bug::bug,
     kv::{
         catalog::Catalog,
         compaction::{Rules, marked_partitions},
@@ -118,6 +119,18 @@ impl Shard {
     /// Makes one pass over each marked partition that is due, with at most `keys_max` keys. `pace` is called with the
     /// bytes read since its last call; it may wait, and returns false to stop. No cleaning may run meanwhile.
     pub fn mark_obsolete(&self, keys_max: usize, pace: &mut dyn FnMut(u64) -> bool) -> Marked {
+        self.mark_with(keys_max, pace, &|partition, _| {
+            self.stream().next_pass(partition, self.log_time_ms())
+        })
+    }
+
+    /// As [`Shard::mark_obsolete`], with the passes that `next_pass` returns for a partition and its rules.
+    pub(super) fn mark_with(
+        &self,
+        keys_max: usize,
+        pace: &mut dyn FnMut(u64) -> bool,
+        next_pass: &dyn Fn(u32, Rules) -> Option<Pass>,
+    ) -> Marked {
         let mut marked = Marked::default();
         let installs = || {
             let known = self.checkpoints();
@@ -133,13 +146,11 @@ impl Shard {
             Some(Some(room)) => keys_max.min(keys_in(room.bytes)),
             None => keys_max,
         };
-        for partition in rules.into_keys() {
+        for (partition, rules) in rules {
             let settled_to = self.settled(partition).map_or(u64::MAX, |settled| settled.before);
             let withdrawn = self.catalog().lineage(partition).map_or(0, |it| it.fingerprint());
             self.stream().follow_lineage(partition, settled_to, withdrawn);
-            let Some(pass) = self.stream().next_pass(partition, self.log_time_ms()) else {
-                continue;
-            };
+            let Some(pass) = next_pass(partition, rules) else { continue };
             let result = self.pass(partition, &pass, keys_max, pace);
             // A snapshot of another replica has other segments. The lock keeps it from being prepared meanwhile.
             let known = self.checkpoints();
@@ -164,7 +175,12 @@ impl Shard {
         pace: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Findings, Ended> {
         let (mut last, mut marked_to) = (LastOffsets::default(), pass.end);
-        self.for_each_record(partition, (pass.new_from, pass.end), pace, |_, record| {
+        let noted_to = if bug!(LagFromReplacedRecord) {
+            self.stream_bounds(partition).high_watermark
+        } else {
+            pass.end
+        };
+        self.for_each_record(partition, (pass.new_from, noted_to), pace, |_, record| {
             let is_full = last.offsets.len() >= keys_max;
             if is_full {
                 marked_to = record.offset;
@@ -239,7 +255,11 @@ impl Shard {
     }
 
     /// Reads a batch and verifies it: a damaged key or offset could make the record of another key look obsolete.
-    fn records_at(&self, segment: u64, frame: &FrameRef) -> Result<Records, StorageError> {
+    pub(super) fn records_at(
+        &self,
+        segment: u64,
+        frame: &FrameRef,
+    ) -> Result<Records, StorageError> {
         let segment = self.segments.get(segment).ok_or_else(|| StorageError::Discontinuous {
             index: 0,
             reason: format!("segment {segment} is not part of the log"),

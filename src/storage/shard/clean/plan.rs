@@ -94,11 +94,23 @@ impl Shard {
         postpone(&mut candidates, self.segment_bytes_max, || self.lacks_room_to_wait());
         let run = choose(&candidates, self.segment_bytes_max)
             .or_else(|| Some(vec![make_way(&candidates, &tombstones)?]))?;
+        self.step_for(&run, &candidates, installs)
+    }
+
+    /// Returns the cleaning of a run, or the purge that must precede it.
+    pub(super) fn step_for(
+        &self,
+        run: &[u64],
+        candidates: &[Candidate],
+        installs: u64,
+    ) -> Option<CleanStep> {
         let log = self.log();
         if let Some(number) = run.iter().rev().find(|number| !log.is_retired(**number)) {
             let purged = log.state().purged.map(|mark| mark.index);
+            // A segment may have only truncated entries, and then waits for those before it.
+            let last = (0..=*number).rev().find_map(|number| log.last_of(number));
             // If the purge mark is there already, wait for the next checkpoint.
-            let up_to = log.last_of(*number).filter(|last| purged < Some(last.index));
+            let up_to = last.filter(|last| purged < Some(last.index));
             return up_to.map(CleanStep::Purge);
         }
         let source = |number: &u64| {
@@ -107,16 +119,17 @@ impl Shard {
         };
         let sources: Option<Vec<Source>> = run.iter().map(source).collect();
         drop(log);
-        let (view, roots) = self.cleaning_view(&run)?;
+        let (view, roots) = self.cleaning_view(run)?;
         Some(CleanStep::Clean(CleanJob {
-            latest: view.latest_in(roots, &run),
+            latest: view.latest_in(roots, run),
             home: self.home(),
             number: self.next_history.fetch_add(1, Ordering::Relaxed),
             installs,
             sources: sources?,
             view,
             garbage_bytes: candidates.iter().map(|candidate| candidate.garbage_bytes).sum(),
-            needed_bytes: needed_bytes(&candidates, &run),
+            needed_bytes: needed_bytes(candidates, run),
+            created_ms: None,
         }))
     }
 
@@ -132,7 +145,7 @@ impl Shard {
         self.free_bytes() >= bytes.saturating_add(checkpoint_room())
     }
 
-    fn free_bytes(&self) -> u64 {
+    pub(super) fn free_bytes(&self) -> u64 {
         let home = self.home();
         home.disk.space(&home.dir).map_or(0, |space| space.free)
     }
@@ -146,8 +159,9 @@ impl Shard {
         sealed
     }
 
-    /// Weighs the segments that have changed, as far as the limit allows. The next call continues after them.
-    fn weigh(&self) {
+    /// Weighs the segments that have changed, as far as the limit allows. The next call continues after them. Returns whether
+    /// it has weighed all.
+    pub(super) fn weigh(&self) -> bool {
         let mut changed = self.entry_bytes_before(u64::MAX);
         let stream = self.stream();
         changed.retain(|(number, _)| stream.needs_weighing(*number));
@@ -158,13 +172,14 @@ impl Shard {
         for (number, bytes) in changed {
             if batches >= WEIGHED_AT_ONCE {
                 self.checkpoints().next_weighed = number;
-                return;
+                return false;
             }
             let Some(work) = self.stream().weighing(number, bytes) else { continue };
             let weighed = work.run();
             self.stream().weighed(&work, &weighed);
             batches += weighed.batches;
         }
+        true
     }
 
     /// Returns a lookup of the tombstone retention, in milliseconds, of each partition that the key index compacts.
@@ -179,7 +194,7 @@ impl Shard {
     }
 
     /// Returns the segments that may be cleaned, in the order of the log, and the state of their tombstones.
-    fn candidates(&self, may_purge: bool) -> Option<(Vec<Candidate>, Tombstones)> {
+    pub(super) fn candidates(&self, may_purge: bool) -> Option<(Vec<Candidate>, Tombstones)> {
         let (applied, _) = self.last_checkpoint()?;
         let keep_from = self.keep_from.load(Ordering::Acquire);
         if keep_from == 0 {

@@ -255,6 +255,9 @@ impl CleaningView {
         if let Some(marked) = self.marked.get(&frame.partition) {
             return match marked.get(&place.segment.into()) {
                 Some(obsolete) => retained(frame, |_, record| {
+                    if record.offset < hosted.log_start {
+                        return false;
+                    }
                     let stays = !obsolete.contains(record.offset)
                         || (hosted.keeps_tombstones && record.value.is_none());
                     if !stays && record.value.is_none() {
@@ -262,14 +265,17 @@ impl CleaningView {
                     }
                     stays
                 }),
-                None => Ok(Some(frame.clone())),
+                None => Ok(from_offset(frame, hosted.log_start)),
             };
         }
         if !hosted.is_compacted || !self.indexed.contains(&hosted.collection) {
-            return Ok(Some(frame.clone()));
+            return Ok(from_offset(frame, hosted.log_start));
         }
         let are_old = hosted.tombstones_before_ms.is_some_and(|cut| write.append_time_ms <= cut);
         let keeps = |start: u32, record: &RecordView<'_>| {
+            if record.offset < hosted.log_start {
+                return false;
+            }
             if !record.key.is_some_and(is_indexed) {
                 return true;
             }
@@ -314,6 +320,13 @@ fn describes_catalog(frame: &Frame, catalog: &Catalog) -> Result<bool, prkdb_typ
 /// Returns whether a split or a move needs tombstones that the key index would let go. All are kept meanwhile.
 pub(super) fn keeps_tombstones(catalog: &Catalog) -> bool {
     catalog.reshaping().any(|(put, _)| put.compact && put.key_index)
+}
+
+/// Returns a frame without the records before an offset. A Kafka producer's batch that cannot be decoded stays whole, and a sweep
+/// reports it.
+fn from_offset(frame: &Frame, first: u64) -> Option<Frame> {
+    let cut = || retained(frame, |_, record| record.offset >= first).ok();
+    (frame.base_offset < first).then(cut).flatten().unwrap_or_else(|| Some(frame.clone()))
 }
 
 /// Returns a frame with the records that `keeps` accepts; `None` if there are none.

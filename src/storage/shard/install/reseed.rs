@@ -32,6 +32,7 @@ pub(super) struct Source {
     pub(super) new: u64,
     /// The segment's number of used bytes.
     pub(super) len: u64,
+    created_ms: i64,
     /// The stretches of its live entries; in a history segment all entries are live.
     live: Option<Vec<Stretch>>,
     /// The id for filler entries before the first live one.
@@ -81,7 +82,9 @@ impl Source {
         let is_last = number == resume.segment && !resume.is_installed();
         let last = is_last.then_some(resume.applied);
         let first = LogId { term: 0, index: header.first_index };
-        Ok(Some(Self { segment, number, new: new(), len, live, first, last }))
+        // The fillers keep the values of truncated entries: see `Segment::may_be_uncleaned`.
+        let created_ms = if is_history(number) { header.created_ms } else { 0 };
+        Ok(Some(Self { segment, number, new: new(), len, created_ms, live, first, last }))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -103,7 +106,7 @@ impl Source {
             live.extend(walk(&self.segment, *stretch)?);
         }
         live.sort_unstable();
-        let mut writer = HistoryWriter::create(home, self.new)?;
+        let mut writer = HistoryWriter::create(home, self.new, self.created_ms)?;
         let mut tracks = BTreeMap::new();
         let mut entries = Entries::of_history(&self.segment);
         let mut last = self.first;

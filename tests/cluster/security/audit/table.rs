@@ -51,6 +51,8 @@ pub(super) const OF_GRPC: &[Row] = &[
     ("Collections/Truncate", "", "collection truncate T --before 2 --partition 0 --yes", "ok collection 't', t/0 offset 2", RECORDS),
     ("Collections/Truncate", "", "collection truncate t --before 2 --partition 0 --yes", "ok collection 't', unchanged", RECORDS),
     ("Admin/CreateSnapshot", "", "snapshot create", "ok the cluster", UNSEEN),
+    ("Admin/Clean", "", "clean --removable", "ok the cluster", UNSEEN),
+    ("Admin/Clean", "", "clean E", "ok collection 'e'", UNSEEN),
     ("Admin/Backup", "", "backup create first", "ok the cluster", UNSEEN),
     ("Admin/ConfirmBackup", "@written", "backup create second", "ok the cluster", UNSEEN),
     ("Admin/SyncArchive", "", "archive sync", "archive_refused the cluster", UNSEEN),

@@ -1,0 +1,280 @@
+//! `clean` and the periodic sweep on one node. `tests/world` has clusters and faults.
+
+use std::{fs, path::Path, process::Command};
+
+use prkdb_testkit::wait_until;
+use serde_json::{Value, json};
+
+use crate::{
+    archive::{Vault, has_reason, sync},
+    serve::Node,
+    support::{Home, Said, lines},
+};
+
+pub(crate) const SECRET: &str = "secret-7f3a91";
+
+fn contains(path: &Path, text: &str) -> bool {
+    let mut grep = Command::new("grep");
+    let found = grep.args(["-rlF", "--exclude=BALLAST", text]).arg(path).output().unwrap();
+    // The node may delete a file meanwhile, so the exit code does not tell.
+    !found.stdout.is_empty()
+}
+
+/// Returns whether a file of the node's data directory has the secret.
+pub(crate) fn has_secret(node: &Node) -> bool {
+    contains(&node.home.dir.path().join("d"), SECRET)
+}
+
+fn delete_customer(node: &Node, options: &str) {
+    node.done(&format!("collection create customers --cleanup compact {options}"));
+    node.done(&format!("put -c customers ada {SECRET}"));
+    node.done("put -c customers grace kept");
+    node.done("delete -c customers ada");
+    assert!(has_secret(node));
+}
+
+#[track_caller]
+pub(crate) fn clean(node: &Node, arguments: &str, code: i32) -> Said {
+    let said = node.run(&format!("clean {arguments}"));
+    assert_eq!(said.code, code, "clean {arguments}\n{}{}", said.text(), said.stderr);
+    said
+}
+
+#[test]
+fn deleted_value_leaves_the_disk_and_the_next_backup() {
+    let node = Node::start();
+    delete_customer(&node, "");
+    let document = |arguments| -> Value {
+        serde_json::from_slice(&clean(&node, arguments, 0).stdout).unwrap()
+    };
+    let planned = document("customers --dry-run -o json");
+    assert!(has_secret(&node));
+    let done = document("customers -o json");
+    assert!(!has_secret(&node));
+    let summary = |it: &Value| {
+        json!([it["dry_run"], it["complete"], it["items"][0]["node"], it["items"][0]["state"]])
+    };
+    assert_eq!(summary(&planned), json!([true, false, 1, "dry run"]));
+    assert_eq!(summary(&done), json!([false, true, 1, "clean"]));
+    for figure in ["segments", "rewritten_bytes"] {
+        let (most, done) =
+            (planned["items"][0][figure].as_u64(), done["items"][0][figure].as_u64());
+        assert!(Some(0) < done && done <= most, "{figure}: {done:?} of {most:?}");
+    }
+    assert!(
+        done["items"][0]["removed_bytes"].as_u64() > Some(0)
+            && planned["items"][0]["removed_bytes"].is_null()
+    );
+    assert_eq!(
+        clean(&node, "customers", 0).stderr,
+        "earlier backups still have the removed records\n"
+    );
+
+    node.done("backup create next.backup");
+    let backup = node.home.dir.path().join("next.backup");
+    assert!(contains(&backup, "kept") && !contains(&backup, SECRET));
+    let node = node.restart("-KILL", None);
+    assert_eq!(
+        node.done("scan -c customers --columns key,value --no-headers -o csv"),
+        "grace,kept\n"
+    );
+}
+
+#[test]
+fn dropped_truncated_and_expired_records_are_erased() {
+    let node = Node::start();
+    node.write("events", lines(10, |it| if it < 5 { SECRET.to_owned() } else { it.to_string() }));
+    for line in [
+        "produce old events --create",
+        "collection drop old --confirm old",
+        "collection create events --no-index --partitions 1",
+        "produce events events",
+        "collection truncate events --before 5 --yes",
+        "collection create sessions --cleanup compact",
+        &format!("put -c sessions ada {SECRET} --ttl 1ms"),
+    ] {
+        node.done(line);
+    }
+    assert!(!clean(&node, "--removable", 0).stderr.contains("warning"));
+    assert!(!has_secret(&node));
+    assert_eq!(node.done("consume events --exit-at-end -f %o=%v,"), "5=5,6=6,7=7,8=8,9=9,");
+}
+
+#[test]
+fn parent_of_a_split_loses_the_replaced_value_when_the_lag_has_ended() {
+    let node = Node::start();
+    let create = "collection create people --partitioner range --cleanup compact";
+    node.done(&format!("{create} --compaction-lag 1ms --tombstone-retention 1ms"));
+    for (key, value) in [("zoe", SECRET), ("yves", "old"), ("xena", "kept")] {
+        node.done(&format!("put -c people {key} {value}"));
+    }
+    node.done("partition split people:0 --at m --yes --wait");
+    node.done("put -c people yves new");
+    wait_until("the lag has ended", || node.run("clean people").code == 0);
+    let values = || node.done("consume people --exit-at-end -f %v,");
+    assert!(!values().contains("old"));
+
+    // The lag counts from the new value, not from the split.
+    node.done("collection alter people --compaction-lag 1h --yes");
+    node.done("put -c people zoe new");
+    for _ in 0..2 {
+        let said = clean(&node, "people", 8);
+        assert!(said.text().contains("in the parent of a split; retry after"), "{}", said.text());
+        assert!(said.stderr.contains("alter people --compaction-lag 0"), "{}", said.stderr);
+        assert!(values().contains(SECRET));
+    }
+
+    node.done("delete -c people xena");
+    node.done("collection alter people --compaction-lag 0 --yes");
+    let warned = clean(&node, "people", 0).stderr;
+    assert!(!has_secret(&node) && !warned.contains("warning"), "{warned}");
+    assert!(!values().contains("kept"));
+    assert_eq!(node.done("get -c people zoe").trim(), "new");
+}
+
+#[test]
+fn collections_that_keep_values_are_refused_or_listed() {
+    let node = Node::start();
+    delete_customer(&node, "--compaction-lag 1h");
+    for line in [
+        "collection create ledger",
+        "collection create fresh",
+        "put -c fresh a 1",
+        "put -c ledger a 1",
+        "put -c ledger a 2",
+    ] {
+        node.done(line);
+    }
+    for (arguments, code, words) in [
+        ("", 2, "--removable"),
+        ("d*", 2, "d*"),
+        ("ledger fresh", 7, "values; collection 'ledger' has no compaction"),
+        ("ledger", 7, "pass --removable"),
+        ("customers --removable", 2, "--removable"),
+        ("customers nope", 3, "use --removable"),
+        ("customers fresh", 7, "prkdb collection alter fresh --cleanup compact"),
+        ("ledger --dry-run", 7, "'ledger' has no compaction"),
+        ("customers", 8, "old values may remain on node 1"),
+    ] {
+        let said = clean(&node, arguments, code);
+        assert!(said.stderr.contains(words), "{}", said.stderr);
+        assert_eq!(said.text().contains("within its compaction lag"), code == 8, "{}", said.text());
+    }
+    let warned = clean(&node, "--removable -q", 0).stderr;
+    let warned: Vec<_> = warned.lines().filter_map(|line| line.split('\'').nth(1)).collect();
+    assert_eq!(warned, ["customers", "ledger"]);
+    assert!(has_secret(&node));
+    assert_eq!(node.done("consume ledger --exit-at-end -f %v,"), "1,2,");
+
+    node.done("collection alter customers --compaction-lag 0 --yes");
+    clean(&node, "customers", 0);
+    assert!(!has_secret(&node));
+}
+
+#[test]
+fn tombstone_without_compaction_is_not_a_success() {
+    let node = Node::start();
+    let event =
+        |key: &str, value: Option<&str>| format!("{}\n", json!({"key": key, "value": value}));
+    node.write("events", event("ada", Some(SECRET)) + &event("grace", Some("kept")));
+    node.write("tombstone", event("ada", None));
+    for name in ["events", "other"] {
+        node.done(&format!("collection create {name} --no-index --partitions 1"));
+    }
+    node.done("produce events events --format jsonl");
+    node.done("produce other tombstone --format jsonl");
+    clean(&node, "events", 0);
+    node.done("produce events tombstone --format jsonl");
+    let said = clean(&node, "events", 8);
+    assert!(said.text().contains("its tombstones erase nothing") && has_secret(&node));
+    assert!(said.stderr.contains("pass --removable"), "{}", said.stderr);
+    node.done("collection alter events --cleanup compact --yes");
+    clean(&node, "events", 0);
+    assert!(!has_secret(&node));
+    node.done("collection truncate other --before latest --yes");
+    clean(&node, "other", 0);
+}
+
+#[test]
+fn load_can_be_reverted_after_a_cleaning_within_the_lag() {
+    let node = Node::start();
+    node.done("collection create prices --cleanup compact --compaction-lag 1h");
+    node.done("put -c prices tea right");
+    node.write("wrong", "tea,wrong\n");
+    let loaded: Value =
+        serde_json::from_str(&node.done("batch-put -c prices wrong -o json")).unwrap();
+    clean(&node, "--removable", 0);
+    let node = node.restart("-KILL", None);
+    node.done(&format!("revert -c prices {} --yes", loaded["writer"].as_str().unwrap()));
+    assert_eq!(node.done("get -c prices tea").trim(), "right");
+}
+
+#[test]
+fn other_records_in_the_data_directory_are_reported_and_kept() {
+    let node = Node::start();
+    let data = node.home.dir.path().join("d");
+    let others = [
+        "shard-0000000001/MANIFEST.quarantine-7",
+        "given-up-0000000001",
+        "removed-0000000001",
+        "incoming-0000000009",
+        "shard-0000000001-00000000000000aa",
+    ];
+    others.iter().for_each(|name| fs::create_dir(data.join(name)).unwrap());
+    let state = clean(&node, "--removable -o csv", 8).text();
+    for name in others {
+        assert!(state.contains(name), "{state}");
+        fs::remove_dir(data.join(name)).unwrap();
+    }
+    fs::write(data.join("notes.txt"), "not a log").unwrap();
+    clean(&node, "--removable", 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn node_erases_without_a_command_unless_retention_is_paused() {
+    let node = Node::start();
+    delete_customer(&node, "");
+    let node = Node::start_with(node.killed(), &["--pause-retention", "--clean-every", "1ms"]);
+    assert!(clean(&node, "customers", 8).text().contains("--pause-retention"));
+    let node = Node::start_with(node.killed(), &["--clean-every", "0"]);
+    clean(&node, "customers --dry-run", 0);
+    assert!(has_secret(&node) && !node.log().contains("a sweep has ended"));
+    let node = Node::start_with(node.killed(), &["--clean-every", "1s"]);
+    wait_until("the sweep has erased the value", || !has_secret(&node));
+    assert_eq!(node.done("get -c customers grace").trim(), "kept");
+
+    node.done("collection create people --partitioner range --cleanup compact");
+    node.done(&format!("put -c people zoe {SECRET}"));
+    node.done("partition split people:0 --at m --yes --wait");
+    node.done("put -c people zoe new");
+    wait_until("the parent of the split has lost the value", || !has_secret(&node));
+
+    let quarantined = node.home.dir.path().join("d/shard-0000000001/MANIFEST.quarantine-7");
+    fs::write(&quarantined, SECRET).unwrap();
+    wait_until("the status reports the file", || has_reason(&node, "clean_overdue"));
+    fs::remove_file(quarantined).unwrap();
+    wait_until("the status is healthy", || !has_reason(&node, "clean_overdue"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn archive_that_is_behind_keeps_its_segments_until_it_has_caught_up() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-interval", "1h", "--clean-every", "2s"]);
+    sync(&node);
+    let away = vault.dir().with_extension("away");
+    fs::rename(vault.dir(), &away).unwrap();
+    delete_customer(&node, "");
+    let state = clean(&node, "customers -o csv", 8).text();
+    assert!(state.contains("the archive needs the log") && has_secret(&node), "{state}");
+    wait_until("the status reports the sweep", || has_reason(&node, "clean_overdue"));
+
+    fs::rename(&away, vault.dir()).unwrap();
+    let said = clean(&node, "customers", 0);
+    assert!(said.stderr.contains("the archive has them for up to 14d"), "{}", said.stderr);
+    assert!(!has_secret(&node));
+    wait_until("the status is healthy", || !has_reason(&node, "clean_overdue"));
+    sync(&node);
+    assert_eq!(vault.restored("").done("get -c customers grace").trim(), "kept");
+}
