@@ -111,8 +111,8 @@ fn compressed_keys_beyond_the_cache_are_scanned_watched_and_read() {
         "produce c keys.csv --format delimited --separator , --compression lz4 --batch-size 200",
     );
     let rows = lines(KEYS, row);
-    assert!(node.done("scan -c c -f %k,%v\\n") == rows);
+    assert_eq!(node.done("scan -c c -f %k,%v\\n"), rows);
     assert!(node.done("scan -c c --reverse -f %k,%v\\n").lines().eq(rows.lines().rev()));
-    assert!(node.done("watch -c c --initial --exit-at-end -f %k,%v\\n") == rows);
+    assert_eq!(node.done("watch -c c --initial --exit-at-end -f %k,%v\\n"), rows);
     assert_eq!(format!("00007,{}", node.done("get -c c 00007").trim()), row(7));
 }
