@@ -227,14 +227,16 @@ fn it_goes_on_behind_its_last_record_when_the_node_is_back() {
     let address = node.address.clone();
     let home = node.killed();
     assert_eq!(impatient.wait().unwrap().code(), Some(4), "{first}");
+    // An interruption that ends within the client's first retries is not reported.
+    let (mut stderr, mut talk) = (BufReader::new(child.stderr.take().unwrap()), String::new());
+    stderr.read_line(&mut talk).unwrap();
     let node = Node::start_at(home, &address);
     node.write("more.log", "more\nand more\n");
     node.done("produce c more.log");
     assert_eq!(offsets.by_ref().take(2).collect::<Vec<_>>(), ["3", "4"]);
     prkdb_testkit::signal(&child, "-INT");
     assert_eq!(crate::support::code_of(child.wait().unwrap()), Some(130));
-    let mut talk = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut talk).unwrap();
+    stderr.read_to_string(&mut talk).unwrap();
     assert_eq!(talk.matches("trying to reconnect").count(), 1, "{talk}");
     assert!(talk.contains("the node is back"), "{talk}");
 }
