@@ -1,12 +1,12 @@
 //! What a sweep leaves alone, when it is due, and why it waits.
 
-use std::{io::IoSlice, path::Path};
+use std::{io::IoSlice, ops::ControlFlow, path::Path};
 
 use prkdb_types::{Cleanup, KeyIndex};
 
-use super::{Counts, DIR, TOMBSTONE_GRACE_MS, World};
+use super::{Counts, DIR, MARK, TOMBSTONE_GRACE_MS, World};
 use crate::{
-    Obstacle, Rewritten, SweepScope,
+    Install, Obstacle, Rewritten, SweepScope,
     checkpoint::checkpoint_room,
     disk::{Access, Disk as _},
 };
@@ -174,4 +174,101 @@ fn files_and_copies_from_before_a_sweep_are_reported() {
     kinds.sort();
     kinds.dedup();
     assert_eq!(kinds, ["checkpoint", "history", "log"]);
+}
+
+#[test]
+fn only_collections_with_earlier_values_or_tombstones_are_reported() {
+    let mut world = World::new(1);
+    let unchanged = world.create("unchanged", KeyIndex::On, Cleanup::Keep, 0);
+    let events = world.create("events", KeyIndex::Off, Cleanup::Keep, 0);
+    world.write(unchanged, &[(1, true), (2, true)]);
+    world.write(events, &[(1, true), (1, false), (2, true)]);
+    assert_eq!(world.engine.shard.collections_with_history(), [0; 0]);
+    let found = [0, 1, 2].map(|from| world.engine.shard.find_tombstone(events, from..3).unwrap());
+    assert_eq!(found, [ControlFlow::Break(()), ControlFlow::Break(()), ControlFlow::Continue(3)]);
+    world.trim(events, 2);
+    assert_eq!(world.engine.shard.find_tombstone(events, 0..3).unwrap(), ControlFlow::Continue(3));
+}
+
+#[test]
+fn a_young_tombstone_is_rewritten_only_if_it_is_trimmed() {
+    let mut world = World::new(1);
+    let id = world.create("keyed", KeyIndex::On, Cleanup::Compact, 0);
+    world.write(id, &[(1, false), (2, true)]);
+    assert_eq!(rewritten(&mut world, SweepScope::Dirty), Rewritten::default());
+    world.trim(id, 1);
+    assert!(rewritten(&mut world, SweepScope::Dirty).segments > 0);
+    assert!(!world.engine.shard.is_sweep_due(0, 0));
+}
+
+#[test]
+fn the_estimate_includes_the_cleaned_segments_that_a_write_can_make_dirty() {
+    for key_index in [KeyIndex::On, KeyIndex::Off] {
+        let mut world = World::new(1);
+        let id = world.create("compacted", key_index, Cleanup::Compact, 0);
+        fill(&mut world, id);
+        rewritten(&mut world, SweepScope::WholeLog);
+        world.write(id, &[100, 160, 220, 280, 339].map(|key| (key, true)));
+        let estimate = world.engine.shard.sweep_estimate();
+        let all = rewritten(&mut world, SweepScope::WholeLog);
+        assert!(all.segments > 2 && all.segments <= estimate.segments, "{all:?} {estimate:?}");
+    }
+}
+
+#[test]
+fn a_sweep_reports_a_batch_that_it_cannot_examine() {
+    let mut world = World::new(1);
+    let id = world.create("events", KeyIndex::Off, Cleanup::Keep, 0);
+    world.write(id, &[(1, true), (2, true)]);
+    world.trim(id, 1);
+    let mut sweep = world.engine.begin_sweep(SweepScope::Dirty);
+    let (disk, dir) = (&world.engine.disk, Path::new(DIR));
+    for name in disk.list(dir).unwrap() {
+        let file = disk.open(&dir.join(name), Access::ReadWrite).unwrap();
+        let mut bytes = vec![0; file.len().unwrap().try_into().unwrap()];
+        file.read_at(0, &mut bytes).unwrap();
+        if let Some(at) = bytes.windows(MARK.len()).position(|it| it == MARK.as_bytes()) {
+            file.write_at(at as u64, &[IoSlice::new(b"?")]).unwrap();
+        }
+    }
+    world.engine.shard.sweep(&mut sweep, true, 1000, &mut |_| true);
+    assert!(sweep.unreadable().is_some());
+}
+
+#[test]
+fn a_snapshot_of_another_replica_ends_a_sweep() {
+    let (mut leader, mut follower) = (World::new(1), World::new(1).engine);
+    let id = leader.create("keyed", KeyIndex::On, Cleanup::Compact, 0);
+    fill(&mut leader, id);
+    leader.engine.tick();
+    let mut sweep = follower.begin_sweep(SweepScope::WholeLog);
+    let copy = leader.engine.shard.copy().unwrap().unwrap();
+    let prepared = follower.shard.prepare_snapshot(&copy, &mut |_| ControlFlow::Continue(()));
+    assert_eq!(follower.sweep_step(&mut sweep, 1000), Err(Obstacle::Replaced));
+    let mark = follower.shard.mark().unwrap();
+    follower.drive();
+    let installed = follower.shard.install(prepared.unwrap(), mark).unwrap();
+    assert!(matches!(installed, Install::Done(_)));
+    assert_eq!(follower.sweep_step(&mut sweep, 1000), Err(Obstacle::Replaced));
+}
+
+#[test]
+fn the_command_erases_a_lost_write_also_from_the_copy_of_a_log() {
+    for is_copied in [false, true] {
+        let mut world = World::new(1);
+        let id = world.create("events", KeyIndex::Off, Cleanup::Keep, 0);
+        world.engine.now_ms = WEEK_MS;
+        world.engine.shard.set_now(WEEK_MS);
+        rewritten(&mut world, SweepScope::WholeLog);
+        world.write(id, &[(1, true)]);
+        (0..3).for_each(|_| world.lose_write_in_election());
+        fill(&mut world, id);
+        if is_copied {
+            world.engine.tick();
+            world = world.start_again(super::Engine::replaced_by_snapshot);
+        }
+        assert!(!world.stored().is_disjoint(&world.never_committed));
+        rewritten(&mut world, SweepScope::WholeLog);
+        assert!(world.stored().is_disjoint(&world.never_committed));
+    }
 }
