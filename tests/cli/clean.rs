@@ -253,6 +253,8 @@ fn node_erases_without_a_command_unless_retention_is_paused() {
     let quarantined = node.home.dir.path().join("d/shard-0000000001/MANIFEST.quarantine-7");
     fs::write(&quarantined, SECRET).unwrap();
     wait_until("the status reports the file", || has_reason(&node, "clean_overdue"));
+    clean(&node, "--removable", 8);
+    assert!(has_reason(&node, "clean_overdue"));
     fs::remove_file(quarantined).unwrap();
     wait_until("the status is healthy", || !has_reason(&node, "clean_overdue"));
 }

@@ -166,7 +166,7 @@ fn remedy(session: &Session, kept: Option<&Kept>) -> String {
             alter("--cleanup compact")
         ),
         Some(Cause::Lag | Cause::Split) => format!(
-            "each further write postpones that time. For a busy collection, remove the lag and repeat the command: {}",
+            "each further write postpones that time. For a busy collection, remove the lag, repeat the command, and set the lag again: {}",
             alter("--compaction-lag 0")
         ),
         _ => "fix the cause in STATE, and repeat the command".to_owned(),

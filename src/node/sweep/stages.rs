@@ -94,6 +94,9 @@ impl Cleaning {
         }
         if stage == CleanStage::Sweep && !node.config().pauses_retention {
             report.obstacles.extend(self.check_directory(&handles).await.err());
+            for handle in handles.iter().filter(|_| report.obstacles.is_empty()) {
+                *lock(&handle.incomplete_sweep) = None;
+            }
         }
         let window_ms = archive::window(node).map_or(0, |window| window.as_millis());
         CleanReport {
@@ -228,7 +231,6 @@ impl Cleaning {
         let with_tombstones = Box::pin(self.with_idle_tombstones(handle)).await?;
         found.kept.extend(with_tombstones.into_iter().map(|id| (id, Cause::Tombstones, None)));
         sweep.verify().await?;
-        *lock(&handle.incomplete_sweep) = None;
         sweep.await_copies().await
     }
 
