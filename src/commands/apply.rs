@@ -148,14 +148,6 @@ fn print(session: &mut Session, steps: &[Step], code: Option<&str>) -> Result {
             session.stderr.warning(&format!("{} '{}': {risk}", step.kind(), step.name));
         }
     }
-    let new_users = steps.iter().filter(|step| matches!(step.request, Request::CreateUser(_)));
-    let names: Vec<_> = new_users.map(|step| step.name.as_str()).collect();
-    if !names.is_empty() {
-        session.stderr.warning(&format!(
-            "if a dropped user had the name of a new user ({}), the dropped user's certificates become valid again",
-            names.join(", ")
-        ));
-    }
     Ok(())
 }
 

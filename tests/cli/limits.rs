@@ -70,7 +70,7 @@ fn apply_needs_a_confirmation_for_changes_that_remove_records_or_stop_writes() {
         ("[space]\nprices = \"10\"\n", 9, "stops all writes"),
         ("[space]\nprices = \"1GiB\"\n", 0, ""),
         ("[collections.r]\npartitioner = \"range\"\nsplit_keys = \"g,p\"\n", 2, "write a list"),
-        ("[users.bob]\nroles = [\"admin\"]\n", 0, "certificates"),
+        ("[users.bob]\nroles = [\"admin\"]\n", 0, "has no token yet"),
     ] {
         node.write("file.toml", file);
         let said = node.admin("apply file.toml");
