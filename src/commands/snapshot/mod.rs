@@ -26,7 +26,7 @@ const SNAPSHOTS: Listing = Listing {
         Column::new("TERM", "term", Kind::Number),
         Column::new("INDEX", "index", Kind::Number),
         Column::new("VOTERS", "voters", Kind::Text),
-        Column::new("LEARNERS", "learners", Kind::Text),
+        Column::new("NON-VOTERS", "learners", Kind::Text),
         Column::new("SIZE", "size", Kind::Size),
         Column::new("READERS", "readers", Kind::Number),
         Column::new("SHA256", "sha256", Kind::Text),
