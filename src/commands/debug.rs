@@ -59,8 +59,7 @@ enum Command {
     ///
     /// The command does not write to any shard. All nodes must be reachable at their advertised addresses. While a
     /// shard does not have a leader, lists may be missing, and nodes accept the admins that they knew before. A node
-    /// that is still starting accepts only the cluster key, because it may not know about revoked tokens. From a
-    /// version without this command, only the status and the metrics are collected.
+    /// that is still starting accepts only the cluster key, because it may not know about revoked tokens.
     #[command(
         after_help = "Examples:\n  prkdb debug bundle incident.tar.gz\n  prkdb debug bundle - | tar -tz\n\nThe file contains names and addresses, but no records, keys, tokens or passwords. All nodes are contacted in parallel, with a timeout of five seconds per request. If parts are missing, the file is still written, its errors.txt lists them, and the exit code is 8."
     )]

@@ -137,9 +137,9 @@ plain       tab-separated lines with a header; the default elsewhere. Integers w
             written as \\t \\n \\r \\\\ \\xNN (read back with --encoding escape); an empty cell is -.
 json        one document: {\"schema\": \"prkdb.<command>/1\", ...}, lists under \"items\".
 ndjson      one object on each line; the first member is \"schema\".
-csv         RFC 4180 with LF at the end of lines, bytes as they are stored. A name or a note that
-            begins like a formula (= + - @) gets a ' before it. Keys, values and headers get it
-            only with --escape-formulas, and otherwise cause a warning. Numbers are not formulas.
+csv         RFC 4180 with LF at the end of lines. Text that begins like a formula (= + - @) gets
+            an apostrophe and U+2060 before it, unless you pass --no-escape-formulas. Numbers are
+            not formulas.
 raw         get: the exact bytes of one value, without a line break.
 prometheus  metrics: the text that /metrics serves.
 

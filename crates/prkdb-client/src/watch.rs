@@ -108,7 +108,7 @@ impl PrkDbClient {
 
 /// The events of a watch, in order for each key.
 ///
-/// It reconnects by itself. If no node answers within the client's timeout it returns that error, and tries again when
+/// It reconnects automatically. If no node answers within the client's timeout it returns that error, and tries again when
 /// it is polled again. It ends after any other error.
 #[derive(Debug)]
 pub struct WatchStream {

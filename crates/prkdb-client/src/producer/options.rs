@@ -23,7 +23,7 @@ pub struct ProducerOptions {
     pub compression: Compression,
     /// The producer id to write with, of 63 bits; `None`, the default, draws a new one. Its sequences begin at 0.
     pub producer_id: Option<u64>,
-    /// How many bytes of records may wait for their answer before [`crate::Producer::send`] waits for room.
+    /// How many bytes of records may wait for their answer before [`crate::Producer::enqueue`] waits for room.
     /// Default 32 MiB.
     pub buffer_bytes: usize,
 }
