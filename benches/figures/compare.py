@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures PrkDB beside Apache Kafka, Valkey, etcd, SQLite, kcat and the bare disk, on loopback.
 
-It fetches and builds what it needs. A run of all comparisons writes the tables and the chart of the README and of
+It fetches and builds what it needs. A run without names writes the tables and the chart of the README and of
 docs/benchmarks; any other run only prints. It needs a quiet machine, 40 GB of disk, a C compiler, Go, a JDK with
-Maven, micromamba, kcat, sqlite3 and zstd.
+Maven, micromamba, curl, kcat, sqlite3 and zstd.
 
 --goals compares the first build's median ratios with their limits; a missed goal does not change the exit code. One round of
 all goals takes about 35 minutes with two builds. The goals get-three and embedded are relative to version 0.1.5: pass its
@@ -42,7 +42,7 @@ def arguments() -> argparse.Namespace:
     epilog = f"comparisons, and their sides:{listed}\n\ngoals:{aims}"
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
-    add("names", nargs="*", metavar="COMPARISON", help="comparisons to run [default: all]")
+    add("names", nargs="*", metavar="COMPARISON", help="comparisons to run [default: all that the docs show]")
     add("--goals", nargs="*", metavar="GOAL", help="measure only these goals of speed, and print their table [default: all]")
     add("--binary", type=Path, metavar="FILE", help="build of PrkDB [default: build one]")
     add("--profile", choices=["dist", "release"], default="dist", help="profile to build without --binary [default: dist]")
@@ -103,7 +103,7 @@ def measure(args: argparse.Namespace) -> None:
     """Runs comparisons, and publishes a run of all."""
     needed = goals.needed_sides(args.goals or [])
     names = args.names or list(needed)
-    needs_stores = any(name.startswith("embedded") for name in names or COMPARISONS)
+    needs_stores = any(name.startswith("embedded") for name in names)
     stores = (args.stores or programs.build_stores()).resolve() if needs_stores else None
     setup = Setup((args.binary or programs.build_prkdb(args.profile)).resolve(), args.scale, stores=stores)
     file = args.results or args.dir / f"{datetime.datetime.now():%Y-%m-%d-%H%M%S}.json"

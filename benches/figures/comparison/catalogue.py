@@ -13,7 +13,7 @@ STREAM_BYTES = 2 << 30
 NEIGHBOUR_BYTES = 10 * 10**9
 # The loop with O_DIRECT is so fast that a longer one would fill the disk.
 DIRECT_LOOP_SECONDS = 5
-PARTITIONS_SECONDS = 60
+PARTITIONS_SECONDS = 20
 # Longest warm-up of Kafka before a comparison.
 WARMUP_SECONDS_MAX = 5
 # Sides that are PrkDB with its defaults. `--other` repeats only these, since an older build may lack an option.
@@ -68,6 +68,8 @@ def keys(about: str, operation: str, clients: int) -> Comparison:
             "leaders": partial(own, nodes=3, shards=3),
             "etcd-three": partial(etcd, members=3),
         }
+    else:
+        sides["http"] = partial(loads.http_keys, operation)
     return Comparison(about, sides)
 
 
@@ -193,3 +195,5 @@ COMPARISONS = {
         {"valkey": many_keys.valkey, "prkdb": many_keys.prkdb, "sqlite": many_keys.sqlite},
     ),
 }
+# These take long, or need another build. They run only by name, and the docs have no table of them.
+UNPUBLISHED = {"embedded-puts", "embedded", "sustained", "compacted"}

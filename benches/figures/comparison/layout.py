@@ -61,6 +61,7 @@ def keys(operation: str) -> Table:
     rows = [
         *rate_and_delay("one client", operation, "prkdb valkey etcd", unit),
         beside(f"one call, {unit}/s", operation, "calls valkey etcd", "rate"),
+        beside(f"one HTTP request, {unit}/s", operation, "http valkey etcd", "rate"),
         *rate_and_delay("64 connections", many, "connections valkey -", unit),
         beside(f"64 pipelined, {unit}/s", many, "prkdb pipeline -", "rate"),
         *rate_and_delay("64 calls", many, "calls - etcd", unit),
@@ -99,6 +100,7 @@ TABLES = {
         [
             beside("load a CSV file; SQLite", "load-csv", "prkdb sqlite", "load_s"),
             beside("load keys; Valkey", "many-keys", "prkdb valkey", "load_s"),
+            beside("load keys if absent; Valkey", "many-keys", "prkdb valkey", "load_if_absent_s"),
             beside("start; Valkey", "many-keys", "prkdb valkey", "start_s"),
             beside("scan; SQLite", "many-keys", "prkdb sqlite", "scan_s"),
             beside("scan as CSV; SQLite", "many-keys", "prkdb sqlite", "scan_csv_s"),

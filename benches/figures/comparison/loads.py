@@ -26,12 +26,12 @@ from .servers import Servers
 
 KEYS, VALUE_BYTES = 10_000, 100
 # A load lasts long enough to include new segments and checkpoints.
-HEADLINE_SECONDS = 20
+HEADLINE_SECONDS = 10
 WARMUP_SECONDS = 0.3
 SUSTAINED_KEYS, SUSTAINED_CLIENTS = 5_000_000, 64
 # Time in which a collection of `prkdb bench` gets other settings.
 ALTER_SECONDS = 0.5
-DELAY_SECONDS, DELAY_BATCHES_PER_SECOND, DELAY_KEPT_BYTES = 60, 125, 2 << 30
+DELAY_SECONDS, DELAY_BATCHES_PER_SECOND, DELAY_KEPT_BYTES = 30, 125, 2 << 30
 BATCH_RECORDS = 10_000
 # A batch of such records in the log.
 BATCH_BYTES = BATCH_RECORDS * (VALUE_BYTES + 10)
@@ -111,6 +111,26 @@ def prkdb_keys(operation: str, clients: int, setup: Setup, nodes: int = 1, shard
     times = f"--duration {setup.duration(HEADLINE_SECONDS)} --warmup {setup.duration(WARMUP_SECONDS)}"
     with setup.prkdb(nodes, shards) as (cluster, _):
         return bench(cluster, f"{operation} --clients {clients} --keyspace {KEYS} --value-size {VALUE_BYTES} {times} {options}")
+
+
+def http_keys(operation: str, setup: Setup) -> Figures:
+    """Puts or gets each key in turn with curl, over one connection."""
+    value = "v" * VALUE_BYTES
+    with setup.prkdb() as (cluster, _):
+        cluster.run("collection create keys")
+        keys = f"http://{cluster.nodes[0].http}/v1/collections/keys/keys/k[{0:015}-{KEYS - 1:015}]"
+        get = ["curl", "--disable", "--silent", "--show-error", "--fail", "--fail-early", "--noproxy", "*", keys]
+        put = [*get, "--request", "PUT", "--header", "Content-Type: text/plain", "--data-binary", value]
+        if operation == "get":
+            (cluster.home / "pairs").write_text("".join(f"k{number:015},{value}\n" for number in range(KEYS)))
+            cluster.run("batch-put -c keys pairs")
+        began, count = time.monotonic(), 0
+        while (seconds := time.monotonic() - began) < HEADLINE_SECONDS * setup.scale:
+            run(*(put if operation == "put" else get))
+            count += KEYS
+        if run(*get) != value * KEYS:
+            raise Failure("the gets over HTTP return other values than the puts have written")
+    return {"rate": count / seconds}
 
 
 def confirmed_gets(setup: Setup) -> Figures:

@@ -52,10 +52,16 @@ def generate(scale: float) -> Input:
     folder = Path(tempfile.mkdtemp())
     numbers = list(range(int(KEYS * scale)))
     random.Random(1).shuffle(numbers)
-    with (folder / "keys.txt").open("w") as text, (folder / "keys.resp").open("w") as commands:
+    with (
+        (folder / "keys.txt").open("w") as text,
+        (folder / "keys.resp").open("w") as commands,
+        (folder / "keys.nx").open("w") as conditional,
+    ):
         for key, value in map(record, numbers):
             text.write(f"{key},{value}\n")
-            commands.write(f"*3\r\n$3\r\nSET\r\n${len(key)}\r\n{key}\r\n${len(value)}\r\n{value}\r\n")
+            operands = f"${len(key)}\r\n{key}\r\n${len(value)}\r\n{value}\r\n"
+            commands.write(f"*3\r\n$3\r\nSET\r\n{operands}")
+            conditional.write(f"*3\r\n$5\r\nSETNX\r\n{operands}")
     shell = Shell(folder)
     shell.run("LC_ALL=C sort -S 1G -T . keys.txt > sorted")
     shell.run(f"{SQLITE} keys.db 'create table keys(k text primary key, v text) without rowid' '.import --csv sorted keys'")
@@ -107,11 +113,15 @@ def standby(cluster: Cluster, keys: Input) -> Figures:
 
 
 def prkdb(setup: Setup) -> Figures:
-    """Runs all tasks on one node. The scans also verify the load and the start."""
+    """Runs the conditional load on one node, and all other tasks on another. The scans also verify the loads and the start."""
     keys = generate(setup.scale)
     with setup.prkdb() as (cluster, _):
         shell = client_shell(cluster)
-        figures = shell.timed("load", f"prkdb batch-put {keys.cached('keys.txt')}")
+        figures = shell.timed("load_if_absent", f"prkdb batch-put --if-absent {keys.cached('keys.txt')}")
+        shell.run(f"{SCAN} | cksum", keys.plain_checksum)
+    with setup.prkdb() as (cluster, _):
+        shell = client_shell(cluster)
+        figures |= shell.timed("load", f"prkdb batch-put {keys.cached('keys.txt')}")
         figures |= restart(cluster.nodes[0], shell)
         figures |= shell.timed("scan", f"{SCAN} | cksum", keys.plain_checksum)
         figures |= shell.timed("scan_csv", f"{SCAN} -o csv | cksum", keys.csv_checksum)
@@ -123,8 +133,11 @@ def valkey(setup: Setup) -> Figures:
     keys = generate(setup.scale)
     with temporary_shell() as shell:
         options = (*VALKEY_OPTIONS, "--dir", str(shell.folder))
+        with servers.valkey(VALKEY_OPTIONS) as empty:
+            figures = shell.timed("load_if_absent", f"{valkey_cli(empty)} --pipe < {keys.cached('keys.nx')}")
+            shell.run(f"{valkey_cli(empty)} dbsize", keys.count)
         with servers.valkey(options) as first:
-            figures = shell.timed("load", f"{valkey_cli(first)} --pipe < {keys.cached('keys.resp')}")
+            figures |= shell.timed("load", f"{valkey_cli(first)} --pipe < {keys.cached('keys.resp')}")
             shell.run(f"{valkey_cli(first)} save")
         disk.read(shell.folder / "dump.rdb")
         key, value = record(0)

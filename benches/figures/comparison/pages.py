@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from . import chart, goals, headline, tables
-from .catalogue import COMPARISONS
+from .catalogue import COMPARISONS, UNPUBLISHED
 from .layout import CHART, HEADLINES, TABLES, row
 from .results import Results
 
@@ -28,7 +28,7 @@ def incomplete(results: Results) -> list[str]:
     for name, comparison in COMPARISONS.items():
         needed = 1 if comparison.has_one_round else round_count(results)
         measured = results.comparisons.get(name, {})
-        if any(sum(map(bool, measured.get(side, []))) < needed for side in comparison.sides):
+        if name not in UNPUBLISHED and any(sum(map(bool, measured.get(side, []))) < needed for side in comparison.sides):
             names.append(name)
     return names
 
@@ -71,9 +71,16 @@ def run_table(results: Results) -> str:
     return tables.markdown(["machine", "PrkDB", "others", "rounds"], rows)
 
 
+def is_published(table: tables.Table) -> bool:
+    """Returns whether the docs have a table."""
+    cells = (cell for _, *cells in table.rows for cell in cells if cell)
+    return UNPUBLISHED.isdisjoint(name for cell in cells for name, _, _ in tables.terms(cell))
+
+
 def blocks(results: Results) -> dict[str, str]:
     """Returns the text for each pair of markers."""
-    texts = {name: tables.render(table, results) + source(table, results) for name, table in TABLES.items()}
+    published = {name: table for name, table in TABLES.items() if is_published(table)}
+    texts = {name: tables.render(table, results) + source(table, results) for name, table in published.items()}
     # The README does not show the commits and machines, but its rows must not mix two runs either.
     source(tables.Table([], [row(each.load, *each.parts()) for each in HEADLINES]), results)
     return texts | {"readme-headline": headline.render(HEADLINES, results), "run": run_table(results)}

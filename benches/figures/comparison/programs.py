@@ -15,7 +15,7 @@ CLIENTS = PROJECT / "benches/figures/clients"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "prkdb-figures"
 BIN, JARS, CONDA = CACHE / "bin", CACHE / "jars", CACHE / "conda"
 CONDA_PACKAGES = ["valkey-server=9.1", "librdkafka=2.14"]
-NEEDED = ["cc", "go", "java", "kcat", "micromamba", "mvn", "sqlite3", "zstd"]
+NEEDED = ["cc", "curl", "go", "java", "kcat", "micromamba", "mvn", "sqlite3", "zstd"]
 LOAD_SECONDS_MAX = 600
 BUILD_SECONDS_MAX = 3600
 

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from . import programs, servers
-from .catalogue import COMPARISONS, OWN_SIDES, OWN_STORES, warm_up_jvm
+from .catalogue import COMPARISONS, OWN_SIDES, OWN_STORES, UNPUBLISHED, warm_up_jvm
 from .loads import Load, Setup
 from .programs import PROJECT, Failure, run, say
 from .results import OTHER, Figures, Results
@@ -27,7 +27,7 @@ FAILURES = (Exception, SystemExit)
 class Plan:
     """What to measure."""
 
-    # Comparisons; none means all.
+    # Comparisons; none means all that are published.
     names: list[str]
     # Sides; none means all.
     sides: list[str]
@@ -41,7 +41,8 @@ class Plan:
 
     def comparisons(self) -> dict[str, list[str]]:
         """Returns the comparisons to run, with their sides."""
-        wanted = {name: self.sides_of.get(name, self.sides) for name in COMPARISONS if name in self.names or not self.names}
+        names = self.names or COMPARISONS.keys() - UNPUBLISHED
+        wanted = {name: self.sides_of.get(name, self.sides) for name in COMPARISONS if name in names}
         return {name: [side for side in COMPARISONS[name].sides if side in sides or not sides] for name, sides in wanted.items()}
 
     def needs(self, system: str) -> bool:
