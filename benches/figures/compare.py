@@ -5,9 +5,9 @@ It fetches and builds what it needs. A run without names writes the tables and t
 docs/benchmarks; any other run only prints. It needs a quiet machine, 40 GB of disk, a C compiler, Go, a JDK with
 Maven, micromamba, curl, kcat, sqlite3 and zstd.
 
---goals compares the first build's median ratios with their limits; a missed goal does not change the exit code. One round of
-all goals takes about 35 minutes with two builds. The goals get-three and embedded are relative to version 0.1.5: pass its
-binary as --other, and a build of benches/peers with its library as --other-stores.
+--goals compares the first build's median ratios with their limits; a missed goal does not change the exit code.
+The goals get-three and embedded are relative to version 0.1.5: pass its binary as --other,
+and a build of benches/peers with its library as --other-stores.
 
 Exit codes: 0 if all went well, 1 if something failed, 2 for wrong options, 130 if interrupted.
 """
