@@ -221,7 +221,7 @@ fn interrupted_switches_to_a_standby_lose_nothing_and_can_be_finished() {
 
 #[test]
 fn clients_continue_and_status_names_the_cause_during_half_failures() {
-    assert_seeds_pass(HALF, prkdb_testkit::sweep(half::SEEDS_FOR_ALL_FAULTS));
+    assert_seeds_pass(HALF, half::SEEDS_FOR_ALL_FAULTS);
 }
 
 #[test]
@@ -292,9 +292,11 @@ fn a_restore_to_a_time_has_the_state_of_that_time_or_warns_after_an_operators_mi
     assert_seeds_pass(ARCHIVE_MISTAKES, 4);
 }
 
+/// Runs `count` seeds with `PRKDB_FULL=1`, and otherwise a fifth of them, but at least one.
 fn assert_seeds_pass(kind: &str, count: u64) -> Totals {
-    let totals = Totals::default();
-    for_seeds(&chosen(count), |seed| {
+    let seeds = chosen(prkdb_testkit::sweep(count).max(1));
+    let totals = Totals::new(seeds.end - seeds.start < count);
+    for_seeds(&seeds, |seed| {
         totals.run(kind, seed);
         true
     });

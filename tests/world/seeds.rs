@@ -89,6 +89,8 @@ pub(crate) fn for_seeds(seeds: &Range<u64>, work: impl Fn(u64) -> bool + Sync) {
 /// What some seeds have done together.
 #[derive(Default)]
 pub(crate) struct Totals {
+    /// The run has fewer seeds than a full one, so it need not reach every situation.
+    is_sample: bool,
     counts: Mutex<BTreeMap<String, u64>>,
     /// The steps of [`STEPS`] that a node has logged.
     reached: Mutex<BTreeSet<&'static str>>,
@@ -96,6 +98,10 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
+    pub(crate) fn new(is_sample: bool) -> Self {
+        Self { is_sample, ..Self::default() }
+    }
+
     /// Runs a seed, prints its result, and counts it.
     pub(crate) fn run(&self, kind: &str, seed: u64) {
         let summary = match simulate(kind, seed, None) {
@@ -134,7 +140,7 @@ impl Totals {
         const FURTHER_SEEDS_MAX: u64 = 32;
         let count = |what: &str| self.counts.lock().unwrap().get(what).copied().unwrap_or(0);
         let missed = || situations.iter().filter(|it| count(it) == 0).collect::<Vec<_>>();
-        if missed().is_empty() {
+        if self.is_sample || missed().is_empty() {
             return;
         }
         let next = chosen(count("seeds")).end;
