@@ -288,3 +288,40 @@ impl Pool {
         idle.get_mut(address)?.pop()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{BufWriter, duplex};
+
+    use super::*;
+
+    /// Sends a request to a broker that then writes `response` and closes the connection.
+    async fn exchanged(response: &[u8]) -> Result<Bytes> {
+        // The pipe splits the response, and the writer keeps the request until it is flushed, as TLS can.
+        let (own, mut broker) = duplex(3);
+        let mut connection = Connection {
+            socket: Box::new(BufWriter::new(own)),
+            client_id: StrBytes::default(),
+            patience: Duration::from_mins(1),
+            correlation_id: 7,
+            idle_since: Instant::now(),
+            expires_at: None,
+        };
+        let responded = async move {
+            let mut request = [0; 7];
+            broker.read_exact(&mut request).await.unwrap();
+            assert_eq!(&request, b"\0\0\0\x03ask");
+            broker.write_all(response).await.unwrap();
+        };
+        let exchanged = async move { connection.exchange(b"ask", Duration::ZERO).await };
+        tokio::join!(exchanged, responded).0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_is_flushed_and_only_a_whole_response_is_returned() {
+        assert_eq!(exchanged(b"\0\0\0\x09\0\0\0\x07whole").await.unwrap(), "whole");
+        let began = Instant::now();
+        let cut = exchanged(b"\0\0\0\x09\0\0\0\x07whol").await.unwrap_err();
+        assert_eq!((cut.code(), began.elapsed()), ("unreachable", Duration::ZERO));
+    }
+}

@@ -117,6 +117,8 @@ pub(crate) struct Broker {
     pub(crate) failing: RefCell<BTreeMap<&'static str, Failure>>,
     /// A fetch leaves out the partitions after this many, as if its quota were used up.
     pub(crate) served_max: Cell<usize>,
+    /// So many fetches of a partition are out of range, as at a new leader that has not caught up.
+    pub(crate) refused_fetches: Cell<usize>,
     pub(crate) connections: Cell<u64>,
     /// Makes values and topic IDs unique.
     counter: Cell<u64>,
@@ -436,6 +438,7 @@ impl Broker {
             failure_odds: Cell::new(0),
             failing: RefCell::default(),
             served_max: Cell::new(usize::MAX),
+            refused_fetches: Cell::new(0),
             connections: Cell::new(0),
             counter: Cell::new(0),
         }
@@ -676,6 +679,10 @@ impl Source for Broker {
             // Only the first partition with records is certain to get a batch.
             let mut least = 1;
             let mut fetch = |(place, from): &(Place, u64)| {
+                if let Some(left) = self.refused_fetches.get().checked_sub(1) {
+                    self.refused_fetches.set(left);
+                    return Ok(Fetched::OutOfRange);
+                }
                 let fetched = self.at(place, |log| log.fetch(*from, self.below(4).max(least)))?;
                 least &=
                     usize::from(!matches!(&fetched, Fetched::Piece(piece) if piece.end > *from));

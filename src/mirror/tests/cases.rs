@@ -4,6 +4,7 @@ mod compaction;
 mod leftovers;
 mod promotions;
 mod resuming;
+mod waiting;
 
 use std::time::Duration;
 

@@ -479,3 +479,17 @@ fn batches_are_taken_only_if_they_are_intact_ordered_and_stable() {
         assert_code(&changed(at, byte), "batch_invalid");
     }
 }
+
+// Kafka's compaction removes the marker of a transaction without records, and can keep the header of its batch.
+#[test]
+fn control_batch_without_a_marker_is_skipped() {
+    let mut empty = [&batch(5)[..8], &49_i32.to_be_bytes(), &batch(5)[12..57], &[0; 4]].concat();
+    empty[22] |= 0b11_0000;
+    let crc = prkdb_types::crc32c(&empty[21..]);
+    empty[17..21].copy_from_slice(&crc.to_be_bytes());
+    let data = fetch::PartitionData::default()
+        .with_last_stable_offset(9)
+        .with_records(Some([empty, batch(6)].concat().into()));
+    let piece = committed::piece(data, 5).unwrap();
+    assert_eq!((piece.batches, piece.end), (vec![Bytes::from(batch(6))], 7));
+}

@@ -102,6 +102,22 @@ fn group_with_members_and_no_offsets_causes_a_warning_unless_it_reads_other_topi
 }
 
 #[test]
+fn plan_says_that_a_share_group_is_not_copied() {
+    paused(async {
+        let sites = Sites::copied().await;
+        sites.broker.commit("billing", ("orders", 0), 4);
+        sites.add_group(Group { is_share_group: true, ..active("jobs") });
+        let plan = sites.copier(false).plan().await.unwrap();
+        let step = plan.steps.iter().find(|step| step.name == "jobs").unwrap();
+        assert_eq!((step.action, step.detail.as_str()), (Action::Skip, "a share group"));
+        assert_eq!(
+            plan.warnings,
+            ["share group 'jobs' is not copied, because PrkDB has no share groups"]
+        );
+    });
+}
+
+#[test]
 fn share_group_that_appears_during_a_promotion_does_not_fail_it() {
     paused(async {
         let sites = Sites::copied().await;

@@ -165,6 +165,7 @@ fn interrupted_promotion_is_finished_and_a_later_one_finds_a_forgotten_producer(
         sites.broker.failing.take();
         let plan = sites.plan().await.unwrap().plan;
         assert!(rows(&plan).contains(&("costs", Action::Promoted, None)));
+        assert!(plan.steps.iter().any(|step| step.detail == "the source no longer has the topic"));
         assert_eq!(
             plan.warnings,
             ["costs is not checked, because the source no longer has its topic"]

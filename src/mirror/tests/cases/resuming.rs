@@ -220,3 +220,17 @@ fn compaction_around_a_copied_gap_is_not_a_divergence() {
         });
     }
 }
+
+#[test]
+fn last_record_of_a_mirror_is_not_before_its_log_start() {
+    paused(async {
+        let sites = Sites::copied().await;
+        let partition = sites.target.row("orders").unwrap().entry.partitions[0].partition;
+        for (log_start, wanted) in [(9, Some(9)), (10, None)] {
+            sites.broker.log("orders", 0, |log| log.trim(log_start, false));
+            sites.copy().await.unwrap();
+            let last = sites.target.engine.borrow().shard.last_record(partition, 10).unwrap();
+            assert_eq!(last.map(|(offset, _)| offset), wanted);
+        }
+    });
+}
