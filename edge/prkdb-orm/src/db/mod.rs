@@ -43,7 +43,7 @@ pub struct SqlStats {
 
 impl SqlDb {
     /// Connects to `postgres://user:password@host/database` or `mysql://…`, or opens `sqlite:path` or `sqlite::memory:`.
-    /// A missing SQLite file is created.
+    /// A missing SQLite file is created. Without `sslmode` in the URL, a server on another machine needs a valid certificate.
     pub async fn connect(url: &str) -> Result<Self> {
         Self::connect_with(url, SqlOptions::default()).await
     }

@@ -171,7 +171,9 @@ pub(crate) fn classify(error: &sqlx::Error) -> SqlError {
             ErrorCode::Unreachable,
             "no connection within connect_timeout: the server is unavailable, or all of max_connections are in use",
         ),
-        Error::Io(_) | Error::Tls(_) if error.to_string().contains("UnsupportedCertVersion") => {
+        Error::Io(_) | Error::Tls(_) | Error::Configuration(_)
+            if error.to_string().contains("UnsupportedCertVersion") =>
+        {
             SqlError::invalid(
                 "the server's certificate has version 1 of X.509, and only version 3 is accepted: issue it again \
                  with an extension, such as openssl x509 -req -extfile <(echo subjectAltName=DNS:HOST)",

@@ -21,7 +21,8 @@ pub(super) async fn connect(url: &str, options: SqlOptions) -> sqlx::Result<Box<
     let pool = PoolOptions::<MySql>::new().after_connect(|connection, _| {
         Box::pin(async { connection.execute(SET_UP).await.map(drop) })
     });
-    Ok(Box::new(open(pool, super::tls::mysql(url)?, options).await?))
+    let (server, source) = super::tls::mysql(url)?;
+    Ok(Box::new(open(pool, server, options).await.map_err(|error| source.explain(error))?))
 }
 
 impl Connection for PoolConnection<MySql> {

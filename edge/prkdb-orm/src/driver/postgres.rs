@@ -50,7 +50,7 @@ struct Link {
 }
 
 pub(super) async fn connect(url: &str, options: SqlOptions) -> sqlx::Result<Box<dyn Pool>> {
-    let server = super::tls::postgres(url)?;
+    let (server, source) = super::tls::postgres(url)?;
     let name = server.get_application_name().unwrap_or(APPLICATION_NAME).to_owned();
     // PgBouncer refuses this setting, and floats travel in binary.
     let server = server.application_name(&name).extra_float_digits(None);
@@ -66,7 +66,8 @@ pub(super) async fn connect(url: &str, options: SqlOptions) -> sqlx::Result<Box<
             Ok(())
         })
     });
-    Ok(Box::new(Server { pool: open(pool, server, options).await?, has_pooler }))
+    let pool = open(pool, server, options).await.map_err(|error| source.explain(error))?;
+    Ok(Box::new(Server { pool, has_pooler }))
 }
 
 impl Pool for Server {

@@ -57,3 +57,30 @@ async fn verify_full_checks_authority_and_host_on_every_server() -> anyhow::Resu
     }
     Ok(())
 }
+
+/// Without `sslmode`, a connection accepted any certificate, and also a server without TLS.
+#[tokio::test]
+async fn server_on_another_machine_needs_a_valid_certificate_or_a_mode() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    if place.is_sqlite() {
+        return Ok(());
+    }
+    // The address 0.0.0.0 does not count as loopback, but a connection to it reaches 127.0.0.1.
+    let remote = place.direct_url.replace("127.0.0.1", "0.0.0.0");
+    let (server, certified_name) = match place.is_postgres() {
+        true => ("postgres", "host=localhost&hostaddr=0.0.0.0"),
+        false => ("mysql", "tls-sni-servername=localhost"),
+    };
+    let authority = format!("sslrootcert={}/{server}/ca.crt", std::env::var("PRKDB_SQL_DIR")?);
+    for options in ["", certified_name, &authority] {
+        let error = SqlDb::connect(&format!("{remote}?{options}")).await.unwrap_err();
+        assert_eq!(error.code(), ErrorCode::InvalidArgument, "{options}: {error}");
+        assert!(error.to_string().contains("sslmode=require"), "{options}: {error}");
+    }
+    let trusted = format!("{certified_name}&{authority}");
+    for options in [&trusted, "sslmode=require", "sslmode=prefer", "sslmode=disable"] {
+        SqlDb::connect(&format!("{remote}?{options}")).await?;
+    }
+    SqlDb::connect(&place.direct_url).await?;
+    Ok(())
+}
