@@ -304,7 +304,8 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     }
     let client = client.with_deadline(session.deadline());
     if args.restore_point.is_set() || is_shortened {
-        args.restore_point.announce(session, &client, &args.name).await;
+        let announced = args.restore_point.announce(session, &client, &args.name).await;
+        announced.map_err(|failure| failure.after("the collection was not changed"))?;
     }
     let client = client.with_deadline(session.deadline());
     let altered = if args.colocate {

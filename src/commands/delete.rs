@@ -245,8 +245,8 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
             "delete {keys} of collection '{collection}' that begin with '{}'",
             escape_bytes(prefix)
         ))?;
-        args.restore_point.announce(session, &client, &collection).await;
-        Ok(())
+        let announced = args.restore_point.announce(session, &client, &collection).await;
+        announced.map_err(|failure| failure.after("no key was deleted").into())
     })?;
     if args.dry_run {
         return Ok(());

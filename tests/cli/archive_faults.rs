@@ -204,6 +204,41 @@ fn wrong_load_is_undone_from_the_restore_point_that_it_reports() {
     }
 }
 
+/// A change ran with only a warning if `--restore-point` could not take a point.
+#[test]
+#[ignore = "slow"]
+fn change_is_refused_until_its_restore_point_can_be_taken() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-interval", "1h"]);
+    node.write("f.csv", "key,value\nk,new\n");
+    ok(&node, "collection create c --partitions 1");
+    sync(&node);
+    let away = vault.dir().with_extension("away");
+    fs::rename(vault.dir(), &away).unwrap();
+    ok(&node, "put -c c k old");
+    let load = "batch-put -c c f.csv --header-row --key-column key --value-column value";
+    let changes: [&str; 5] = [
+        &format!("{load} --sync --max-update 1"),
+        &format!("{load} --atomic"),
+        load,
+        "delete -c c --prefix k --yes",
+        "collection alter c --ttl 1h",
+    ];
+    let state = || ok(&node, "scan -c c") + &ok(&node, "export");
+    let before = state();
+    for change in changes {
+        let said = node.run(&format!("{change} --restore-point"));
+        assert!(said.code == 7 && said.stderr.contains("omit --restore-point"), "{}", said.stderr);
+    }
+    assert_eq!(state(), before);
+
+    fs::rename(&away, vault.dir()).unwrap();
+    for change in changes {
+        let said = node.run(&format!("{change} --restore-point"));
+        assert!(said.code == 0 && said.stderr.contains("the earlier state"), "{}", said.stderr);
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn verify_since_lists_the_periods_that_damage_has_left() {

@@ -103,17 +103,14 @@ fn only_differences_are_written_and_revert_takes_them_back() {
         );
         assert_eq!(keys(&node), "a,1\nb,2\nc,1\ne,2\nlock,held\n");
         assert_eq!(log(&node).matches(';').count(), 5 + 3);
-        // An unchanged night does not even try to take a restore point, which would warn here.
+        // An unchanged night does not even try to take a restore point, which would fail here.
         let unchanged = "0\n0 inserted, 0 updated, 0 deleted, 4 unchanged, 1 kept\n";
         appends_nothing(&node, NEW, &format!("--restore-point {mode}"), unchanged);
         node.done(&format!("revert -c c {} --yes", writer(&run.stderr)));
         assert_eq!(keys(&node), format!("{OLD}lock,held\n"));
-        let again = sync(&node, NEW, &format!("--restore-point {options}"));
-        assert!(
-            again.stderr.starts_with("warning: --restore-point has no effect"),
-            "{}",
-            again.stderr
-        );
+        let refused = sync(&node, NEW, &format!("--restore-point {options}"));
+        assert!(refused.code == 7 && refused.stderr.contains("no archive"), "{}", refused.stderr);
+        assert_eq!(keys(&node), format!("{OLD}lock,held\n"));
     }
 }
 

@@ -44,18 +44,39 @@ pub(super) async fn accept(session: &mut Session) -> Result {
 async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest) -> Result {
     session.output.refuse_special_formats()?;
     let deadline = session.deadline();
-    let client = session.client().await?.with_deadline(deadline);
+    let client = session.client().await?;
+    let time_ms =
+        take_point(session, &client, request, deadline).await.map_err(|failure| *failure)?;
+    let time = time_text(session, time_ms);
+    let mut document = Object::document("prkdb.archive-sync/1");
+    document.add("time", time.as_str());
+    session.output.done(&document, &format!("all writes can be restored with --at {time}"))
+}
+
+/// Waits for a new restore point, and returns its time.
+async fn take_point(
+    session: &Session,
+    client: &Client,
+    request: wire::SyncArchiveRequest,
+    deadline: Option<Instant>,
+) -> std::result::Result<i64, Box<Failure>> {
+    let client = client.with_deadline(deadline);
     let mut request = wire::SyncArchiveRequest { wait_ms: WAIT_MS, ..request };
-    let time_ms = loop {
+    loop {
         let reply = match client.sync_archive(request.clone()).await {
             Err(error) if error.code() == ErrorCode::Deadline => wire::SyncArchiveReply {
                 cause: "the node has not responded".to_owned(),
                 ..Default::default()
             },
-            reply => reply?,
+            reply => reply.map_err(|error| session::failure(&error))?,
         };
         if let Some(time_ms) = reply.time_ms {
-            break time_ms;
+            return Ok(time_ms);
+        }
+        // Only a cluster without an archive sends an empty reply, and only before a change.
+        if reply == wire::SyncArchiveReply::default() {
+            let failure = Failure::of(ErrorCode::ArchiveRefused, "the cluster has no archive");
+            return Err(failure.hint("take a backup with prkdb backup create FILE").into());
         }
         if deadline.is_some_and(|deadline| Instant::now() + CALL_TIME_MIN >= deadline) {
             let timeout = humantime::format_duration(session.timeout.unwrap_or_default());
@@ -68,11 +89,7 @@ async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest
             return Err(Failure::of(ErrorCode::ArchiveUnavailable, message).hint(hint).into());
         }
         request.bases_from_page = reply.bases_from_page.max(request.bases_from_page);
-    };
-    let time = time_text(session, time_ms);
-    let mut document = Object::document("prkdb.archive-sync/1");
-    document.add("time", time.as_str());
-    session.output.done(&document, &format!("all writes can be restored with --at {time}"))
+    }
 }
 
 /// The point that has a collection as it was before a change.
@@ -92,7 +109,7 @@ impl PointBefore {
 // The option of the commands that overwrite or remove many records. A doc comment would replace their help.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct RestorePointArg {
-    /// First take a new restore point in the cluster's archive, if it has one
+    /// First take a new restore point in the cluster's archive, and change nothing if that fails
     #[arg(long)]
     restore_point: bool,
 }
@@ -103,30 +120,51 @@ impl RestorePointArg {
     }
 
     /// Prints the restore point that undoes a change of a collection: a new one with the option, and else the newest one.
-    pub(crate) async fn announce(self, session: &Session, client: &Client, collection: &str) {
-        if self.restore_point
-            && let (_, Some(point)) = point_before(session, client, collection).await
-        {
-            point.announce(session, collection);
-            return;
+    ///
+    /// # Errors
+    /// With the option: 4 if the archive has no new point within the timeout, and 7 if the cluster has no archive or cannot use it.
+    pub(crate) async fn announce(
+        self,
+        session: &Session,
+        client: &Client,
+        collection: &str,
+    ) -> std::result::Result<(), Box<Failure>> {
+        if !self.restore_point {
+            announce_newest(session, client).await;
+            return Ok(());
         }
-        let hasty = client.with_deadline(Some(Instant::now() + REPORT_TIME_MAX));
-        // The change itself reports a cluster that does not work.
-        let Ok(reply) = report(&hasty).await else { return };
-        warn_if_behind(session, &reply);
-        if self.restore_point && !reply.url.is_empty() {
-            session.stderr.warning("--restore-point: no new restore point was taken");
-        }
-        match reply.time_ms {
-            Some(time_ms) if !reply.url.is_empty() => session.stderr.notice(&format!(
-                "the newest restore point before this change is {}",
-                time_text(session, time_ms)
-            )),
-            None if self.restore_point && reply.url.is_empty() => {
-                session.stderr.warning("--restore-point has no effect: the cluster has no archive");
-            }
-            _ => {}
-        }
+        let request = wire::SyncArchiveRequest {
+            before_change_of: collection.to_owned(),
+            ..Default::default()
+        };
+        let taken = take_point(session, client, request, session.deadline()).await;
+        PointBefore(taken.map_err(|failure| without_point(*failure))?)
+            .announce(session, collection);
+        Ok(())
+    }
+}
+
+/// Returns the failure of a change whose restore point could not be taken.
+fn without_point(failure: Failure) -> Failure {
+    let is_of_archive = [ErrorCode::ArchiveRefused, ErrorCode::ArchiveUnavailable]
+        .iter()
+        .any(|code| code.name() == failure.code());
+    let failure = failure.context("--restore-point");
+    if !is_of_archive {
+        return failure;
+    }
+    let first = failure.hint_text().map_or_default(|hint| format!("{hint}; "));
+    failure.hint(format!("{first}to continue without a restore point, omit --restore-point"))
+}
+
+async fn announce_newest(session: &Session, client: &Client) {
+    let hasty = client.with_deadline(Some(Instant::now() + REPORT_TIME_MAX));
+    // The change itself reports a cluster that does not work.
+    let Ok(reply) = report(&hasty).await else { return };
+    warn_if_behind(session, &reply);
+    if let Some(time_ms) = reply.time_ms.filter(|_| !reply.url.is_empty()) {
+        let time = time_text(session, time_ms);
+        session.stderr.notice(&format!("the newest restore point before this change is {time}"));
     }
 }
 

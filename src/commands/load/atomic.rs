@@ -275,7 +275,8 @@ async fn load(
             .extend(changes.values.keys().map(|key| Condition { key: key.clone(), version: None }));
     }
     if let Some(restore_point) = job.restore_point.filter(|_| !job.run.dry_run) {
-        restore_point.announce(session, &client, &job.collection).await;
+        let announced = restore_point.announce(session, &client, &job.collection).await;
+        announced.map_err(|failure| not_written(*failure))?;
     }
     // The timeout does not include the wait for the input.
     let client = client.with_deadline(session.deadline());

@@ -93,9 +93,10 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     };
     source.notices.iter().for_each(|notice| notice.print(session.stderr));
     if let Some((restore_point, client)) = job.restore_point.zip(client) {
-        let client = client.with_deadline(session.deadline());
         tokio::select! {
-            () = restore_point.announce(session, &client, &job.collection) => {}
+            announced = restore_point.announce(session, &client, &job.collection) => {
+                announced.map_err(|failure| failure.after("no record was sent"))?;
+            }
             code = signals.next() => return Err(interrupted_early(job, code)),
         }
     }

@@ -211,7 +211,9 @@ impl Run<'_> {
             }
         };
         if let Some(restore_point) = self.job.restore_point.filter(|_| counts.writes() > 0) {
-            restore_point.announce(self.session, &self.remote.client, self.remote.name).await;
+            let announced =
+                restore_point.announce(self.session, &self.remote.client, self.remote.name);
+            announced.await.map_err(|failure| *failure)?;
         }
         let mut writes = Writes::open(plan, &self.input, self.rules, GROUP_WRITES).await?;
         let Some(mut transaction) = transaction else {
