@@ -98,10 +98,19 @@ async fn lost_majority(call: &Call) -> Failure {
     }
 }
 
+/// Returns the ID of the request's token, if that token is a session. Programs may depend on any other token.
+fn session_of(call: &Call) -> Option<String> {
+    let login = call.caller.principal.login()?;
+    let Proof::Token(id) = &login.proof else { return None };
+    let users = call.api.node.security().users();
+    let token = users.by_name.get(&login.name)?.row.tokens.get(id)?;
+    token.parent.is_some().then(|| id.clone())
+}
+
 pub(super) async fn sign_out(call: Call) -> Result {
-    let Some(Proof::Token(id)) = call.caller.principal.login().map(|login| login.proof.clone())
-    else {
-        return Err(invalid("the request has no token that could be revoked").into());
+    let Some(id) = session_of(&call) else {
+        let failure = invalid("cannot sign out: the request's credential is not a session");
+        return Err(failure.hint("to end a token, run prkdb token revoke ID").into());
     };
     let revoked =
         call.client().revoke_token(wire::RevokeTokenRequest { id, ..Default::default() }).await?;

@@ -215,6 +215,14 @@ impl Scene {
             ["@wrong-password", user] => {
                 drop(self.cluster.api(0, "session", &["-u", &format!("{user}:wrong")]));
             }
+            ["@http-sign-in"] => {
+                let created = self.http("POST", "session", "");
+                self.cluster.write("session", created["token"].as_str().unwrap());
+            }
+            ["@http-sign-out"] => {
+                let options = ["--oauth2-bearer", &self.cluster.read("session"), "-X", "DELETE"];
+                drop(self.cluster.api(0, "session", &options));
+            }
             ["@http-reset"] => {
                 let planned =
                     self.http("POST", "groups/g/reset", r#"{"collection":"t","to":"latest"}"#);

@@ -61,6 +61,20 @@ fn end(cluster: &Cluster, credential: &Credential, step: usize) -> Option<Creden
     (credential.root == credential.secret).then(|| new_token(cluster))
 }
 
+// A sign-out revoked a permanent token, and so stopped every program that used it.
+#[test]
+fn sign_out_ends_only_a_session() {
+    let cluster = Cluster::secured(1);
+    cluster.ok(ADMIN, "user create ann --role monitor --no-token");
+    let token = new_token(&cluster);
+    let session = token.sign_in(&cluster, 0).unwrap();
+    let (status, refusal) = token.call(&cluster, 0, "DELETE");
+    assert!(status == 400 && refusal.to_string().contains("prkdb token revoke"), "{refusal}");
+    assert_eq!(session.call(&cluster, 0, "DELETE").0, 200);
+    wait_until("the session has ended", || session.call(&cluster, 0, "GET").0 == 401);
+    assert_eq!(token.call(&cluster, 0, "GET").0, 200);
+}
+
 // Sessions used to be independent tokens.
 #[test]
 fn stored_sessions_are_exactly_those_whose_parent_exists() {

@@ -84,7 +84,7 @@ pub(super) const OF_HTTP: &[Row] = &[
     ("POST /v1/session -> Access/CreateSession", "", "http POST session", "ok user 'root', token *", TOKENS),
     ("GET /v1/session", "", "@wrong-password ann", "unauthenticated user 'ann', the user or the password is wrong", USERS),
     ("GET /v1/session", "", "@wrong-password secret", "unauthenticated the user or the password is wrong", USERS),
-    ("DELETE /v1/session -> Access/RevokeToken", "", "http DELETE session", "ok user 'root', token *", TOKENS),
+    ("DELETE /v1/session -> Access/RevokeToken", "@http-sign-in", "@http-sign-out", "ok user 'root', token *", TOKENS),
 ];
 
 /// The user `ann` owns `shop.*` and `k`, and may read `t`.
