@@ -4,6 +4,7 @@ use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::{ErrorCode, headers::Operation};
 
 use crate::support::{
+    conditional::{Remote, state_to_read},
     log::{Holes, Reader, State},
     output::{Cell, Column, Kind, Listing, escape_bytes},
     session::Session,
@@ -27,21 +28,23 @@ const SHOWN: usize = 5;
 /// Prints the records of a key, oldest first.
 ///
 /// # Errors
-/// 3 if the log has none.
+/// 3 if the log has none; 5 if an open transaction hides records until the timeout.
 pub(crate) async fn run(session: &mut Session, collection: &str, key: &[u8]) -> Result {
     let shown = if session.output.options.format.is_json() { HISTORY.columns.len() } else { SHOWN };
     let mut rows = session.output.begin_first(HISTORY, shown)?;
     let client = session.client().await?;
-    let state = State::of(session, &client, collection).await?;
-    state.warn_of_hidden_records(session);
+    let first = State::of(session, &client, collection).await?;
     let own = client.partitions(collection).await?.of(key);
+    // Otherwise, producers may have sent the key to any partition.
+    let is_placed = first.has_key_index() && !first.collection.client_partitioner;
+    let client = client.with_deadline(None);
+    let remote = Remote { session, client: client.clone(), name: collection };
+    let lineage: Vec<u32> = Holes::new(&first).lineage(own).collect();
+    let is_needed = |number| !is_placed || lineage.contains(&number);
+    let state = state_to_read(&remote, &first, is_needed).await?;
     let mut holes = Holes::new(&state);
     let mut spans = state.spans();
-    // Otherwise, producers may have sent the key to any partition.
-    let is_placed = state.has_key_index() && !state.collection.client_partitioner;
-    if is_placed {
-        spans.retain(|(number, _)| holes.lineage(own).any(|it| it == *number));
-    }
+    spans.retain(|(number, _)| is_needed(*number));
     let mut reader = Reader::open(session, &client, collection, &spans, Some("reading")).await?;
     let mut is_found = false;
     while reader

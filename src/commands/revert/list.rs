@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::HashMap};
 use prkdb_documents::failure::Result;
 
 use crate::support::{
+    conditional::{Remote, state_to_read},
     log::{Entry, Reader, State},
     output::{Cell, Column, Kind, Listing},
     session::Session,
@@ -54,9 +55,10 @@ impl Records {
 pub(super) async fn run(session: &mut Session, collection: &str) -> Result {
     // Refuse unknown columns before the log is read.
     session.output.begin(WRITERS)?;
-    let client = session.client().await?;
-    let state = State::of(session, &client, collection).await?;
-    state.warn_of_hidden_records(session);
+    let client = session.streaming_client().await?;
+    let first = State::of(session, &client, collection).await?;
+    let remote = Remote { session, client: client.clone(), name: collection };
+    let state = state_to_read(&remote, &first, |_| true).await?;
     let spans = state.spans();
     let now_ms = session.options.clock.now_ms();
     let mut times: HashMap<u32, i64> = HashMap::new();

@@ -3,7 +3,7 @@
 use std::{ops::ControlFlow, time::Duration};
 
 use prkdb_client::{BulkLimits, Change, Client, ErrorCode};
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::failure::{Failure, Result, Stop};
 
 use super::{log::State, session::Session};
 
@@ -79,12 +79,22 @@ pub(crate) async fn readable_state(
     target: &impl Target,
     refusal: fn(&'static str) -> Failure,
 ) -> Result<State> {
-    let first = target.state().await?;
+    await_readable(target, &target.state().await?, |_| true, refusal).await
+}
+
+/// As [`readable_state`], for the records of the state `first`, and only in the partitions that `is_needed` accepts.
+async fn await_readable(
+    target: &impl Target,
+    first: &State,
+    is_needed: impl Fn(u32) -> bool,
+    refusal: fn(&'static str) -> Failure,
+) -> Result<State> {
     let mut state = first.clone();
     for pauses in 0.. {
-        let mut pairs = first.bounds.iter().zip(&state.bounds);
+        let mut pairs = (0..).zip(first.bounds.iter().zip(&state.bounds));
         if !first.has_same_definition(&state)
-            || pairs.all(|(then, now)| now.end >= then.end + then.held)
+            || pairs
+                .all(|(number, (then, now))| !is_needed(number) || now.end >= then.end + then.held)
         {
             break;
         }
@@ -96,6 +106,26 @@ pub(crate) async fn readable_state(
         state = target.state().await?;
     }
     Ok(state)
+}
+
+/// As [`await_readable`], for a command that only reads, and so does not check the definition later.
+///
+/// # Errors
+/// 5 if a transaction stays open until the timeout, as for `consume --exit-at-end`; 7 if the collection changes during the wait.
+pub(crate) async fn state_to_read(
+    remote: &Remote<'_>,
+    first: &State,
+    is_needed: impl Fn(u32) -> bool,
+) -> Result<State> {
+    let timed_out = |message| Failure::of(ErrorCode::Deadline, message).asking_nodes(false);
+    let failure = match await_readable(remote, first, is_needed, timed_out).await {
+        Ok(state) if first.has_same_definition(&state) => return Ok(state),
+        Ok(_) => Failure::unsuitable("it has changed during the wait for an open transaction")
+            .hint("run the command again"),
+        Err(Stop::Failed(failure)) => *failure,
+        Err(stop) => return Err(stop),
+    };
+    Err(failure.context(format_args!("cannot read collection '{}'", remote.name)).into())
 }
 
 /// As [`Target::send`], until `answered` fails.

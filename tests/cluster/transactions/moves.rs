@@ -7,6 +7,7 @@ use std::{
 };
 
 use kafka_protocol::ResponseError;
+use prkdb_testkit::wait_until;
 
 use super::{HOUR_MS, Producer, Scene};
 use crate::readers::say;
@@ -35,8 +36,24 @@ fn open_transactions_move_with_their_partition_and_keep_their_keys_pending() {
     let waited =
         scene.cluster.line(0, "consume t --exit-at-end -f %v --timeout 2s").output().unwrap();
     assert!(waited.status.code() == Some(5) && b"old".starts_with(&waited.stdout), "{waited:?}");
+    // These commands omitted the hidden records, with only a warning.
+    for line in ["get -c t key --history", "revert -c t --list"] {
+        // On a busy machine, an earlier request can use up the timeout.
+        wait_until(line, || {
+            let said = scene.cluster.line(0, &format!("{line} --timeout 1s")).output().unwrap();
+            assert!(!said.status.success(), "{said:?}");
+            said.status.code() == Some(5)
+                && String::from_utf8_lossy(&said.stderr).contains("an open transaction hides")
+        });
+    }
+    // The key `other` is in another partition.
+    scene.cluster.says(0, 3, "get -c t other --history");
     kept.end(true).unwrap();
     dropped.end(false).unwrap();
+    assert_eq!(
+        scene.cluster.must(0, "get -c t key --history --columns value --no-headers"),
+        "old\nnew"
+    );
     assert_eq!(scene.cluster.must(0, "get -c t key"), "new");
     assert_eq!(scene.committed().into_keys().collect::<Vec<_>>(), ["new", "old"]);
 

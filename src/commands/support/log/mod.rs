@@ -90,13 +90,6 @@ impl State {
             && self.bounds.len() == other.bounds.len()
     }
 
-    /// Warns if the log has acknowledged records that cannot be read yet.
-    pub(crate) fn warn_of_hidden_records(&self, session: &Session) {
-        if self.bounds.iter().any(|it| it.held > 0) {
-            session.stderr.warning("an open transaction hides the newest records, so they are not listed; see prkdb transaction list");
-        }
-    }
-
     /// Returns all readable offsets.
     pub(crate) fn spans(&self) -> Vec<Span> {
         (0..).zip(&self.bounds).map(|(number, it)| (number, it.start..it.end)).collect()
