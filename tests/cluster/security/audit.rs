@@ -244,18 +244,7 @@ impl Scene {
                 self.root.commit_offsets(request).await.unwrap();
             }
             ["@commit-in-transaction"] => self.commit_in_transaction().await,
-            ["@mirror"] => {
-                let source = v1::MirrorSource { cluster_id: "paris".into(), topic_id: "t".into() };
-                let topic =
-                    v1::define_mirror_request::Topic { partitions: 1, ..Default::default() };
-                let request = v1::DefineMirrorRequest {
-                    name: "copy".into(),
-                    source: Some(source),
-                    original: Some(v1::define_mirror_request::Original::Topic(topic)),
-                    dry_run: false,
-                };
-                self.root.define_mirror(request).await.unwrap();
-            }
+            ["@mirror"] => self.define_mirror().await,
             ["@session"] => drop(self.root.create_session().await.unwrap()),
             ["@revoke"] => {
                 let (_, id, _) = self.command("token list --user bob --columns id --no-headers");
@@ -284,6 +273,18 @@ impl Scene {
             _ => return Some(self.command(step)).filter(|said| said.0 != 0).map(|said| said.2),
         }
         None
+    }
+
+    async fn define_mirror(&self) {
+        let source = v1::MirrorSource { cluster_id: "paris".into(), topic_id: "t".into() };
+        let topic = v1::define_mirror_request::Topic { partitions: 1, ..Default::default() };
+        let request = v1::DefineMirrorRequest {
+            name: "copy".into(),
+            source: Some(source),
+            original: Some(v1::define_mirror_request::Original::Topic(topic)),
+            dry_run: false,
+        };
+        self.root.define_mirror(request).await.unwrap();
     }
 
     async fn committed(&self) -> Option<u64> {
