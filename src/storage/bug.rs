@@ -89,6 +89,8 @@ pub enum Bug {
     CorruptionCut,
     /// An unreadable file is set aside before the page that replaces it is synced.
     SetAsideFirst,
+    /// A start quarantines a segment although it has copied all its entries.
+    CopiedSegmentQuarantined,
     /// Entries that were perhaps never on disk are trusted without a copy.
     CopyNotMade,
     /// The header page of recovery's segment is written together with the entries that it declares synced.

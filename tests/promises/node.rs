@@ -69,6 +69,7 @@ pub(crate) struct Node {
     options: Options,
     /// How often the node was replaced by a restored one.
     pub(crate) restores: usize,
+    was_killed: bool,
     pub(crate) grpc: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) kafka: SocketAddr,
@@ -100,6 +101,7 @@ impl Node {
             arguments,
             options,
             restores: 0,
+            was_killed: false,
             grpc,
             http,
             kafka,
@@ -135,6 +137,23 @@ impl Node {
         command.args(self.drawn_arguments().split_whitespace());
         command.args(options.split(' ')).envs(self.bug.iter().map(|it| ("PRKDB_PLANTED_BUG", it)));
         self.process.insert(Process::spawn(&mut command)).ready();
+        // Only a kill can tear a write. The operator then deletes the file, which `prkdb clean` would report.
+        for path in self.files().filter(|path| path.to_string_lossy().contains(".quarantine-")) {
+            assert!(self.was_killed, "{} is quarantined after a clean stop", path.display());
+            fs::remove_file(path).unwrap();
+        }
+    }
+
+    /// Returns the files of the data directory. The node may delete some of them meanwhile.
+    fn files(&self) -> impl Iterator<Item = PathBuf> {
+        let mut paths = vec![self.data()];
+        std::iter::from_fn(move || {
+            loop {
+                let path = paths.pop()?;
+                let Ok(entries) = fs::read_dir(&path) else { return Some(path) };
+                paths.extend(entries.flatten().map(|entry| entry.path()));
+            }
+        })
     }
 
     fn drawn_arguments(&self) -> String {
@@ -164,20 +183,16 @@ impl Node {
         log.contains("direct=true") || log.contains("\"direct\":true")
     }
 
-    /// Removes the files of the shards from the page cache. The node may delete some of them meanwhile.
+    /// Removes the files of the shards from the page cache.
     pub(crate) fn evict_segments(&self) {
-        let mut paths = vec![self.data()];
-        while let Some(path) = paths.pop() {
-            if let Ok(entries) = fs::read_dir(&path) {
-                paths.extend(entries.flatten().map(|entry| entry.path()));
-            } else if let Ok(file) = fs::File::open(path) {
-                rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
-            }
+        for file in self.files().flat_map(fs::File::open) {
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
         }
     }
 
     pub(crate) async fn stop(&mut self, kills: bool) {
         let mut process = self.process.take().unwrap();
+        self.was_killed = kills;
         process.signal(if kills { "KILL" } else { "TERM" });
         // The node waits for its clients, which run on this thread.
         let code = tokio::task::spawn_blocking(move || process.wait()).await.unwrap();

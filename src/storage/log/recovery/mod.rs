@@ -168,6 +168,7 @@ impl Log {
             above: scanned.above_watermark,
             live: scanned.live,
             page_only: scanned.page_only,
+            read_whole: scanned.read_whole,
             settled_state: scanned.settled_state,
             replaced: evidence.resume.map_or_else(Vec::new, |resume| survey.replaced(resume)),
         };

@@ -46,6 +46,8 @@ pub(super) struct Scanned {
     pub(super) live: BTreeSet<u64>,
     /// The newest segment, if it has a page and nothing after it: the log can continue there.
     pub(super) page_only: Option<u64>,
+    /// Segments that contain nothing but the entries that were read.
+    pub(super) read_whole: BTreeSet<u64>,
     /// The last membership that was read.
     pub(super) membership: Option<Bytes>,
     pub(super) recovery: Recovery,
@@ -281,14 +283,13 @@ impl Scan<'_> {
                 segment.seal(end);
             }
         }
+        let read_whole: BTreeSet<u64> =
+            self.ends.keys().copied().filter(|number| !self.dirty.contains(number)).collect();
         // The newest segment continues the last settled entry, and nothing was ever written after
         // its page that is still there.
         let page_only = chain.last().copied().filter(|newest| {
             let follows = chain.len() == followed + 1 && !live.contains(newest);
-            follows
-                && self.above.is_empty()
-                && self.ends.contains_key(newest)
-                && !self.dirty.contains(newest)
+            follows && self.above.is_empty() && read_whole.contains(newest)
         });
         Scanned {
             segments: self.segments,
@@ -305,6 +306,7 @@ impl Scan<'_> {
             above_watermark: self.above.into(),
             live,
             page_only,
+            read_whole,
             membership: self.membership,
             recovery: self.recovery,
         }

@@ -36,6 +36,8 @@ pub(super) struct Found {
     pub(super) live: BTreeSet<u64>,
     /// The newest segment, if the log can continue in it.
     pub(super) page_only: Option<u64>,
+    /// Segments that contain nothing but the entries that were read.
+    pub(super) read_whole: BTreeSet<u64>,
     /// Vote and purge mark at the watermark.
     pub(super) settled_state: HardState,
     /// Files that a cleaning has replaced, or left unfinished.
@@ -106,11 +108,11 @@ impl Log {
         // A quarantined file may hold the only evidence of the watermark: the new page has it first.
         recovery.copied_entries = copies.len() as u64;
         if bug!(SetAsideFirst) {
-            self.set_aside(survey, &aside, recovery)?;
+            self.set_aside(survey, &aside, &found.read_whole, recovery)?;
             self.copy(&copies, found.settled_state)?;
         } else {
             self.copy(&copies, found.settled_state)?;
-            self.set_aside(survey, &aside, recovery)?;
+            self.set_aside(survey, &aside, &found.read_whole, recovery)?;
         }
         Ok(())
     }
@@ -309,15 +311,22 @@ impl Log {
     }
 
     /// Renames the files that are neither part of the log nor ready to be used: unreadable files are never deleted.
+    /// A file that was read whole is deleted, because the log has copies of its entries.
     fn set_aside(
         &mut self,
         survey: &Survey,
         aside: &[u64],
+        read_whole: &BTreeSet<u64>,
         recovery: &mut Recovery,
     ) -> Result<(), StorageError> {
         for number in aside {
             let Some(found) = survey.files.get(number) else { continue };
             self.segments.remove(*number);
+            if read_whole.contains(number) && !bug!(CopiedSegmentQuarantined) {
+                let removed = self.disk.remove(&found.path);
+                removed.map_err(StorageError::io("remove copied segment", &found.path))?;
+                continue;
+            }
             let mut name = found.path.clone().into_os_string();
             name.push(format!(".quarantine-{}", self.now_ms));
             self.disk

@@ -4,6 +4,7 @@ use std::{io::IoSlice, path::Path, sync::Arc};
 
 use prkdb_storage::{
     StorageError,
+    bug::{Bug, plant},
     disk::{
         Disk,
         sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
@@ -139,7 +140,7 @@ fn starts_after_a_crash_inside_recovery_settle() {
         let state = rig.history.last_state().clone();
         drop(rig);
         disk.record();
-        assert_eq!(open(&disk).unwrap().1.quarantined, 1);
+        assert_eq!(open(&disk).unwrap().1.quarantined, usize::from(has_witness));
         for image in disk.take_recording() {
             let crashed = image.crash(Loss::None);
             assert_reopens(&crashed, &state);
@@ -149,6 +150,32 @@ fn starts_after_a_crash_inside_recovery_settle() {
                 assert_eq!(crashed.hash(), settled, "each start would leave a segment behind");
             }
         }
+    }
+}
+
+/// Writes an entry that about fills its segment, and then another operation. Counts the files that the next start quarantines.
+fn quarantined_after(last: &Op) -> usize {
+    let count = |len| {
+        let disk = new_disk();
+        let mut rig = new_rig(&disk);
+        give(&mut rig, [entry(0, len)]);
+        rig.drive().unwrap();
+        give(&mut rig, [last.clone()]);
+        rig.drive().unwrap();
+        let (log, recovery) = open(&disk.clone_image()).unwrap();
+        assert_eq!(LogModel::of(&log).unwrap(), *rig.history.last_state());
+        recovery.quarantined
+    };
+    (11_800..12_300).step_by(8).map(count).sum()
+}
+
+/// `prkdb clean` fails while a quarantined file exists, so a start must not leave one without damage.
+#[test]
+fn a_segment_with_only_its_first_group_is_not_quarantined() {
+    for last in [entry(1, 100), Op::Sync] {
+        assert_eq!(quarantined_after(&last), 0);
+        let _planted = plant(Bug::CopiedSegmentQuarantined);
+        assert!(quarantined_after(&last) > 0, "no length makes the log begin a segment");
     }
 }
 
