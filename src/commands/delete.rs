@@ -246,7 +246,8 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
             escape_bytes(prefix)
         ))?;
         let announced = args.restore_point.announce(session, &client, &collection).await;
-        announced.map_err(|failure| failure.after("no key was deleted").into())
+        announced.map_err(|failure| failure.after("no key was deleted"))?;
+        Ok(())
     })?;
     if args.dry_run {
         return Ok(());

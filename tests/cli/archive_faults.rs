@@ -241,6 +241,33 @@ fn change_is_refused_until_its_restore_point_can_be_taken() {
 
 #[test]
 #[ignore = "slow"]
+fn resumed_load_prints_only_the_restore_point_of_its_first_run() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-interval", "1h"]);
+    let load = |rows: &str, options: &str| {
+        node.write("f.txt", rows);
+        let said = node.run(&format!("batch-put -c c f.txt --checkpoint c.json {options}"));
+        let at = said.stderr.lines().find_map(|line| line.split("--at ").nth(1)).map(String::from);
+        assert!(!options.contains("--resume") || !said.stderr.contains("newest restore point"));
+        (said.code, at)
+    };
+    ok(&node, "collection create c");
+    ok(&node, "put -c c a old");
+    let (code, at) = load("a,new\nbad\n", "--restore-point");
+    assert!(code == 8 && at.is_some(), "{code}");
+    assert_eq!(load("a,new\nb,new\nbad\n", "--resume --restore-point"), (8, at.clone()));
+    assert_eq!(load("a,new\nb,new\nc,new\n", "--resume"), (0, at.clone()));
+    ok(&node, &format!("archive restore --collection c --as before --at {}", at.unwrap()));
+    assert_eq!(ok(&node, "scan -c before --no-headers --columns key,value"), "a\told\n");
+
+    assert_eq!(load("d,new\nbad\n", ""), (8, None));
+    assert_eq!(load("d,new\ne,new\n", "--resume --restore-point"), (7, None));
+    assert_eq!(node.run("get -c c e").code, 3);
+    assert_eq!(load("d,new\ne,new\n", "--resume"), (0, None));
+}
+
+#[test]
+#[ignore = "slow"]
 fn verify_since_lists_the_periods_that_damage_has_left() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &["--archive-interval", "1h"]);

@@ -11,7 +11,7 @@ use prkdb_archive::{Archive, Folder, Location, store::Patience};
 use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
 use prkdb_types::ErrorCode;
 
-pub(crate) use self::sync::{RestorePointArg, point_before};
+pub(crate) use self::sync::{PointBefore, RestorePointArg, point_before};
 use crate::support::{
     moment::{Moment, advice},
     runtime::block_on,

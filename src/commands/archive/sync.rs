@@ -93,11 +93,12 @@ async fn take_point(
 }
 
 /// The point that has a collection as it was before a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct PointBefore(i64);
 
 impl PointBefore {
     /// Says how the change can be undone, and returns the time of the point.
-    pub(crate) fn announce(&self, session: &Session, collection: &str) -> String {
+    pub(crate) fn announce(self, session: &Session, collection: &str) -> String {
         let (time, name) = (time_text(session, self.0), quoted(collection.as_ref()));
         let restore = format!("archive restore --collection {name} --as NAME --at {time}");
         let restore = session.settings.command(restore);
@@ -120,6 +121,7 @@ impl RestorePointArg {
     }
 
     /// Prints the restore point that undoes a change of a collection: a new one with the option, and else the newest one.
+    /// Returns the new one.
     ///
     /// # Errors
     /// With the option: 4 if the archive has no new point within the timeout, and 7 if the cluster has no archive or cannot use it.
@@ -128,18 +130,38 @@ impl RestorePointArg {
         session: &Session,
         client: &Client,
         collection: &str,
-    ) -> std::result::Result<(), Box<Failure>> {
+    ) -> std::result::Result<Option<PointBefore>, Box<Failure>> {
         if !self.restore_point {
             announce_newest(session, client).await;
-            return Ok(());
+            return Ok(None);
         }
         let request = wire::SyncArchiveRequest {
             before_change_of: collection.to_owned(),
             ..Default::default()
         };
         let taken = take_point(session, client, request, session.deadline()).await;
-        PointBefore(taken.map_err(|failure| without_point(*failure))?)
-            .announce(session, collection);
+        let point = PointBefore(taken.map_err(|failure| without_point(*failure))?);
+        point.announce(session, collection);
+        Ok(Some(point))
+    }
+
+    /// Prints the point that the first run of a resumed load has taken. Any later one includes records of that load.
+    ///
+    /// # Errors
+    /// With the option: 7 if that run took none.
+    pub(crate) fn announce_again(
+        self,
+        session: &Session,
+        first: Option<PointBefore>,
+        collection: &str,
+    ) -> Result {
+        if let Some(point) = first {
+            point.announce(session, collection);
+        } else if self.restore_point {
+            let message = "--restore-point: the checkpoint has no restore point, and a new one would include the records of the first run";
+            let failure = Failure::checkpoint_mismatch(message.to_owned());
+            return Err(failure.hint("to continue the load, omit --restore-point").into());
+        }
         Ok(())
     }
 }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{difference, fingerprint::Input, read::InputPosition, sticky::Sticky};
+use crate::archive::PointBefore;
 
 const SCHEMA: &str = "prkdb.batch-checkpoint/1";
 /// Largest checkpoint; thousands of lanes need less.
@@ -59,6 +60,9 @@ pub(crate) struct State {
     /// The number of the cluster's last recovery when the load began. Earlier releases did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_recovery: Option<u64>,
+    /// The restore point that `--restore-point` took before the first run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_point: Option<PointBefore>,
 }
 
 /// Producer of a run.
@@ -157,6 +161,7 @@ impl State {
             target,
             args,
             last_recovery: None,
+            restore_point: None,
         }
     }
 

@@ -92,12 +92,17 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         code = signals.next() => return Err(interrupted_early(job, code)),
     };
     source.notices.iter().for_each(|notice| notice.print(session.stderr));
-    if let Some((restore_point, client)) = job.restore_point.zip(client) {
-        tokio::select! {
-            announced = restore_point.announce(session, &client, &job.collection) => {
-                announced.map_err(|failure| failure.after("no record was sent"))?;
-            }
-            code = signals.next() => return Err(interrupted_early(job, code)),
+    let mut point = state.and_then(|state| state.restore_point);
+    if let Some((option, client)) = job.restore_point.zip(client) {
+        if job.run.resume {
+            option.announce_again(session, point, &job.collection)?;
+        } else {
+            point = tokio::select! {
+                announced = option.announce(session, &client, &job.collection) => {
+                    announced.map_err(|failure| failure.after("no record was sent"))?
+                }
+                code = signals.next() => return Err(interrupted_early(job, code)),
+            };
         }
     }
     if source.is_live && job.run.checkpoint.is_none() {
@@ -120,7 +125,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         pipeline.with_offsets(Offsets::begin(&mut session.output)?);
     }
     if let (Some(path), Some(state)) = (&job.run.checkpoint, noted) {
-        keep_checkpoint(job, &mut pipeline, path, state)?;
+        keep_checkpoint(job, &mut pipeline, path, State { restore_point: point, ..state })?;
     }
     let ended = tokio::select! {
         // The last line of a pipe must not be accepted after a signal.
