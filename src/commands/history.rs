@@ -80,7 +80,7 @@ pub(crate) async fn run(session: &mut Session, collection: &str, key: &[u8]) -> 
     if let Some(end @ 1..) = end {
         session.stderr.warning(&format!(
             "versions before {end} may be missing, because the log has offsets without records, as after a retention, a \
-             truncation, compaction or the gap of a restore"
+             truncation, compaction, an aborted transaction or the gap of a restore"
         ));
     }
     if is_found {
