@@ -287,6 +287,27 @@ fn truncation_of_the_source_frees_the_full_space_quota_of_a_mirror_with_keys() {
 
 #[test]
 #[ignore = "slow"]
+fn only_tombstones_pass_the_full_space_quota_of_a_mirror_with_keys() {
+    let (source, target) = (Node::start(), Node::secured());
+    source.write("pairs", lines(30, |it| format!("key{it},{it:09000}")));
+    source.done("collection create prices --partitions 1");
+    source.done("batch-put -c prices pairs");
+    let copy = format!("mirror run prices --source-server {} --exit-at-end", source.address);
+    target.must(&copy);
+    target.must("collection create prices.own");
+    target.must("quota set --collections prices* --space 100KiB");
+    wait_until("the space is full", || target.admin("put -c prices.own k v").code != 0);
+    source.done("delete -c prices key7");
+    target.must(&copy);
+    source.done("put -c prices new value");
+    let refused = target.admin(&copy);
+    assert!(refused.code == 1 && refused.stderr.contains("space quota"), "{}", refused.stderr);
+    let codes = ["key7", "new"].map(|key| target.admin(&format!("get -c prices {key}")).code);
+    assert_eq!(codes, [3, 3]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn backlog_is_copied_although_a_read_quota_lets_the_largest_fetch_time_out() {
     let (source, target) = (Node::secured(), Node::start());
     source.write("lines", lines(800, |it| format!("{it:010000}")));

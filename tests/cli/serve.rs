@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use prkdb_testkit::{Process, speed_goal};
+use prkdb_testkit::{Process, speed_goal, wait_until};
 
 use crate::support::{Home, NOBODY, said};
 
@@ -79,6 +79,17 @@ impl Node {
         assert_eq!(self.process.wait(), code);
         Self::start_in(self.home)
     }
+}
+
+/// The simulation tests what this thread does, but starts its nodes in another way.
+#[test]
+fn node_starts_the_thread_that_watches_its_disk() {
+    let node = Node::start();
+    wait_until("the thread has its name", || {
+        let threads = fs::read_dir(format!("/proc/{}/task", node.process.id())).unwrap();
+        let mut names = threads.flatten().flat_map(|it| fs::read_to_string(it.path().join("comm")));
+        names.any(|name| name == "disk-probe\n")
+    });
 }
 
 #[test]

@@ -176,9 +176,11 @@ impl Connection {
                 );
             }
             "Begin" => drop(self.begin()),
-            "TxnOffsetCommit" => {
+            "TxnOffsetCommit" | "TxnRewind" => {
                 let InitProducerIdResponse { producer_id, producer_epoch, .. } = self.begin();
-                let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(8);
+                let offset = if request == "TxnRewind" { 5 } else { 8 };
+                let partition =
+                    TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
                 let topic = TxnOffsetCommitRequestTopic::default().with_partitions(vec![partition]);
                 let commit = TxnOffsetCommitRequest::default()
                     .with_transactional_id(transaction())

@@ -107,6 +107,7 @@ pub(super) const OF_KAFKA_CLIENTS: &[Row] = &[
     ("Kafka/OffsetDelete", "", "kafka ann OffsetDelete default", "permission_denied collection 'default'|permission_denied group 'k', unchanged", OF_KAFKA),
     ("Kafka/OffsetDelete", "", "kafka ann OffsetDelete t", "ok group 'k', t/0 offset none", OF_KAFKA),
     ("Kafka/TxnOffsetCommit", "", "kafka root TxnOffsetCommit t", "ok group 'k', pending, t/0 offset 8", OF_KAFKA),
+    ("Kafka/TxnOffsetCommit", "", "kafka root TxnRewind t", "ok group 'k', pending, t/0 offset 5", OF_KAFKA),
     ("Kafka/DeleteGroups", "", "kafka ann DeleteGroups other k", "permission_denied group 'other'|ok group 'k'", OF_KAFKA),
     ("Kafka/AlterClientQuotas", "", "kafka root AlterClientQuotas validate ann", "ok quota 'ann', write rate 4096, dry run", QUOTAS),
     ("Kafka/AlterClientQuotas", "", "kafka root AlterClientQuotas nobody ann", "user_not_found quota 'nobody', write rate 4096|ok quota 'ann', write rate 4096", QUOTAS),
