@@ -56,11 +56,13 @@ pub(crate) async fn start(
     let (is_only_member, is_only_voter) = is_alone(node, metadata)?;
     let is_alone = is_only_member && !node.config().has_other_peers();
     if node.config().pauses_retention && !is_alone {
-        return Err(NodeError::Cluster {
-            code: prkdb_types::ErrorCode::InvalidArgument,
-            reason: "--pause-retention is for a single node that has data".to_owned(),
-            hint: "in a cluster, raise the retention with: prkdb collection alter".to_owned(),
-        });
+        let hint = if is_only_member {
+            "remove --peers and --join for this start, and start the other nodes only after you have removed --pause-retention"
+        } else {
+            "in a cluster, raise the retention with: prkdb collection alter"
+        };
+        let problems = vec!["--pause-retention is for a single node that has data".to_owned()];
+        return Err(NodeError::Config { problems, hint });
     }
     if let Some(offset_ms) = directory.clock_offset_ms(node.disk()) {
         // Reports of other nodes take precedence.
