@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 
 use prkdb_storage::{
     bug::bug,
-    dir::{DataDir, DirError, ReplicaDir, StartRequest},
+    dir::{DataDir, DirError, ReplicaDir, StartRequest, Wanted},
 };
 use tokio::{
     runtime::{Builder, Handle, Runtime},
@@ -35,6 +35,8 @@ use crate::{
 const STOP_TIME_MIN: Duration = Duration::from_secs(1);
 /// How long a removed node waits for its open requests. Their read barriers time out sooner.
 const REMOVAL_DRAIN_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(3);
+/// A node that waits with an empty data directory checks at this interval that it is still empty.
+const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The announcement of a ready node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,6 +247,27 @@ async fn live(
     }
 }
 
+/// Waits for the role of an empty node. Fails if a restore or a mount gives it data meanwhile: its peers would take it for
+/// empty, and bootstrap a cluster without that data.
+async fn meet_while_empty(node: &Node, wanted: &Wanted) -> Result<Role, NodeError> {
+    let (path, mut meeting) = (&node.config().data_dir, Box::pin(cluster::meet(node)));
+    loop {
+        let met = tokio::time::timeout(EMPTY_CHECK_INTERVAL, &mut meeting).await;
+        // A restore writes the identity after its other files.
+        let found = DataDir::inspect(node.disk(), path, wanted);
+        if !matches!(found, Ok(None) | Err(DirError::Io { .. } | DirError::NotOurs { .. })) {
+            return Err(NodeError::Cluster {
+                code: prkdb_types::ErrorCode::Io,
+                reason: format!("{} was empty at the start, and now has data", path.display()),
+                hint: "start the node again; its service does so automatically".to_owned(),
+            });
+        }
+        if let Ok(role) = met {
+            return role;
+        }
+    }
+}
+
 /// Opens the data directory and its shards, and waits until the node can serve.
 pub(crate) async fn boot(
     node: &Arc<Node>,
@@ -256,7 +279,7 @@ pub(crate) async fn boot(
     let role = match DataDir::inspect(node.disk(), path, &wanted) {
         // A process that is ending releases the lock soon.
         Ok(Some(_)) | Err(DirError::Locked { .. }) => None,
-        Ok(None) | Err(DirError::Io { .. }) => Some(cluster::meet(node).await?),
+        Ok(None) | Err(DirError::Io { .. }) => Some(meet_while_empty(node, &wanted).await?),
         Err(damaged @ DirError::Corrupt { .. }) => {
             Some(open::replace_identity(node, damaged).await?)
         }

@@ -175,11 +175,33 @@ fn old_backup_with_a_retention_waits_until_its_age_is_confirmed() {
     home.ends(0, "backup restore with --data-dir d");
     set_last_run(&home, -8);
     drop(home.waits(&[], "more than 7 days older"));
+    let [own, other] = free_addresses(2).try_into().unwrap();
+    let with_peers = format!("--node-id 1 --peers 1={own},2={other} --pause-retention");
+    let with_peers: Vec<_> = with_peers.split(' ').collect();
+    let refused = Node::command_at(home.dir.path(), &own.to_string(), &with_peers).status();
+    assert_eq!(refused.unwrap().code(), Some(2));
+    assert!(fs::read_to_string(home.file("node.log")).unwrap().contains("remove --peers"));
     let home = Node::start_with(home, &["--pause-retention"]).killed();
     let mut process = home.waits(&[], "more than 7 days older");
     fs::remove_file(home.file("d/LAST_RUN")).unwrap();
     process.ready();
     wait_until("the time is stored", || home.file("d/LAST_RUN").exists());
+}
+
+/// The node kept telling its peers that it was empty, so they bootstrapped a cluster without the restored data.
+#[test]
+fn waiting_node_exits_when_a_restore_fills_its_directory() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &[]);
+    node.done("put old v");
+    sync(&node);
+    node.done("backup create b");
+    let home = node.lost();
+    let mut process = home.waits(&["--archive", &vault.url()], "already has a cluster");
+    home.ends(0, "backup restore b --data-dir d");
+    assert_eq!(process.wait(), Some(13));
+    assert!(fs::read_to_string(home.file("node.log")).unwrap().contains("and now has data"));
+    assert_eq!(Node::start_in(home).done("get old").trim(), "v");
 }
 
 #[test]
