@@ -101,6 +101,21 @@ fn dropped_truncated_and_expired_records_are_erased() {
 }
 
 #[test]
+fn value_that_was_deleted_between_two_splits_is_erased() {
+    let node = Node::start();
+    node.done("collection create people --partitioner range --cleanup compact");
+    for (key, value) in [("zoe", SECRET), ("yves", "kept"), ("nina", "kept")] {
+        node.done(&format!("put -c people {key} {value}"));
+    }
+    node.done("partition split people:0 --at m --yes --wait");
+    node.done("delete -c people zoe");
+    node.done("partition split people:1 --at w --yes --wait");
+    clean(&node, "people", 0);
+    assert!(!has_secret(&node));
+    assert_eq!(node.done("consume people --exit-at-end -f %k=%v,"), "yves=kept,nina=kept,zoe=,");
+}
+
+#[test]
 fn parent_of_a_split_loses_the_replaced_value_when_the_lag_has_ended() {
     let node = Node::start();
     let create = "collection create people --partitioner range --cleanup compact";

@@ -164,9 +164,12 @@ async fn settle(
     let sweeps_ms = u64::try_from(node.config().clean_every.as_millis()).ok().filter(|ms| *ms > 0);
     let interval_ms = time(TOMBSTONE_RETENTION_MS).unwrap_or(TOMBSTONE_GRACE_MS);
     let interval_ms = interval_ms.min(sweeps_ms.unwrap_or(u64::MAX));
+    // A parent settles only the keys that it still has, so its child settles those that it has replaced between two splits.
+    let has_grandparent = row.layout.ancestors(child.number).nth(1).is_some();
+    let unreplaced_to = if has_grandparent { 0 } else { range.first_offset };
     let mut is_current = false;
     while let Some(last) = handle.shard.settled(child.partition).filter(|_| !is_current) {
-        if handle.shard.log_end(child.partition) <= last.before.max(range.first_offset) {
+        if handle.shard.log_end(child.partition) <= last.before.max(unreplaced_to) {
             break;
         }
         let earlier = lock(&handle.settlements).get(&child.partition).cloned();
