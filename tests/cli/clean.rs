@@ -116,6 +116,26 @@ fn value_that_was_deleted_between_two_splits_is_erased() {
 }
 
 #[test]
+fn truncation_of_a_child_erases_its_keys_in_a_parent_without_compaction() {
+    let node = Node::start();
+    node.done("collection create people --partitioner range");
+    node.write("rows", format!("ada,old\nzoe,{SECRET}\nbob,gone\n"));
+    node.done("batch-put -c people rows");
+    node.done("delete -c people bob");
+    node.done("partition split people:0 --at m --yes --wait");
+    node.done("put -c people ada new");
+    node.done("put -c people yves new");
+    node.done("collection truncate people --partition 1 --before latest --yes");
+    clean(&node, "--removable", 0);
+    assert!(!has_secret(&node));
+    let node = Node::start_in(node.killed());
+    clean(&node, "--removable", 0);
+    let records = node.done("consume people --exit-at-end -f %o:%k=%v,");
+    assert_eq!(records, "0:ada=old,2:bob=gone,3:bob=,4:ada=new,");
+    assert_eq!(node.done("scan -c people -f %k=%v,"), "ada=new,");
+}
+
+#[test]
 fn parent_of_a_split_loses_the_replaced_value_when_the_lag_has_ended() {
     let node = Node::start();
     let create = "collection create people --partitioner range --cleanup compact";

@@ -1,7 +1,8 @@
 //! How the partitions of a collection are compacted, according to its properties.
 //!
 //! A key index shows which records are obsolete only if each key is in one partition, and if a record may be removed as
-//! soon as it is replaced. In all other compacted partitions a pass over the records *marks* the obsolete ones.
+//! soon as it is replaced. In all other compacted partitions a pass over the records *marks* the obsolete ones. Such a pass
+//! also finds the records that the parent of a split has withdrawn, with or without compaction.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +40,14 @@ pub(crate) struct Rules {
     pub(crate) lag_ms: u64,
     pub(crate) tombstone_retention_ms: u64,
     pub(crate) dirty_percent: u64,
+    /// Replaced values and old tombstones are obsolete too, besides the records that the parent of a split has withdrawn.
+    pub(crate) compacts: bool,
+}
+
+impl Rules {
+    /// The rules of a parent without compaction. New records never make it due.
+    const OF_UNCOMPACTED_PARENT: Self =
+        Self { lag_ms: 0, tombstone_retention_ms: 0, dirty_percent: 101, compacts: false };
 }
 
 /// Returns the value of a property that is a number of milliseconds.
@@ -112,8 +121,14 @@ pub(crate) fn marked_partitions(
                 tombstone_retention_ms: milliseconds(properties, TOMBSTONE_RETENTION_MS)
                     .unwrap_or(tombstone_retention_ms),
                 dirty_percent: dirty_percent(properties),
+                compacts: true,
             };
             marked.insert(put.partition, rules);
+        }
+    }
+    for put in own.partitions.values().filter(|put| !put.compact) {
+        if own.lineage(put.partition).is_some_and(|it| !it.withdrawals.is_empty()) {
+            marked.insert(put.partition, Rules::OF_UNCOMPACTED_PARENT);
         }
     }
     Some(marked)

@@ -112,6 +112,11 @@ impl Marking {
         }
     }
 
+    /// Returns whether passes mark more than the withdrawn records.
+    pub(super) fn compacts(&self) -> bool {
+        self.rules.compacts
+    }
+
     /// Returns whether a later pass may mark a record before an offset, even if nothing more is written.
     pub(super) fn is_undecided_before(&self, end: u64) -> bool {
         self.marked_to < end || self.first_tombstone.is_some_and(|first| first < end)

@@ -44,7 +44,8 @@ impl StreamIndex {
                 }
                 offsets.1
             });
-            if !compacts(number) {
+            let is_uncompacted_parent = partition.marking.as_ref().is_some_and(|it| !it.compacts());
+            if !compacts(number) && !is_uncompacted_parent {
                 continue;
             }
             let Part { replaced, marked, tombstones, .. } =

@@ -151,7 +151,11 @@ impl Shard {
             let withdrawn = self.catalog().lineage(partition).map_or(0, |it| it.fingerprint());
             self.stream().follow_lineage(partition, settled_to, withdrawn);
             let Some(pass) = next_pass(partition, rules) else { continue };
-            let result = self.pass(partition, &pass, keys_max, pace);
+            let result = if rules.compacts {
+                self.pass(partition, &pass, keys_max, pace)
+            } else {
+                self.pass_for_withdrawn(partition, &pass, pace)
+            };
             // A snapshot of another replica has other segments. The lock keeps it from being prepared meanwhile.
             let known = self.checkpoints();
             if known.is_installing() || known.installs != began {
@@ -206,6 +210,29 @@ impl Shard {
                 found.obsolete.entry(segment).or_default().push(offset, !is_tombstone);
             } else if can_age {
                 found.first_tombstone.get_or_insert(offset);
+            }
+            true
+        })?;
+        Ok(found)
+    }
+
+    /// Finds the withdrawn records of a partition without compaction.
+    fn pass_for_withdrawn(
+        &self,
+        partition: u32,
+        pass: &Pass,
+        pace: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Findings, Ended> {
+        let mut found = Findings { marked_to: pass.end, ..Findings::default() };
+        let Some(withdrawn) = self.withdrawn(partition) else { return Ok(found) };
+        let offsets = (pass.log_start, pass.end.min(withdrawn.before));
+        self.for_each_record(partition, offsets, pace, |segment, record| {
+            if withdrawn.contains(record) {
+                found
+                    .obsolete
+                    .entry(segment)
+                    .or_default()
+                    .push(record.offset, record.value.is_some());
             }
             true
         })?;
