@@ -136,6 +136,39 @@ fn truncation_of_a_child_erases_its_keys_in_a_parent_without_compaction() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn group_without_a_commit_in_a_child_is_told_of_its_removed_tombstone() {
+    let node = Node::start();
+    let compacted = "--cleanup compact --tombstone-retention 1ms";
+    node.done(&format!("collection create people --partitioner range {compacted}"));
+    node.done("put -c people ada kept");
+    node.done("put -c people zoe gone");
+    let consume = "consume people --group g --exit-at-end -f %k=%v,";
+    assert_eq!(node.done(consume), "ada=kept,zoe=gone,");
+    node.done("reset-offset unstarted --topic people --to-earliest --yes");
+    node.done("partition split people:0 --at m --yes --wait");
+    node.done("delete -c people zoe");
+    wait_until("the tombstone is removed", || {
+        node.run("clean people");
+        node.done("consume people --exit-at-end -f %k,") == "ada,"
+    });
+    let refused = node.run(consume);
+    assert!(
+        refused.code != 0 && refused.stderr.contains("removed a deletion"),
+        "{}",
+        refused.stderr
+    );
+    assert_eq!(node.done(&consume.replace("group g", "group unstarted")), "ada=kept,");
+    assert!(
+        refused.stderr.contains("reset-offset g --topic people --to-earliest"),
+        "{}",
+        refused.stderr
+    );
+    node.done("reset-offset g --topic people --to-earliest --yes");
+    assert_eq!(node.done(consume), "ada=kept,");
+}
+
+#[test]
 fn parent_of_a_split_loses_the_replaced_value_when_the_lag_has_ended() {
     let node = Node::start();
     let create = "collection create people --partitioner range --cleanup compact";

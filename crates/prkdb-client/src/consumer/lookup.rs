@@ -268,10 +268,10 @@ impl Asker {
             );
             let arguments = prkdb_types::shell::name_with(
                 &self.group,
-                &format!("--topic {collection}:{partition} --to-earliest"),
+                &format!("--topic {collection} --to-earliest"),
             );
             let hint = format!(
-                "to continue without that deletion, consume with --skip-trimmed; or discard your copy of the partition's keys, and run: \
+                "to continue without that deletion, consume with --skip-trimmed; or discard your copy of the keys, and run: \
                  prkdb reset-offset {arguments}"
             );
             return Err(out_of_range(message, hint));
