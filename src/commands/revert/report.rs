@@ -178,7 +178,7 @@ pub(super) fn refusal(session: &Session, plan: &Plan, review: &Review, counts: &
         if !plan.has_hole_after_log_start() {
             ways.push("a truncation or a retention has removed the older records".to_owned());
         } else if plan.state.is_compacted() {
-            ways.push("a compacted collection proves earlier values only within half of the compaction lag that it was created with, and not after a split, a move, a rename or an alteration".to_owned());
+            ways.push("a compacted collection proves earlier values only within half of the compaction lag that it was created with, and not after a split, a move, a rename, an alteration, a restore, a recovery or a promotion".to_owned());
         }
         let restore = format!("archive restore --collection {collection} --as NAME --at TIME");
         ways.push(format!(
