@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use prkdb_testkit::{Process, speed_goal, wait_until};
+use prkdb_testkit::{Process, speed_goal};
 
 use crate::support::{Home, NOBODY, said};
 
@@ -81,15 +81,18 @@ impl Node {
     }
 }
 
-/// The simulation tests what this thread does, but starts its nodes in another way.
+/// It kept acknowledging writes to files that its next start did not find. This also shows that a node watches its disk.
 #[test]
-fn node_starts_the_thread_that_watches_its_disk() {
-    let node = Node::start();
-    wait_until("the thread has its name", || {
-        let threads = fs::read_dir(format!("/proc/{}/task", node.process.id())).unwrap();
-        let mut names = threads.flatten().flat_map(|it| fs::read_to_string(it.path().join("comm")));
-        names.any(|name| name == "disk-probe\n")
-    });
+fn node_exits_if_its_directory_is_deleted_or_replaced() {
+    let [deleted, replaced] = [Node::start(), Node::start()];
+    let file = |node: &Node, name| node.home.dir.path().join(name);
+    fs::remove_file(file(&deleted, "d/LOCK")).unwrap();
+    fs::write(file(&replaced, "other"), "").unwrap();
+    fs::rename(file(&replaced, "other"), file(&replaced, "d/LOCK")).unwrap();
+    for mut node in [deleted, replaced] {
+        assert_eq!(node.ended(), Some(7));
+        assert!(node.log().contains("was deleted or replaced"), "{}", node.log());
+    }
 }
 
 #[test]

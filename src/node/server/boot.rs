@@ -105,7 +105,7 @@ pub(crate) async fn start(
     }
     node.cluster().resume_repairs();
     let mut tasks = start_tasks(node, directory, fatal, election_timeout);
-    sync_time::watch_disk(&mut tasks)
+    sync_time::watch_disk(&mut tasks, fatal.clone())
         .map_err(NodeError::io("start a thread that measures", directory.path()))?;
     let scrubber = Scrubber::start(node)
         .map_err(NodeError::io("start a thread that reads logs of", directory.path()))?;

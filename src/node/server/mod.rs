@@ -13,6 +13,7 @@ mod half_close;
 mod http;
 mod http_connections;
 mod listeners;
+mod lock_file;
 mod machine;
 pub(crate) mod open;
 mod readiness;

@@ -21,8 +21,10 @@ use prkdb_storage::{
 };
 use tracing::{debug, info, warn};
 
+use super::lock_file::LockFile;
 use crate::{
     Node,
+    fatal::Fatal,
     health::{DiskHealth, Health, RECOVERY_TIME, STALL_LIMIT},
     metrics::Metrics,
     tasks::{Next, Task, Tasks},
@@ -96,7 +98,7 @@ fn create_unlinked(disk: &dyn Disk, dir: &Path) -> io::Result<Arc<dyn DiskFile>>
 ///
 /// # Errors
 /// The system cannot create a thread.
-pub(super) fn watch_disk(tasks: &mut Tasks) -> io::Result<()> {
+pub(super) fn watch_disk(tasks: &mut Tasks, fatal: Fatal) -> io::Result<()> {
     let node = &tasks.owner;
     let mut prober = Prober {
         disk: Arc::clone(&node.disk),
@@ -108,7 +110,15 @@ pub(super) fn watch_disk(tasks: &mut Tasks) -> io::Result<()> {
     };
     // A stop does not wait for the thread, which may hang. It ends after the task has dropped the sender.
     let (jobs, received) = mpsc::sync_channel(0);
-    let work = move || received.iter().for_each(|must_sync| prober.run(must_sync));
+    let lock = LockFile::find(&prober.dir);
+    let work = move || {
+        for must_sync in received {
+            prober.run(must_sync);
+            if let Some(Err(error)) = lock.as_ref().map(LockFile::check) {
+                fatal.raise(error);
+            }
+        }
+    };
     thread::Builder::new().name("disk-probe".to_owned()).spawn(work)?;
     let watch = DiskWatch { jobs, next_job: Duration::ZERO, stalls: StallDetector::default() };
     tasks.repeat(Task::new("measure the disk", CHECK_INTERVAL), watch, |node, watch| {
