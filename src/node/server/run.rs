@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 
 use prkdb_storage::{
     bug::bug,
-    dir::{DataDir, DirError, ReplicaDir, StartRequest, Wanted},
+    dir::{DataDir, DirError, Identity, ReplicaDir, StartRequest, Wanted},
 };
 use tokio::{
     runtime::{Builder, Handle, Runtime},
@@ -247,6 +247,14 @@ async fn live(
     }
 }
 
+/// Returns the identity in the data directory. A directory with a missing parent is empty, but an unreadable one may have data.
+fn inspect(node: &Node, wanted: &Wanted) -> Result<Option<Identity>, DirError> {
+    match DataDir::inspect(node.disk(), &node.config().data_dir, wanted) {
+        Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found,
+    }
+}
+
 /// Waits for the role of an empty node. Fails if a restore or a mount gives it data meanwhile: its peers would take it for
 /// empty, and bootstrap a cluster without that data.
 async fn meet_while_empty(node: &Node, wanted: &Wanted) -> Result<Role, NodeError> {
@@ -254,13 +262,16 @@ async fn meet_while_empty(node: &Node, wanted: &Wanted) -> Result<Role, NodeErro
     loop {
         let met = tokio::time::timeout(EMPTY_CHECK_INTERVAL, &mut meeting).await;
         // A restore writes the identity after its other files.
-        let found = DataDir::inspect(node.disk(), path, wanted);
-        if !matches!(found, Ok(None) | Err(DirError::Io { .. } | DirError::NotOurs { .. })) {
-            return Err(NodeError::Cluster {
-                code: prkdb_types::ErrorCode::Io,
-                reason: format!("{} was empty at the start, and now has data", path.display()),
-                hint: "start the node again; its service does so automatically".to_owned(),
-            });
+        match inspect(node, wanted) {
+            Ok(None) | Err(DirError::NotOurs { .. }) => {}
+            Err(error @ DirError::Io { .. }) => return Err(error.into()),
+            _ => {
+                return Err(NodeError::Cluster {
+                    code: prkdb_types::ErrorCode::Io,
+                    reason: format!("{} was empty at the start, and now has data", path.display()),
+                    hint: "start the node again; its service does so automatically".to_owned(),
+                });
+            }
         }
         if let Ok(role) = met {
             return role;
@@ -276,10 +287,10 @@ pub(crate) async fn boot(
 ) -> Result<Booted, NodeError> {
     let path = &node.config().data_dir;
     let wanted = directory::wanted(node.config(), None);
-    let role = match DataDir::inspect(node.disk(), path, &wanted) {
+    let role = match inspect(node, &wanted) {
         // A process that is ending releases the lock soon.
         Ok(Some(_)) | Err(DirError::Locked { .. }) => None,
-        Ok(None) | Err(DirError::Io { .. }) => Some(meet_while_empty(node, &wanted).await?),
+        Ok(None) => Some(meet_while_empty(node, &wanted).await?),
         Err(damaged @ DirError::Corrupt { .. }) => {
             Some(open::replace_identity(node, damaged).await?)
         }

@@ -204,6 +204,20 @@ fn waiting_node_exits_when_a_restore_fills_its_directory() {
     assert_eq!(Node::start_in(home).done("get old").trim(), "v");
 }
 
+/// The node told its peers that it was empty, so they bootstrapped a cluster without its data.
+#[test]
+fn node_with_an_unreadable_directory_does_not_wait_for_its_peers() {
+    let home = Node::start().killed();
+    // Root may read any file, but not a directory in its place.
+    fs::remove_file(home.file("d/IDENTITY")).unwrap();
+    fs::create_dir(home.file("d/IDENTITY")).unwrap();
+    let [own, other] = free_addresses(2).try_into().unwrap();
+    let peers = ["--node-id", "1", "--peers", &format!("1={own},2={other}")];
+    let mut process =
+        Process::spawn(&mut Node::command_at(home.dir.path(), &own.to_string(), &peers));
+    assert_eq!(process.wait(), Some(13));
+}
+
 #[test]
 fn restore_that_finds_its_directory_filled_leaves_no_lock() {
     let node = Node::start();
