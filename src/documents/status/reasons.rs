@@ -64,6 +64,9 @@ fn remedy_for_loss(node: &Asked, asked: &[Asked]) -> String {
         _ if tolerance::shards(asked).any(|shard| is_needed_for_removal(shard, node.id)) => {
             "fix the other problems first".to_owned()
         }
+        None if asked.iter().any(Asked::is_starting) => {
+            format!("wait for the starting nodes; if they find no leader, run: {}", views::RECOVER)
+        }
         _ => format!("run: prkdb member replace {}", node.id),
     }
 }
