@@ -59,7 +59,16 @@ pub(crate) fn check_unused(dir: &Path, is_dry_run: bool) -> Result {
         scratch::remove_abandoned(dir);
     }
     let found = entries(dir)?;
-    check_writable(dir).map_err(|error| failed("restore into", dir, &error))?;
+    check_writable(dir).map_err(|error| {
+        let failure = failed("restore into", dir, &error);
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return failure;
+        }
+        let owned = prkdb_types::shell::quoted(nearest(dir).as_os_str());
+        failure.hint(format!(
+            "restore as the node's user; on a new disk, first run: chown USER {owned}"
+        ))
+    })?;
     refuse_entry(dir, found.iter().find(|name| !is_dry_run || !is_scratch(name)))
 }
 
