@@ -131,7 +131,7 @@ fn truncation_of_a_child_erases_its_keys_in_a_parent_without_compaction() {
     let node = Node::start_in(node.killed());
     clean(&node, "--removable", 0);
     let records = node.done("consume people --exit-at-end -f %o:%k=%v,");
-    assert_eq!(records, "0:ada=old,2:bob=gone,3:bob=,4:ada=new,");
+    assert_eq!(records, "0:ada=old,2:bob=gone,3:bob=,4:ada=new,5:zoe=,6:yves=,");
     assert_eq!(node.done("scan -c people -f %k=%v,"), "ada=new,");
 }
 
@@ -143,15 +143,16 @@ fn group_without_a_commit_in_a_child_is_told_of_its_removed_tombstone() {
     node.done(&format!("collection create people --partitioner range {compacted}"));
     node.done("put -c people ada kept");
     node.done("put -c people zoe gone");
-    let consume = "consume people --group g --exit-at-end -f %k=%v,";
+    let consume = "consume people --group g --commit-on-write --exit-at-end -f %k=%v,";
     assert_eq!(node.done(consume), "ada=kept,zoe=gone,");
-    node.done("reset-offset unstarted --topic people --to-earliest --yes");
+    node.done("reset-offset unstarted --topic people --to-earliest --allow-new");
     node.done("partition split people:0 --at m --yes --wait");
     node.done("delete -c people zoe");
     wait_until("the tombstone is removed", || {
         node.run("clean people");
         node.done("consume people --exit-at-end -f %k,") == "ada,"
     });
+    assert!(node.run("consumer describe g").stderr.contains("removed an unread deletion"));
     let refused = node.run(consume);
     assert!(
         refused.code != 0 && refused.stderr.contains("removed a deletion"),
