@@ -1,0 +1,1 @@
+"""The situations of disasters_check.py, by subject."""
