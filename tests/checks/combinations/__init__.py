@@ -1,0 +1,1 @@
+"""The situations of `combinations_check.py`."""
