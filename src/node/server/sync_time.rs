@@ -110,7 +110,7 @@ pub(super) fn watch_disk(tasks: &mut Tasks, fatal: Fatal) -> io::Result<()> {
     };
     // A stop does not wait for the thread, which may hang. It ends after the task has dropped the sender.
     let (jobs, received) = mpsc::sync_channel(0);
-    let lock = LockFile::find(&prober.dir);
+    let lock = LockFile::find(Arc::clone(&prober.disk), &prober.dir);
     let work = move || {
         for must_sync in received {
             prober.run(must_sync);
