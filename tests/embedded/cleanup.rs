@@ -331,8 +331,8 @@ fn a_start_on_a_full_disk_gives_up_the_reserve_and_has_it_again_when_there_is_ro
     let has_ballast = || killed.exists(ballast).unwrap();
     assert!(has_ballast());
     let space = killed.space(ballast.parent().unwrap()).unwrap();
-    // What the opening gives back is no room for it either.
-    killed.set_capacity(Some(space.total - space.free - 8 * MIB));
+    // The opening deletes two prepared segments and the one that it has copied, which leaves no room for it either.
+    killed.set_capacity(Some(space.total - space.free - 12 * MIB));
     let db = open(&killed);
     assert_eq!(&db.kv().get("key").wait().unwrap().unwrap().value[..], b"value");
     assert!(!has_ballast(), "there is no room for it");
