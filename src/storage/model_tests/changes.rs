@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use prkdb_types::{ErrorCode, ProducerStamp, headers::Ttl};
+use prkdb_types::{ErrorCode, ProducerStamp, headers::Ttl, limits::RUN_CHANGES_MAX};
 use proptest::prelude::*;
 
 use super::{
     Kept, Model,
-    engine::{COLLECTION, Engine, partition_of},
+    engine::{COLLECTION, Engine, delete, partition_of},
 };
 use crate::sequencer::{Answer, ChangeRun, Condition, Refusal, RunChange, Verdict, WriteRequest};
 
@@ -128,4 +128,89 @@ fn apply(model: &mut Model, drawn: &[Drawn], (base_offset, commit): (u64, usize)
             None => model.remove(&vec![key]),
         };
     }
+}
+
+/// The first byte selects the partition.
+fn key(number: usize) -> Vec<u8> {
+    [&[0], &number.to_be_bytes()[6..]].concat()
+}
+
+fn insertion(number: usize) -> RunChange {
+    let (key, value) = (key(number).into(), Some("v".into()));
+    RunChange { key, value, timestamp_ms: 3, ttl: None, condition: Condition::IfAbsent }
+}
+
+fn run_of(producer: i64, changes: impl IntoIterator<Item = RunChange>) -> ChangeRun {
+    ChangeRun {
+        partition: partition_of(&[0]),
+        collection: COLLECTION,
+        producer: ProducerStamp { id: producer, epoch: 0, base_sequence: 0 },
+        changes: changes.into_iter().collect(),
+    }
+}
+
+fn insertions(producer: i64, numbers: impl IntoIterator<Item = usize>) -> WriteRequest {
+    WriteRequest::Changes(run_of(producer, numbers.into_iter().map(insertion)).into())
+}
+
+/// Returns the code of a refusal, and the entry for which it waits.
+fn refusal_in(verdict: Verdict) -> (ErrorCode, Option<u64>) {
+    match verdict {
+        Verdict::Answered { answer: Answer::Refused(it), rests_on } => (it.code, rests_on),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn run_has_different_keys_and_a_limited_length() {
+    let mut engine = Engine::new();
+    for numbers in [vec![], vec![1, 2, 1], (0..=RUN_CHANGES_MAX).collect()] {
+        let refusal = refusal_in(engine.decide(&insertions(1, numbers)));
+        assert_eq!(refusal, (ErrorCode::InvalidArgument, None));
+    }
+    assert_eq!(engine.accept(&insertions(1, 0..RUN_CHANGES_MAX)), 0);
+}
+
+/// A full space quota accepts such a run.
+#[test]
+fn run_only_deletes_if_no_change_has_a_value() {
+    let deletion = |number| RunChange { value: None, ..insertion(number) };
+    assert!(run_of(1, [deletion(1), deletion(2)]).only_deletes());
+    assert!(!run_of(1, [deletion(1), insertion(2)]).only_deletes());
+}
+
+/// That write may never be committed.
+#[test]
+fn refusal_of_a_run_waits_for_the_pending_write_that_causes_it() {
+    let mut engine = Engine::new();
+    engine.accept(&insertions(1, [1]));
+    engine.commit();
+    let Verdict::Accepted { sequence, .. } = engine.decide(&insertions(2, [2])) else { panic!() };
+    for (numbers, rests_on) in [([2, 1], Some(sequence)), ([1, 2], Some(sequence)), ([1, 3], None)]
+    {
+        let refusal = refusal_in(engine.decide(&insertions(3, numbers)));
+        assert_eq!(refusal, (ErrorCode::VersionMismatch, rests_on));
+    }
+}
+
+#[test]
+fn condition_waits_for_a_pending_change_that_may_expire() {
+    let mut engine = Engine::new();
+    let expiring = RunChange { ttl: Some(Ttl::Ms(1)), ..insertion(1) };
+    engine.accept(&WriteRequest::Changes(run_of(1, [expiring]).into()));
+    let verdict = engine.shard.decide(&mut engine.sequencer, &insertions(2, [1]), engine.now_ms);
+    assert!(matches!(verdict, Verdict::WaitFor(_)), "{verdict:?}");
+}
+
+#[test]
+fn late_attempt_of_a_refused_run_is_refused_too() {
+    let mut engine = Engine::new();
+    engine.accept(&insertions(1, [1]));
+    engine.commit();
+    let late = insertions(2, [1]);
+    refusal_in(engine.shard.decide_repeatable(&mut engine.sequencer, &late, engine.now_ms));
+    engine.accept(&delete(&key(1)));
+    engine.commit();
+    assert_eq!(refusal_in(engine.decide(&late)).0, ErrorCode::VersionMismatch);
+    engine.accept(&insertions(3, [1]));
 }

@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, ops::Bound, path::PathBuf};
 use prkdb_testkit::Rng;
 use prkdb_types::ProducerStamp;
 
-use super::engine::{COLLECTION, Engine, MEMORY, batch, partition_of};
+use super::engine::{COLLECTION, Engine, MEMORY, batch, partition_of, put};
 use crate::{
     Found, KeyRange, StorageError, ValueReader,
     bug::{self, Bug},
+    sequencer::Condition,
 };
 
 const BATCH_RECORDS: usize = 100;
@@ -148,6 +149,18 @@ fn gets_and_scans_return_the_written_record_or_an_error() {
 fn planted_reads_without_a_check_return_damaged_records() {
     let (mut rng, _planted) = (Rng::from_env(), bug::plant(Bug::ReadsNotChecked));
     assert!((0..200).any(|_| run(&mut rng).is_err()));
+}
+
+#[test]
+fn uncompressed_record_is_verified_too() {
+    let mut engine = Engine::new();
+    engine.accept(&put(&key(1), &[7; 100], None, Condition::None));
+    engine.commit();
+    let leaf = engine.shard.leaf(COLLECTION, &key(1)).unwrap();
+    let (_, values) = open_scan(&engine);
+    let segment = values.segments.get(leaf.segment.into()).unwrap();
+    engine.disk.flip_bit(&segment.path, u64::from(leaf.position) + 120, 0).unwrap();
+    assert!(matches!(engine.shard.get(COLLECTION, &key(1)), Err(StorageError::Corrupt { .. })));
 }
 
 /// Scans all keys. Returns the decompressed bytes, and whether the scan has read ahead.
