@@ -24,11 +24,14 @@ use super::{
     resume::{restore, snapshot},
     source::Source,
 };
-use crate::support::{
-    progress::Progress,
-    runtime::{Signals, runtime},
-    session::Session,
-    writer::Writer,
+use crate::{
+    archive::PointBefore,
+    support::{
+        progress::Progress,
+        runtime::{Signals, runtime},
+        session::Session,
+        writer::Writer,
+    },
 };
 
 /// Executes a run.
@@ -92,19 +95,10 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         code = signals.next() => return Err(interrupted_early(job, code)),
     };
     source.notices.iter().for_each(|notice| notice.print(session.stderr));
-    let mut point = state.and_then(|state| state.restore_point);
-    if let Some((option, client)) = job.restore_point.zip(client) {
-        if job.run.resume {
-            option.announce_again(session, point, &job.collection)?;
-        } else {
-            point = tokio::select! {
-                announced = option.announce(session, &client, &job.collection) => {
-                    announced.map_err(|failure| failure.after("no record was sent"))?
-                }
-                code = signals.next() => return Err(interrupted_early(job, code)),
-            };
-        }
-    }
+    let point = tokio::select! {
+        point = announce_point(session, job, client, state) => point?,
+        code = signals.next() => return Err(interrupted_early(job, code)),
+    };
     if source.is_live && job.run.checkpoint.is_none() {
         // A pipe can run for days.
         options.stamps = Stamps::Clock(Arc::clone(&session.options.clock));
@@ -153,6 +147,22 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         writer.offer_undo(session, &job.collection);
     }
     concluded
+}
+
+/// Prints the restore point that undoes a load, and returns it if `--restore-point` has taken it.
+async fn announce_point(
+    session: &Session,
+    job: &Job<'_>,
+    client: Option<Client>,
+    resumed: Option<&State>,
+) -> Result<Option<PointBefore>> {
+    let first = resumed.and_then(|state| state.restore_point);
+    let Some((option, client)) = job.restore_point.zip(client) else { return Ok(first) };
+    if job.run.resume {
+        return option.announce_again(session, first, &job.collection).map(|()| first);
+    }
+    let announced = option.announce(session, &client, &job.collection).await;
+    Ok(announced.map_err(|failure| failure.after("no record was sent"))?)
 }
 
 /// Lets the pipeline save its progress in the checkpoint at `path`.
