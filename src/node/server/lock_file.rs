@@ -3,7 +3,7 @@
 
 use std::{
     io,
-    os::unix::fs::MetadataExt as _,
+    os::unix::prelude::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
