@@ -47,16 +47,15 @@ impl Sequencer {
         let why = [(headers::OPERATION, reason.name().as_bytes())];
         let mut swept = Vec::with_capacity(keys.len());
         let mut passed_over = None;
-        for (key, version) in state.prefetching(collection, keys, |(key, _)| key) {
+        let leaves = state.leaves(collection, keys.iter().map(|(key, _)| key.as_ref()));
+        for ((key, version), leaf) in keys.iter().zip(leaves) {
             let is_over = |leaf: Leaf| {
                 (leaf.partition, leaf.version) == (partition, *version)
                     && (reason == Operation::Trimmed
                         || leaf.is_expired(self.now_ms)
                         || bug!(SweptUnexpired))
             };
-            if !state.leaf(collection, key).is_some_and(is_over)
-                || !state.is_at_home(partition, key)
-            {
+            if !leaf.is_some_and(is_over) || !state.is_at_home(partition, key) {
                 continue;
             }
             let under_way = match self.overlay.writes_key(target.partition, collection, key) {
@@ -93,6 +92,7 @@ impl Sequencer {
         let batch = builder.finish().map_err(|error| refused(error.code(), error.to_string()))?;
         let header = batch.header();
         let verdict = self.accept(state, &target, batch, &header)?;
+        self.overlay.expect_keys(self.gathering, swept.len());
         for key in swept {
             // The clone counts a reference.
             self.overlay.write_key(self.gathering, collection, key.clone(), None);

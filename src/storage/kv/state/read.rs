@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::{PartitionStats, State};
 use crate::{
@@ -15,6 +15,9 @@ use crate::{
     },
     log::{PinnedSegments, entry::LogId},
 };
+
+/// Expired keys share allocations of this size.
+const KEY_BUFFER_BYTES: usize = 16 << 10;
 
 impl State {
     /// Returns the last entry applied.
@@ -83,16 +86,14 @@ impl State {
         self.indexes.get(&collection)?.tree.get(key)
     }
 
-    /// Returns items whose keys are about to be looked up, and prefetches their pages. Returns none if the collection has
-    /// no key index here.
-    pub(crate) fn prefetching<'a, T>(
+    /// As [`Self::leaf`] for each of many keys. Returns nothing if the collection has no key index here.
+    pub(crate) fn leaves<'a>(
         &'a self,
         collection: u32,
-        items: &'a [T],
-        key_of: fn(&'a T) -> &'a [u8],
-    ) -> impl Iterator<Item = &'a T> {
-        let index = self.indexes.get(&collection);
-        index.into_iter().flat_map(move |index| index.tree.prefetching(items.iter(), key_of))
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> impl Iterator<Item = Option<Leaf>> {
+        let found = self.indexes.get(&collection).map(|index| index.tree.get_many(keys));
+        found.into_iter().flatten().map(|(_, leaf)| leaf)
     }
 
     /// Returns whether a partition has a default time to live.
@@ -113,24 +114,24 @@ impl State {
         let ready = due.into_iter().flat_map(|(_, collection, index)| {
             // The keys of one collection may all have to wait for the end of a split, a move or a transaction.
             let keys = index.due.expired(time_ms).take(4 * keys_max);
-            index.tree.prefetching(keys, |key| key).filter_map(move |key| {
-                let leaf = index.tree.get(key)?;
+            index.tree.get_many(keys).filter_map(move |(key, leaf)| {
+                let leaf = leaf?;
                 let is_ready = self.is_at_home(leaf.partition, key) && !index.pending.has(key);
                 is_ready.then_some((collection, key, leaf))
             })
         });
-        let (mut found, mut bytes) = (BTreeMap::new(), 0);
+        let (mut found, mut bytes, mut buffer) = (BTreeMap::new(), 0, BytesMut::new());
         for (collection, key, Leaf { partition, version, .. }) in ready.take(keys_max) {
             bytes += key.len();
             if bytes > bytes_max && !found.is_empty() {
                 break;
             }
             let none = Expired { collection, partition, keys: Vec::new() };
-            found
-                .entry(partition)
-                .or_insert(none)
-                .keys
-                .push((Bytes::copy_from_slice(key), version));
+            if buffer.capacity() < key.len() {
+                buffer = BytesMut::with_capacity(KEY_BUFFER_BYTES);
+            }
+            buffer.extend_from_slice(key);
+            found.entry(partition).or_insert(none).keys.push((buffer.split().freeze(), version));
         }
         found.into_values().collect()
     }

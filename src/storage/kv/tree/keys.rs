@@ -8,7 +8,8 @@
 //!
 //! The part of a key is its length without the prefix, its bytes without the prefix, and its slot. A slot has a fixed
 //! length: in a leaf page it is the position of the key's record in the log, in an inner page it is empty. An insertion
-//! appends the part to `bytes`. If the parts were sorted, an insertion would move half of the page.
+//! appends the part to `bytes`. If the parts were sorted, an insertion would move half of the page. For the same reason, a
+//! removal leaves its part in place, until the buffer would otherwise grow.
 //!
 //! A short head is filled up with zeros. Two heads that differ order their keys; only keys with equal
 //! heads are compared in full. All heads of a page are compared, one after the other: they lie in eight
@@ -36,12 +37,17 @@ const GROWTH: usize = 16;
 /// The buffer of keys grows by this many bytes at a time.
 const BYTES_GROWTH: usize = 1024;
 
+/// A full buffer is rebuilt instead of growing, if that frees at least this many bytes.
+const UNUSED_BYTES_MIN: usize = BYTES_GROWTH / 2;
+
 /// The field order keeps the first accesses close together.
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Keys<const SLOT: usize> {
     len: usize,
     prefix_len: usize,
+    /// The length of the parts of removed keys.
+    unused: usize,
     bytes: Vec<u8>,
     /// Unused heads have the maximum value.
     heads: [Head; KEYS_MAX],
@@ -61,7 +67,7 @@ impl<const SLOT: usize> Keys<SLOT> {
 
     /// Returns how many bytes the keys take, the common prefix once, without their slots.
     pub(super) fn byte_len(&self) -> usize {
-        self.bytes.len() - SLOT * self.len
+        self.bytes.len() - self.unused - SLOT * self.len
     }
 
     /// Returns how many bytes the keys hold on the heap.
@@ -89,7 +95,8 @@ impl<const SLOT: usize> Keys<SLOT> {
     }
 
     /// Prefetches the parts of the buffer that a search or an insertion of a key needs: the prefix, and the key's part or the end.
-    pub(super) fn prefetch(&self, key: &[u8]) {
+    /// Returns the likely index of the key.
+    pub(super) fn prefetch(&self, key: &[u8]) -> usize {
         let suffix = key.get(self.prefix_len..).unwrap_or_default();
         let head = head_of(suffix);
         let first = self.heads_below(head);
@@ -100,6 +107,7 @@ impl<const SLOT: usize> Keys<SLOT> {
             prefetch(last);
         }
         prefetch(self.prefix());
+        first
     }
 
     #[inline]
@@ -163,10 +171,11 @@ impl<const SLOT: usize> Keys<SLOT> {
     pub(super) fn insert(&mut self, index: usize, key: &[u8], slot: &[u8; SLOT]) {
         if self.len() == 0 {
             self.bytes.clear();
-            self.prefix_len = 0;
+            (self.prefix_len, self.unused) = (0, 0);
         }
         let common = common_len(self.prefix(), key);
-        if common < self.prefix_len {
+        let is_full = self.bytes.len() + 1 + key.len() - common + SLOT > self.bytes.capacity();
+        if common < self.prefix_len || (is_full && self.unused >= UNUSED_BYTES_MIN) {
             *self = self.rebuilt(common);
         }
         let (start, len) = (position(self.bytes.len()), self.len);
@@ -194,17 +203,12 @@ impl<const SLOT: usize> Keys<SLOT> {
 
     /// Takes the key at `index` out.
     pub(super) fn remove(&mut self, index: usize) {
-        let start = self.starts[index];
-        let end = self.suffix_range(index).end + SLOT;
-        self.bytes.drain(widened(start)..end);
-        let (removed, last) = (position(end) - start, self.len - 1);
+        self.unused += self.suffix_range(index).end + SLOT - widened(self.starts[index]);
+        let last = self.len - 1;
         self.heads.copy_within(index + 1..self.len, index);
         self.heads[last] = Head::MAX;
         self.starts.copy_within(index + 1..self.len, index);
         self.len = last;
-        for other in &mut self.starts[..last] {
-            *other -= if *other > start { removed } else { 0 };
-        }
     }
 
     /// Returns the keys of a range of indexes, with the longest prefix they have in common.
@@ -288,12 +292,16 @@ impl<const SLOT: usize> Keys<SLOT> {
         &self.heads[..self.len]
     }
 
-    /// Returns the same keys with a prefix of `prefix_len`, which is shorter.
+    /// Returns the same keys without unused parts, and with a prefix of `prefix_len`, which is not longer.
     fn rebuilt(&self, prefix_len: usize) -> Self {
         let mut keys = Self::default();
         keys.set_prefix(&self.prefix()[..prefix_len]);
         let longer = (self.prefix_len - prefix_len) * self.len();
-        grow(&mut keys.bytes, self.bytes.len() - self.prefix_len + longer, BYTES_GROWTH);
+        grow(
+            &mut keys.bytes,
+            self.bytes.len() - self.unused - self.prefix_len + longer,
+            BYTES_GROWTH,
+        );
         keys.extend_from(self, 0..self.len());
         keys
     }
@@ -357,6 +365,7 @@ impl<const SLOT: usize> Default for Keys<SLOT> {
         Self {
             len: 0,
             prefix_len: 0,
+            unused: 0,
             bytes: Vec::new(),
             heads: [Head::MAX; KEYS_MAX],
             starts: [0; KEYS_MAX],
@@ -370,6 +379,7 @@ impl<const SLOT: usize> Clone for Keys<SLOT> {
         Self {
             len: self.len,
             prefix_len: self.prefix_len,
+            unused: self.unused,
             bytes: clone_with_room(&self.bytes, BYTES_GROWTH),
             heads: self.heads,
             starts: self.starts,

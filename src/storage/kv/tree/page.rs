@@ -160,7 +160,7 @@ impl Page {
                 Some(child)
             }
             Self::Leaf(leaf) => {
-                leaf.keys.prefetch(key);
+                leaf.expiries.prefetch(leaf.keys.prefetch(key));
                 None
             }
         }

@@ -58,18 +58,13 @@ impl Tree {
         self.root.is_large() && self.root.prefetch(keys).is_scattered()
     }
 
-    /// Returns the same items, and prefetches the pages of their keys before the caller looks them up.
-    pub(crate) fn prefetching<'k, T>(
-        &self,
-        mut items: impl Iterator<Item = T> + Clone,
-        key_of: fn(T) -> &'k [u8],
-    ) -> impl Iterator<Item = T> {
-        (0_usize..).map_while(move |position| {
-            if position % PREFETCH_KEYS == 0 {
-                self.prefetch(items.clone().map(key_of));
-            }
-            items.next()
-        })
+    /// Looks up many keys, [`PREFETCH_KEYS`] at a time. Returns each with its leaf.
+    pub(crate) fn get_many<'a>(
+        &'a self,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], Option<Leaf>)> {
+        let runs = std::iter::repeat_with(move || self.root.prefetch(keys.by_ref()).0);
+        runs.flatten().map_while(|lookup| lookup.map(|(key, page)| (key, page.get(key))))
     }
 }
 
@@ -99,6 +94,8 @@ mod tests {
             let keys: Vec<Vec<u8>> = (0..count).map(draw).collect();
             let expected = keys.iter().take(PREFETCH_KEYS).filter_map(|key| tree.get(key));
             assert!(tree.root.prefetch(keys.iter().map(Vec::as_slice)).leaves().eq(expected));
+            let each = keys.iter().map(|key| (key.as_slice(), tree.get(key)));
+            assert!(tree.get_many(keys.iter().map(Vec::as_slice)).eq(each));
             for key in &keys {
                 tree.insert(key, leaf(version));
             }

@@ -12,6 +12,7 @@ use super::{
     Leaf, NEVER,
     keys::{clone_entries, grow_by_one},
 };
+use crate::log::prefetch;
 
 /// Bytes of a leaf without its expiry.
 pub(super) const LEAF_SLOT_BYTES: usize = 24;
@@ -46,6 +47,12 @@ pub(super) struct Expiries(Vec<i64>);
 impl Expiries {
     pub(super) fn get(&self, index: usize) -> i64 {
         self.0.get(index).copied().unwrap_or(NEVER)
+    }
+
+    pub(super) fn prefetch(&self, index: usize) {
+        if let Some(expiry) = self.0.get(index) {
+            prefetch(expiry);
+        }
     }
 
     /// Sets the expiry of an existing key. The page has `len` keys.
