@@ -218,6 +218,7 @@ impl GroupPass<'_> {
             }
             let present = self.target.read_group(&group.name).await?;
             let state = GroupState::of(group, offsets.clone(), &present, self.mirrors);
+            self.check_deletions(&state).await?;
             if state.commits.is_empty() || !commits {
                 return Ok(Some(state));
             }
@@ -241,6 +242,25 @@ impl GroupPass<'_> {
             }
             visited => visited,
         }
+    }
+
+    /// Refuses to copy an offset that has missed a deletion, because the target could not tell the group.
+    async fn check_deletions(&self, state: &GroupState) -> Result<()> {
+        if state.commits.is_empty() {
+            return Ok(());
+        }
+        let missed = self.source.missed_deletions(&state.group).await?;
+        let mut commits = state.commits.iter().map(|it| (it.collection.clone(), it.partition));
+        let Some((topic, partition)) = commits.find(|it| missed.contains(it)) else {
+            return Ok(());
+        };
+        let reset = shell::name_with(&state.group.name, &format!("--topic {topic} --to-earliest"));
+        Err(refused(format!(
+            "compaction at the source has removed a deletion from {topic}/{partition} that the group had not read"
+        ))
+        .hint(format!(
+            "discard its copy of the keys, and run at the source: prkdb reset-offset {reset}; or pass --skip-groups"
+        )))
     }
 
     async fn visit_all(&self, groups: &[Group], commits: bool) -> Vec<Result<GroupState>> {

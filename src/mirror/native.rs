@@ -255,6 +255,13 @@ impl NativeSource {
         }
         Ok(())
     }
+
+    async fn partitions_of(&self, group: &Group) -> Result<Vec<wire::GroupPartition>> {
+        match self.call(|client| client.describe_groups(vec![group.name.clone()])).await {
+            Err(failure) if code(&failure) == Some(ErrorCode::GroupNotFound) => Ok(Vec::new()),
+            described => Ok(described?.into_iter().flat_map(|group| group.partitions).collect()),
+        }
+    }
 }
 
 impl Source for NativeSource {
@@ -433,21 +440,20 @@ impl Source for NativeSource {
 
     fn offsets<'a>(&'a self, group: &'a Group) -> Call<'a, Offsets> {
         Box::pin(async {
-            let described =
-                match self.call(|client| client.describe_groups(vec![group.name.clone()])).await {
-                    Err(failure) if code(&failure) == Some(ErrorCode::GroupNotFound) => Vec::new(),
-                    described => described?,
-                };
             let offset = |it: wire::GroupPartition| {
                 // A group without a commit has a lag only in an added partition, which it reads from the start.
                 let offset = it.committed.or(it.lag.map(|_| it.log_start))?;
                 Some(((it.collection, it.partition), Some((offset, it.metadata))))
             };
-            Ok(described
-                .into_iter()
-                .flat_map(|group| group.partitions)
-                .filter_map(offset)
-                .collect())
+            Ok(self.partitions_of(group).await?.into_iter().filter_map(offset).collect())
+        })
+    }
+
+    fn missed_deletions<'a>(&'a self, group: &'a Group) -> Call<'a, Vec<(String, u32)>> {
+        Box::pin(async {
+            let partitions = self.partitions_of(group).await?.into_iter();
+            let missed = partitions.filter(wire::GroupPartition::has_missed_deletion);
+            Ok(missed.map(|it| (it.collection, it.partition)).collect())
         })
     }
 }

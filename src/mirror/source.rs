@@ -141,4 +141,10 @@ pub trait Source {
     fn groups(&self) -> Call<'_, Groups>;
 
     fn offsets<'a>(&'a self, group: &'a Group) -> Call<'a, Offsets>;
+
+    /// Returns the topics and partitions in which compaction has removed a deletion that a group had not read. Kafka
+    /// does not record that.
+    fn missed_deletions<'a>(&'a self, _group: &'a Group) -> Call<'a, Vec<(String, u32)>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
 }

@@ -47,6 +47,6 @@ pub use shard::{
     Shard, ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint,
     TrimmedKeys, adopt, room_for_copy,
 };
-pub use shard::{Obstacle, Projection, Rewritten, Sweep, SweepScope, SweepStep};
+pub use shard::{Obstacle, Projection, Removal, Rewritten, Sweep, SweepScope, SweepStep};
 pub use stream::{Bounds, SidecarDone, SidecarJob, counts_towards_size};
 pub use values::ValueReader;

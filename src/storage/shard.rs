@@ -50,8 +50,8 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use self::checkpoint::{Checkpoints, no_streams};
 pub use self::{
     clean::{
-        CleanDone, CleanJob, CleanStep, Marked, NotCleaned, Obstacle, PASS_KEYS_MAX, Rewritten,
-        Sweep, SweepScope, SweepStep,
+        CleanDone, CleanJob, CleanStep, Marked, NotCleaned, Obstacle, PASS_KEYS_MAX, Removal,
+        Rewritten, Sweep, SweepScope, SweepStep,
     },
     consume::{Fetch, Served},
     copy::{CopyPart, ShardCopy, adopt},
@@ -159,6 +159,7 @@ impl JudgedShard {
             state: Mutex::new(state),
             checkpoints: Mutex::new(checkpoints),
             relocation: Mutex::new(()),
+            removals: Mutex::new(None),
             segments,
             roots: ArcSwap::default(),
             keep_from: AtomicU64::new(u64::MAX),
@@ -219,6 +220,8 @@ pub struct Shard {
     checkpoints: Mutex<Checkpoints>,
     /// Held while the key index points at a history segment that no manifest names yet.
     relocation: Mutex<()>,
+    /// The content of the file of removed tombstones, if it was read since the last cleaning.
+    removals: Mutex<Option<clean::RemovedTombstones>>,
     segments: Arc<Segments>,
     roots: ArcSwap<Roots>,
     /// Segments with entries from this index on are not cleaned: a reader needs them.

@@ -169,6 +169,51 @@ fn group_without_a_commit_in_a_child_is_told_of_its_removed_tombstone() {
     assert_eq!(node.done(consume), "ada=kept,");
 }
 
+/// Lets compaction remove a tombstone from `people` that the group `g` has not read. Returns a token from before the deletion.
+pub(crate) fn overtake_readers(node: &Node) -> String {
+    node.done(
+        "collection create people --partitions 1 --cleanup compact --tombstone-retention 1ms",
+    );
+    node.done("put -c people zoe gone");
+    node.done("put -c people ada kept");
+    node.done("consume people --group g --commit-on-write --exit-at-end");
+    let events = node.done("watch -c people --initial --count 2 -o ndjson");
+    let last: Value = serde_json::from_str(events.lines().last().unwrap()).unwrap();
+    node.done("delete -c people zoe");
+    node.done("put -c people bob new");
+    wait_until("the tombstone is removed", || {
+        node.run("clean people");
+        node.done("consume people --exit-at-end -f %k,") == "ada,bob,"
+    });
+    last["token"].as_str().unwrap().to_owned()
+}
+
+#[test]
+#[ignore = "slow"]
+fn missed_deletion_is_reported_after_changed_settings_and_is_not_hidden_by_a_copy() {
+    let node = Node::start();
+    let token = overtake_readers(&node);
+    let consume =
+        |group: &str| format!("consume people --group {group} --commit-on-write -n 1 -f %k,");
+    assert_eq!(node.done(&consume("later")), "ada,");
+    let mut node = node;
+    for change in ["--tombstone-retention 30d", "--cleanup keep"] {
+        node.done(&format!("collection alter people {change} --yes"));
+        assert!(node.run(&consume("g")).stderr.contains("removed a deletion"), "{change}");
+        let watch = node.run(&format!("watch -c people --from {token} --count 1"));
+        assert!(watch.code == 3 && watch.stderr.contains("too old"), "{}", watch.text());
+        node = Node::start_in(node.killed());
+    }
+    let copy = node.run("reset-offset copy --to-group g --topic people --allow-new --yes");
+    assert!(copy.code == 7 && copy.stderr.contains("removed a deletion"), "{}", copy.text());
+
+    // This group began after the removal.
+    node.done("reset-offset copy --to-group later --topic people --allow-new --yes");
+    for group in ["later", "copy"] {
+        assert_eq!(node.done(&consume(group)), "bob,");
+    }
+}
+
 #[test]
 fn parent_of_a_split_loses_the_replaced_value_when_the_lag_has_ended() {
     let node = Node::start();

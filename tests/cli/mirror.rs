@@ -12,7 +12,7 @@ use prkdb_testkit::{Process, TIME_LIMIT, free_addresses, wait_until};
 use serde_json::Value;
 
 use crate::{
-    clean::{SECRET, clean, has_secret},
+    clean::{SECRET, clean, has_secret, overtake_readers},
     serve::Node,
     support::{Home, NOBODY, Said, lines},
     terminal,
@@ -103,6 +103,22 @@ fn cutover_keeps_records_versions_and_groups(sites: &Sites) {
     sites.source.done("produce orders lines --partition 1");
     let grown = sites.mirror("promote orders prices", 7);
     assert!(grown.stderr.contains("offsets 9 to 17 in partition 1"), "{}", grown.stderr);
+}
+
+#[test]
+#[ignore = "slow"]
+fn group_that_has_missed_a_deletion_is_not_copied() {
+    let sites = Sites::new();
+    overtake_readers(&sites.source);
+    sites.mirror("run orders --exit-at-end", 0);
+    sites.mirror("promote orders --yes", 0);
+    let run = sites.target.run(&format!("mirror run people --exit-at-end {}", sites.from));
+    assert!(run.stderr.contains("group 'g' is not copied"), "{}", run.stderr);
+    assert!(sites.mirror("promote people --yes", 7).stderr.contains("removed a deletion"));
+    sites.source.done("reset-offset g --topic people --to-earliest --yes");
+    sites.mirror("promote people --yes", 0);
+    let read = sites.target.done("consume people --group g --commit-on-write --exit-at-end -f %k,");
+    assert_eq!(read, "ada,bob,");
 }
 
 #[test]

@@ -1,8 +1,16 @@
-//! Decides which records of a truncation a consumer group has not read, for the node and for the plan of the command.
+//! Decides which removed records a consumer group has not read, for the node and for its clients.
 
 use std::collections::BTreeMap;
 
 use crate::v1::{GroupDescription, GroupPartition};
+
+impl GroupPartition {
+    /// Returns whether the group is out of range only because compaction has removed a deletion that it had not read.
+    pub fn has_missed_deletion(&self) -> bool {
+        let is_within = |offset| (self.log_start..=self.log_end).contains(&offset);
+        self.out_of_range && self.committed.is_none_or(is_within)
+    }
+}
 
 /// The offsets that a truncation removes from a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

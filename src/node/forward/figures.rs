@@ -96,16 +96,14 @@ fn answer_item(
     bytes_left: &mut usize,
 ) -> Item {
     let (shard, partition) = (&handle.shard, asked.partition);
+    let removal = asked.with_removed_tombstones.then(|| shard.removed_tombstones(partition));
     Item {
         timestamp_ms: asked.offset.and_then(|offset| time_at(shard, partition, offset)),
         appended_ms: asked.offset.and_then(|offset| shard.appended_ms(partition, offset)),
         newest_ms: asked.with_newest.then(|| newest_ms(shard, partition)).flatten(),
         vacant: asked.count_from.map_or(0, |from| shard.vacant_from(partition, from, bytes_left)),
-        removed_tombstones_end: if asked.with_removed_tombstones {
-            shard.removed_tombstones_end(partition)
-        } else {
-            0
-        },
+        removed_tombstones_end: removal.map_or(0, |it| it.end),
+        stale_until_ms: removal.map_or(0, |it| it.stale_until_ms(handle.now_ms())),
         ..own_item(handle, partition)
     }
 }

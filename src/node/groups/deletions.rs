@@ -1,42 +1,80 @@
 //! Finds the partitions in which compaction has removed a tombstone that a group had not read.
 
-use prkdb_proto::v1::figures_request::Item;
+use std::{collections::BTreeSet, sync::Arc};
+
+use prkdb_proto::v1::{GroupPartition, figures_request::Item};
 use prkdb_storage::kv::catalog::CollectionEntry;
-use prkdb_types::Cleanup;
+use prkdb_types::{Cleanup, ErrorCode};
 
-use super::{CommitKey, Group, start::first_offset};
-use crate::{Node, forward::figures, router::Route, watch::reader_age_max_ms};
+use super::{CommitKey, Group, commits::committed_to, start::first_offset, store};
+use crate::{Node, context::Context, forward::figures, outcome::Failure, router::Route};
 
-/// Returns the numbers of those partitions of a collection.
-///
-/// A recent commit before a removed tombstone is harmless: the deleted value was removed a whole tombstone retention
-/// earlier, so the group cannot have read it.
+/// Returns the numbers of those partitions of a collection. The settings at the removal decide, not the present ones.
 pub(super) async fn missed(node: &Node, group: &Group, route: &Route) -> Vec<u32> {
     let row = &route.collection;
-    if row.settings.cleanup != Cleanup::Compact {
+    if row.settings.cleanup != Cleanup::Compact && row.version == 0 {
+        // It has never been compacted.
         return Vec::new();
     }
-    let recent_from_ms =
-        node.clock().wall_ms().saturating_sub_unsigned(reader_age_max_ms(&node.catalog(), row));
-    let old = row.partitions.iter().filter_map(|place| {
-        let (offset, committed_ms) = position(group, row, place.number)?;
-        (committed_ms < recent_from_ms).then_some((*place, offset))
-    });
-    let old: Vec<_> = old.collect();
-    let requests = old.iter().map(|(place, _)| {
+    let positions = row
+        .partitions
+        .iter()
+        .filter_map(|place| Some((*place, position(group, row, place.number)?)));
+    let positions: Vec<_> = positions.collect();
+    let requests = positions.iter().map(|(place, _)| {
         (
             place.shard,
             Item { partition: place.partition, with_removed_tombstones: true, ..Item::default() },
         )
     });
     let found = figures::look_up(node, requests.collect(), &mut 0).await;
-    let has_missed = |partition, offset| {
-        found.get(&partition).is_some_and(|it| offset < it.removed_tombstones_end)
+    let has_missed = |partition, (offset, committed_ms)| {
+        let removal = found.get(&partition);
+        removal.is_some_and(|it| {
+            offset < it.removed_tombstones_end && committed_ms <= it.stale_until_ms
+        })
     };
-    old.into_iter()
-        .filter(|(place, offset)| has_missed(place.partition, *offset))
+    positions
+        .into_iter()
+        .filter(|(place, position)| has_missed(place.partition, *position))
         .map(|(place, _)| place.number)
         .collect()
+}
+
+/// Refuses to copy the offsets of a group in some partitions if it has missed a deletion there. A copy has a new time, so
+/// nobody would be told afterwards.
+pub(super) async fn check_copy(
+    context: &Context,
+    name: &str,
+    scopes: &[(Arc<Route>, u32)],
+) -> Result<(), Failure> {
+    let (node, shard) = (&context.node, store::shard_of(&context.node, name)?);
+    let mut found = BTreeSet::new();
+    if let Some(holder) = node.holder_elsewhere(shard)? {
+        let described = context.describe_groups_at((&holder, shard), vec![name.to_owned()]).await?;
+        let partitions = described.into_iter().flat_map(|group| group.partitions);
+        found.extend(
+            partitions
+                .filter(GroupPartition::has_missed_deletion)
+                .map(|it| (it.collection, it.partition)),
+        );
+    } else {
+        let group = store::read(node, name).await?;
+        for route in committed_to(node, &group)? {
+            let numbers = missed(node, &group, &route).await;
+            found.extend(
+                numbers.into_iter().map(|it| (route.collection.name.as_str().to_owned(), it)),
+            );
+        }
+    }
+    let mut places =
+        scopes.iter().map(|(route, number)| (route.collection.name.as_str().to_owned(), *number));
+    let Some((collection, number)) = places.find(|it| found.contains(it)) else { return Ok(()) };
+    let message = format!(
+        "group '{name}' is out of range in {collection}/{number}: compaction has removed a deletion that it had not read; nothing was changed"
+    );
+    let hint = "discard your copy of the keys, and pass --to-earliest; to continue without that deletion, pass the offset with --to-offset";
+    Err(Failure::new(ErrorCode::ResetRefused, message).with_hint(hint))
 }
 
 /// Returns the offset of a group in a partition, and the time of its commit; `None` if the group cannot have read a value of the

@@ -251,7 +251,9 @@ impl Planner<'_> {
             if time_ms.is_some() { resolve(Position::Time(i64::MIN)).await? } else { Vec::new() };
         let mut oldest = oldest.into_iter();
         let like = match destination {
-            Destination::GroupLike(name) => Some(offsets_of(self.context, name).await?),
+            Destination::GroupLike(name) => {
+                Some(Box::pin(self.offsets_to_copy(name, &scopes)).await?)
+            }
             _ => None,
         };
         for ((route, partition), found) in scopes.into_iter().zip(found) {
@@ -293,6 +295,15 @@ impl Planner<'_> {
             self.add(&route, partition, wanted, remark)?;
         }
         Ok(())
+    }
+
+    async fn offsets_to_copy(
+        &self,
+        group: &str,
+        scopes: &[(Arc<Route>, u32)],
+    ) -> Result<BTreeMap<CommitKey, Option<u64>>, Failure> {
+        let offsets = offsets_of(self.context, group).await?;
+        super::deletions::check_copy(self.context, group, scopes).await.map(|()| offsets)
     }
 
     /// Returns the named partitions; without names, those of all collections with committed offsets of the group.

@@ -24,7 +24,7 @@ pub(crate) use prkdb_types::watch_token::Token;
 use crate::outcome::Failure;
 
 pub(super) use hub::{Hubs, PROGRESS_INTERVAL};
-pub(crate) use source::{part_of, reader_age_max_ms};
+pub(crate) use source::part_of;
 pub(crate) use watcher::PAGE_BYTES;
 pub use watcher::Watcher;
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use prkdb_storage::{
     Bounds, Fetch, Fetched, Shard, StorageError, TOMBSTONE_GRACE_MS,
     kv::{
-        catalog::{Catalog, CollectionEntry},
         compaction,
         lineage::{annex_of, is_annex},
         state::is_indexed,
@@ -133,9 +132,21 @@ impl Source {
         }
     }
 
-    /// Returns the age of a token, in seconds, from which compaction may have removed deletions after it.
-    pub(super) fn token_age_max_s(&self) -> u64 {
-        reader_age_max_ms(&self.metadata.shard.catalog(), &self.route.collection) / 1000
+    /// Fails if a gap after an offset may have had a deletion that a watcher with a token of this time needs.
+    pub(super) fn check_gap(&self, (number, from): (u32, u64), time_s: u64) -> Result<(), Failure> {
+        let ((shard, partition), row) = (self.place(number)?, &self.route.collection);
+        let own = (self.metadata.shard.catalog().properties.get(&row.id))
+            .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
+        let default = compaction::default_tombstone_retention_ms(self.name(), TOMBSTONE_GRACE_MS);
+        let age_max_s = compaction::reader_age_max_ms(own.unwrap_or(default)) / 1000;
+        let now_s = u64::try_from(shard.log_time_ms() / 1000).unwrap_or_default();
+        // A copy of the shard does not know the removals of its original, so the age counts too.
+        if from < shard.removed_tombstones(partition).end
+            || now_s.saturating_sub(time_s) >= age_max_s
+        {
+            return Err(self.too_old(number, "compaction"));
+        }
+        Ok(())
     }
 
     pub(super) fn name(&self) -> &str {
@@ -324,17 +335,6 @@ impl Source {
         );
         Failure::new(ErrorCode::TokenTooOld, message).with_hint("start again with --initial")
     }
-}
-
-/// Returns the age of a reader's position from which compaction may have removed deletions that the reader needs. The
-/// margin, an hour of a day, covers clocks of nodes that differ.
-pub(crate) fn reader_age_max_ms(catalog: &Catalog, row: &CollectionEntry) -> u64 {
-    let own = catalog
-        .properties
-        .get(&row.id)
-        .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
-    let default = compaction::default_tombstone_retention_ms(row.name.as_str(), TOMBSTONE_GRACE_MS);
-    own.unwrap_or(default) / 24 * 23
 }
 
 /// Returns the partitions of a shard that a watch of only that shard reads from a token on. A child of a split is left out

@@ -197,11 +197,7 @@ impl Watcher {
         };
         let read = self.source.read_behind(place, visit).await?;
         if read.gap_end.is_some() {
-            let (shard, _) = self.source.place(number)?;
-            let now_s = u64::try_from(shard.log_time_ms() / 1000).unwrap_or_default();
-            if now_s.saturating_sub(self.token.time_s) >= self.source.token_age_max_s() {
-                return Err(self.source.too_old(number, "compaction"));
-            }
+            self.source.check_gap(place, self.token.time_s)?;
             self.is_compacted = true;
         }
         if let Some(offset) = self.read_to.get_mut(number as usize) {

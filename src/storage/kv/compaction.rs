@@ -34,6 +34,12 @@ const READ_BY_KEY_DIVISOR: u64 = 24 * 60;
 /// The properties of a collection.
 pub type Properties = BTreeMap<String, String>;
 
+/// Returns the age of a reader's position from which compaction may have removed deletions that the reader needs. The
+/// margin, an hour of a day, covers clocks of nodes that differ.
+pub fn reader_age_max_ms(tombstone_retention_ms: u64) -> u64 {
+    tombstone_retention_ms / 24 * 23
+}
+
 /// The rules for a partition whose obsolete records are marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rules {

@@ -11,7 +11,10 @@ use prkdb_types::{
     command::{CollectionProperties, PreferredLeader, ShardChange},
 };
 
-use super::{Shard, removed::RemovedTombstones};
+use super::{
+    Shard,
+    removed::{Removal, RemovedTombstones},
+};
 use crate::{
     StorageError,
     bug::bug,
@@ -55,6 +58,8 @@ struct Hosted {
     tombstones_before_ms: Option<i64>,
     /// A split or a move needs its tombstones.
     keeps_tombstones: bool,
+    /// The time and the retention that are recorded for a removed tombstone.
+    removal: Removal,
 }
 
 /// The positions of the keys' latest records in some segments, in order.
@@ -108,8 +113,13 @@ impl Shard {
             return None;
         }
         stream.follow_rules(&rules);
-        let marked = rules.into_keys().map(|partition| (partition, stream.obsolete(partition)));
-        let retention_ms = self.tombstone_retentions(state.catalog());
+        let marked = rules.keys().map(|partition| (*partition, stream.obsolete(*partition)));
+        let default_ms = self.tombstone_retentions(state.catalog());
+        let retention_ms = |partition| {
+            rules
+                .get(&partition)
+                .map_or_else(|| default_ms(partition), |it| it.tombstone_retention_ms)
+        };
         Some(CleaningView::of((&state, &stream), marked.collect(), retention_ms, run))
     }
 }
@@ -145,7 +155,8 @@ impl CleaningView {
             let stats = state.partition(put.partition);
             let is_compacted = put.compact && !marked.contains_key(&put.partition);
             let needed_from = || stream.tombstones_needed_from(put.partition, run);
-            let cut_ms = state.log_time_ms().saturating_sub_unsigned(retention_ms(put.partition));
+            let (time_ms, retention_ms) = (state.log_time_ms(), retention_ms(put.partition));
+            let cut_ms = time_ms.saturating_sub_unsigned(retention_ms);
             let hosted = Hosted {
                 collection: put.collection,
                 log_start: stats.map_or(0, |stats| stats.log_start),
@@ -154,6 +165,7 @@ impl CleaningView {
                 tombstones_needed_from: if is_compacted { needed_from() } else { 0 },
                 tombstones_before_ms: tombstones_go.then_some(cut_ms),
                 keeps_tombstones: catalog.phase(put.partition) != Phase::Serving,
+                removal: Removal { end: 0, time_ms, retention_ms },
             };
             (put.partition, hosted)
         });
@@ -261,7 +273,10 @@ impl CleaningView {
                     let stays = !obsolete.contains(record.offset)
                         || (hosted.keeps_tombstones && record.value.is_none());
                     if !stays && record.value.is_none() {
-                        removed.add(frame.partition, record.offset);
+                        removed.add(
+                            frame.partition,
+                            Removal { end: record.offset + 1, ..hosted.removal },
+                        );
                     }
                     stays
                 }),
@@ -283,7 +298,8 @@ impl CleaningView {
                 let stays = !are_old || record.offset >= hosted.tombstones_needed_from;
                 *tombstones += u64::from(stays);
                 if !stays {
-                    removed.add(frame.partition, record.offset);
+                    removed
+                        .add(frame.partition, Removal { end: record.offset + 1, ..hosted.removal });
                 }
                 return stays && !bug!(CleanForgetsTombstones);
             }
