@@ -97,6 +97,9 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     if !args.dry_run {
         let (id, contents) = chosen.restore(session, dir, args.node).await?;
         directory::announce(session, args.node, ("point", chosen.plan.point.clock_ms()), &contents);
+        session
+            .stderr
+            .notice("the new cluster has no archive unless its nodes start with --archive");
         new = Some(id);
     } else if let Err(Stop::Failed(failure)) = chosen.check_space(dir) {
         session.stderr.warning(&failure.message());
