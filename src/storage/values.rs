@@ -59,7 +59,7 @@ impl ValueReader {
     pub fn prefetch(&mut self, leaves: impl Iterator<Item = Leaf>) {
         self.open.resize(OPEN_SEGMENTS_MAX, None);
         let mut last_batch = None;
-        for Leaf { segment: number, position, start, .. } in leaves {
+        for leaf @ Leaf { segment: number, position, .. } in leaves {
             // Keys that were loaded in order are neighbours in a batch, and the processor prefetches those itself.
             if last_batch.replace((number, position)) == Some((number, position)) {
                 continue;
@@ -69,9 +69,9 @@ impl ValueReader {
                 *slot = segment.map(|it| (Arc::clone(it), Guard::into_inner(it.views())));
             }
             if let Some((segment, views)) = opened(&self.open, number) {
-                segment.prefetch_record(views, position.into(), start);
+                segment.prefetch_record(views, leaf.record());
             } else if let Some(segment) = self.segments.get(number.into()) {
-                segment.prefetch_record(&segment.views(), position.into(), start);
+                segment.prefetch_record(&segment.views(), leaf.record());
             }
         }
     }
@@ -163,8 +163,7 @@ impl ValueReader {
                 visit(&RecordView::of_parts(stamp, (None, Some(value)), &SharedHeaders::default()))
             }
             None => {
-                let place = (leaf.position.into(), leaf.start);
-                segment.with_record(views, place, || compressed.batch(segment, leaf), visit)
+                segment.with_record(views, leaf.record(), || compressed.batch(segment, leaf), visit)
             }
         };
         compressed.cost.count_read(value_bytes);
@@ -233,8 +232,8 @@ fn with_record<T>(
 ) -> Result<T, StorageError> {
     let segment = known(segment, leaf)?;
     let decompressed = || Compressed::default().batch(segment, leaf);
-    let place = (leaf.position.into(), leaf.start);
-    segment.with_record(&segment.views(), place, decompressed, |record| visit(segment, record))
+    segment
+        .with_record(&segment.views(), leaf.record(), decompressed, |record| visit(segment, record))
 }
 
 /// Reads the record at a leaf from its segment, if that is part of the log.

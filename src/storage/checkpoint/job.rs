@@ -11,6 +11,7 @@ use super::{
     file::{Kind, Writer},
     keys,
     manifest::{self, Manifest, checkpoint_name, is_checkpoint, remove_if_there},
+    sums,
 };
 use crate::{
     StorageError,
@@ -156,6 +157,9 @@ impl Capture {
                 return Err(failed(error));
             }
         };
+        let roots = self.state.roots.iter().map(|(_, root)| root);
+        // Without this file, reads are only slower after the next start.
+        let _written = sums::write(self.disk.as_ref(), (&dir, &path), roots, ROOM_BYTES);
         let Self {
             disk, shard, cluster_id, generation, is_cleaned, state, next_offsets, plan, ..
         } = self;
@@ -214,9 +218,11 @@ pub(super) fn write_sections(
 /// Removes checkpoints that no manifest names any more. A failed removal is retried after the next checkpoint.
 pub(super) fn remove_others(disk: &dyn Disk, dir: &Path, kept: Option<&Path>) {
     let Ok(names) = disk.list(dir) else { return };
-    for name in names.iter().filter(|name| name.to_str().is_some_and(is_checkpoint)) {
-        let path = dir.join(name);
-        if kept != Some(path.as_path()) {
+    let kept = kept.map(|path| [path.to_path_buf(), sums::path_of(path)]);
+    for name in names {
+        let path = dir.join(&name);
+        let is_ours = name.to_str().is_some_and(is_checkpoint) || sums::is_sums(&path);
+        if is_ours && kept.as_ref().is_none_or(|kept| !kept.contains(&path)) {
             let _removed = disk.remove(&path);
         }
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io, ops::Bound};
 use super::{
     codec::{Malformed, Put as _, Take},
     renumber::Renumber,
+    sums::Sums,
 };
 use crate::kv::{
     due::Due,
@@ -59,6 +60,7 @@ impl Gathered {
         &mut self,
         content: &[u8],
         renumber: Option<&Renumber>,
+        sums: &mut Sums,
     ) -> Result<(), Malformed> {
         let mut from = Take(content);
         let (keys, due) = self.0.entry(from.narrow()?).or_default();
@@ -81,6 +83,7 @@ impl Gathered {
                 partition: from.narrow()?,
                 version: from.number()?,
                 expires_ms: if from.flag()? { from.signed()? } else { NEVER },
+                sum: sums.take(),
             };
             if !keys.push(&key, leaf) {
                 return Err(Malformed);
@@ -116,12 +119,13 @@ mod tests {
             for (key, (segment, position, start, partition, version, expires_ms)) in &keys {
                 let (segment, position, start) = (*segment, *position, *start);
                 let (partition, version, expires_ms) = (*partition, *version, *expires_ms);
-                let leaf = Leaf { segment, position, start, partition, version, expires_ms };
+                let sum = crate::log::RecordSum::NONE;
+                let leaf = Leaf { segment, position, start, partition, version, expires_ms, sum };
                 tree.insert(key, leaf);
             }
             let mut gathered = Gathered::default();
             save(7, &tree.root(), |section| {
-                gathered.add(section, None).unwrap();
+                gathered.add(section, None, &mut Sums::default()).unwrap();
                 Ok(())
             }).unwrap();
             let trees = gathered.finish();
@@ -136,7 +140,7 @@ mod tests {
 
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            let _read = Gathered::default().add(&bytes, None);
+            let _read = Gathered::default().add(&bytes, None, &mut Sums::default());
         }
     }
 }

@@ -13,6 +13,7 @@ use super::{
     keys::Gathered,
     manifest::{self, Found, MANIFEST_NEW, Manifest, checkpoint_name},
     renumber::Renumber,
+    sums::Sums,
 };
 use crate::{
     StorageError,
@@ -123,7 +124,8 @@ fn load(
     producer_bytes_max: u64,
 ) -> Result<Loaded, Fault> {
     let file = disk.open(path, Access::Read).map_err(Fault::Io)?;
-    load_file(file, manifest, (disk, dir), producer_bytes_max, None)
+    let sums = Sums::open(disk.as_ref(), path);
+    load_file((file, sums), manifest, (disk, dir), producer_bytes_max, None)
 }
 
 /// Loads the checkpoint of a copy of another log for a shard in `dir`, where its segments have other numbers. The index
@@ -138,14 +140,15 @@ pub(crate) fn load_copy(
     producer_bytes_max: u64,
     renumber: &Renumber,
 ) -> Result<Loaded, StorageError> {
-    let loaded = load_file(file, manifest, home, producer_bytes_max, Some(renumber));
+    let loaded =
+        load_file((file, Sums::default()), manifest, home, producer_bytes_max, Some(renumber));
     let mut loaded = loaded.map_err(|fault| fault.at(path))?;
     loaded.streams.renumber(renumber).map_err(|fault| Fault::from(fault).at(path))?;
     Ok(loaded)
 }
 
 fn load_file(
-    file: Arc<dyn DiskFile>,
+    (file, mut sums): (Arc<dyn DiskFile>, Sums),
     manifest: Manifest,
     (disk, dir): (&Arc<dyn Disk>, &Path),
     producer_bytes_max: u64,
@@ -162,7 +165,7 @@ fn load_file(
     while let Some(kind) = reader.next(&mut content)? {
         let from = Take(&content);
         match kind {
-            Kind::Keys => keys.add(&content, renumber)?,
+            Kind::Keys => keys.add(&content, renumber, &mut sums)?,
             Kind::State => {
                 let trees = std::mem::take(&mut keys).finish();
                 state = Some(State::load(from, trees, producer_bytes_max)?);

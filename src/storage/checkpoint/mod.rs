@@ -11,7 +11,7 @@
 //!
 //! - `codec`: numbers and byte strings.
 //! - `file`: sections with checksums.
-//! - `keys`: a key index as sections.
+//! - `keys`: a key index as sections. `sums`: the checksums of its records.
 //! - `manifest`: the current files, and where reading begins.
 //! - `job`: writes both. `load`: reads them. `version`: which snapshot a manifest is.
 //! - `memory`: encodes both without a disk.
@@ -27,6 +27,7 @@ mod manifest;
 mod memory;
 mod renumber;
 mod scan;
+mod sums;
 mod version;
 
 pub(crate) use job::{Capture, checkpoint_room, write_checkpoint};

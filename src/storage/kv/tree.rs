@@ -32,12 +32,13 @@ use prkdb_types::limits;
 pub(crate) use self::keys::common_len;
 use self::page::Page;
 pub use self::{build::Builder, iter::Iter, prefetch::PREFETCH_KEYS};
+pub use crate::log::RecordSum;
 
 /// For a key that does not expire.
 pub const NEVER: i64 = i64::MAX;
 
 /// The position and the expiry of a key's latest record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug)]
 pub struct Leaf {
     /// The segment, by its number in the shard's list.
     pub segment: u32,
@@ -51,9 +52,27 @@ pub struct Leaf {
     pub version: u64,
     /// The log time at which the key expires, or [`NEVER`].
     pub expires_ms: i64,
+    /// The checksum of the record. It only makes reads faster, so comparisons ignore it.
+    pub sum: RecordSum,
 }
 
+impl PartialEq for Leaf {
+    fn eq(&self, other: &Self) -> bool {
+        let fields = |it: &Self| {
+            (it.segment, it.position, it.start, it.partition, it.version, it.expires_ms)
+        };
+        fields(self) == fields(other)
+    }
+}
+
+impl Eq for Leaf {}
+
 impl Leaf {
+    /// Returns the position of its batch in the segment, the start of the record, and its checksum.
+    pub(crate) fn record(&self) -> (u64, u32, RecordSum) {
+        (self.position.into(), self.start, self.sum)
+    }
+
     /// Returns whether the key is expired at a time of the log.
     pub fn is_expired(&self, log_time_ms: i64) -> bool {
         self.expires_ms <= log_time_ms
@@ -63,10 +82,11 @@ impl Leaf {
 /// The writer's handle. There is one.
 ///
 /// ```
-/// use prkdb_storage::kv::tree::{Leaf, NEVER, Tree};
+/// use prkdb_storage::kv::tree::{Leaf, NEVER, RecordSum, Tree};
 ///
 /// let leaf = |version| {
-///     Leaf { segment: 1, position: 0, start: 0, partition: 0, version, expires_ms: NEVER }
+///     let (expires_ms, sum) = (NEVER, RecordSum::NONE);
+///     Leaf { segment: 1, position: 0, start: 0, partition: 0, version, expires_ms, sum }
 /// };
 /// let mut tree = Tree::new();
 /// tree.insert(b"key", leaf(1));

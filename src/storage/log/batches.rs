@@ -10,7 +10,12 @@ use prkdb_types::{
     limits::MAX_DECOMPRESSED_BATCH,
 };
 
-use super::{blocks::BLOCK_BYTES, header::array_at, segments::Segment, views::Views};
+use super::{
+    header::array_at,
+    record_sum::{RecordSum, SMALL_BYTES},
+    segments::Segment,
+    views::Views,
+};
 use crate::{StorageError, bug::bug};
 
 const DECOMPRESS_LIMIT: DecompressLimit = DecompressLimit::new(MAX_DECOMPRESSED_BATCH);
@@ -26,7 +31,7 @@ impl Segment {
     pub(crate) fn with_record<T>(
         &self,
         views: &Views,
-        (position, start): (u64, u32),
+        (position, start, sum): (u64, u32, RecordSum),
         decompressed: impl FnOnce() -> Result<Records, StorageError>,
         visit: impl FnOnce(&RecordView<'_>) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -38,6 +43,12 @@ impl Segment {
         let batch = self.bytes_at(views, position, len)?;
         let at = HEADER_LEN.saturating_add(usize::try_from(start).unwrap_or(usize::MAX));
         let rest = batch.get(at..).unwrap_or_default();
+        if sum != RecordSum::NONE
+            && let Ok(record) = RecordView::first_of(&header, rest)
+            && sum == RecordSum::of(&record, rest)
+        {
+            return visit(&record);
+        }
         self.verify_record(views, position, &batch, at)?;
         visit(&RecordView::first_of(&header, rest).map_err(wrong)?)
     }
@@ -65,7 +76,7 @@ impl Segment {
         at: usize,
     ) -> Result<(), StorageError> {
         let whole = || self.verify_batch(position, batch);
-        if batch.len() <= 2 * BLOCK_BYTES {
+        if batch.len() <= SMALL_BYTES {
             return whole();
         }
         match batch.get(at..).and_then(Records::first_len).filter(|len| *len < batch.len() / 2) {

@@ -15,9 +15,13 @@ use prkdb_types::batch::HEADER_LEN;
 use super::{
     blocks::{BLOCK_BYTES, BlockSums},
     mmap::{GrowingMap, is_resident, prefetch},
+    record_sum::RecordSum,
     segments::Segment,
 };
 use crate::disk::FileViews;
+
+/// The prefetched part of a record whose length is unknown.
+const PREFETCH_BYTES: usize = 160;
 
 /// Each part is made at its first use.
 #[derive(Debug, Default)]
@@ -68,17 +72,26 @@ impl Segment {
         self.already_mapped(&self.views.load(), start, len).is_some_and(is_resident)
     }
 
-    /// Prefetches what [`Segment::with_record`] reads of an uncompressed batch: its header, and the record's first block with
-    /// its checksum. Does not open a closed segment.
-    pub(crate) fn prefetch_record(&self, views: &Views, position: u64, start: u32) {
+    /// Prefetches what [`Segment::with_record`] reads of an uncompressed batch: its header, and the start of the record. For a record
+    /// without a checksum, that is its first block, with the checksum of the block. Does not open a closed segment.
+    pub(crate) fn prefetch_record(
+        &self,
+        views: &Views,
+        (position, start, sum): (u64, u32, RecordSum),
+    ) {
         let in_batch = HEADER_LEN as u64 + u64::from(start);
-        let block = position + in_batch - in_batch % BLOCK_BYTES as u64;
-        for (from, len) in [(position, HEADER_LEN), (block, BLOCK_BYTES)] {
+        let record = if sum == RecordSum::NONE {
+            let block = position + in_batch - in_batch % BLOCK_BYTES as u64;
+            views.blocks.prefetch(block);
+            (block, BLOCK_BYTES)
+        } else {
+            (position + in_batch, PREFETCH_BYTES)
+        };
+        for (from, len) in [(position, HEADER_LEN), record] {
             if let Some(bytes) = self.already_mapped(views, from, len) {
                 prefetch(bytes);
             }
         }
-        views.blocks.prefetch(block);
     }
 
     fn already_mapped<'v>(&self, views: &'v Views, position: u64, len: usize) -> Option<&'v [u8]> {

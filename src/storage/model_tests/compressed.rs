@@ -1,14 +1,20 @@
-//! Reads of keys in compressed batches that are several times as large as the cache, on a disk that flips bits.
+//! Reads of keys on a disk that flips bits, in uncompressed batches and in compressed ones that are several times as large as the cache.
 
-use std::{collections::BTreeMap, ops::Bound, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    path::{Path, PathBuf},
+};
 
 use prkdb_testkit::Rng;
-use prkdb_types::ProducerStamp;
+use prkdb_types::{BatchBuilder, Compression, ProducerStamp};
 
-use super::engine::{COLLECTION, Engine, MEMORY, batch, partition_of, put};
+use super::engine::{COLLECTION, DIR, Engine, MEMORY, batch_of, partition_of, put};
 use crate::{
     Found, KeyRange, StorageError, ValueReader,
     bug::{self, Bug},
+    disk::Disk as _,
+    log::RecordSum,
     sequencer::Condition,
 };
 
@@ -27,11 +33,21 @@ fn write(
     engine: &mut Engine,
     model: &mut Model,
     numbers: impl Iterator<Item = usize>,
+    value_of: impl FnMut(usize) -> Vec<u8>,
+) {
+    write_with(Compression::Lz4, (engine, model), numbers, value_of);
+}
+
+fn write_with(
+    compression: Compression,
+    (engine, model): (&mut Engine, &mut Model),
+    numbers: impl Iterator<Item = usize>,
     mut value_of: impl FnMut(usize) -> Vec<u8>,
 ) {
     let records: Vec<_> = numbers.map(|number| (key(number), Some(value_of(number)))).collect();
     for records in records.chunks(BATCH_RECORDS) {
-        let first = engine.accept(&batch(partition_of(&[0]), records, ProducerStamp::NONE));
+        let builder = BatchBuilder::new(ProducerStamp::NONE, compression);
+        let first = engine.accept(&batch_of(builder, partition_of(&[0]), records));
         engine.commit();
         for (version, (key, value)) in (first..).zip(records) {
             model.insert(key.clone(), (value.clone().unwrap(), version));
@@ -74,8 +90,9 @@ fn draw_position(engine: &Engine, rng: &mut Rng, key: &[u8]) -> (PathBuf, u64) {
     let (_, values) = open_scan(engine);
     let segment = values.segments.get(leaf.segment.into()).unwrap();
     let len = segment.read_batch(leaf.position.into()).unwrap().len();
-    let within = rng.pick(&[8, 61, len, len]);
-    (segment.path.clone(), u64::from(leaf.position) + rng.below(within) as u64)
+    let in_record = (61 + leaf.start as usize + rng.below(30)).min(len - 1);
+    let places = [rng.below(8), rng.below(61), rng.below(len), rng.below(len), in_record];
+    (segment.path.clone(), u64::from(leaf.position) + rng.pick(&places) as u64)
 }
 
 fn run(rng: &mut Rng) -> Result<(), String> {
@@ -86,7 +103,8 @@ fn run(rng: &mut Rng) -> Result<(), String> {
         let len = rng.below(if number < count * 3 / 4 { 60 } else { 700 });
         [rng.bytes(len.min(20)), vec![7; len]].concat()
     };
-    write(&mut engine, &mut model, scattered(count), |number| draw_value(rng, number));
+    let codec = rng.pick(&[Compression::Lz4, Compression::None]);
+    write_with(codec, (&mut engine, &mut model), scattered(count), |it| draw_value(rng, it));
     let (mut scans, mut share) = (Vec::<Scan>::new(), engine.budget.reads().share());
     for _ in 0..40 {
         match rng.below(8) {
@@ -97,7 +115,7 @@ fn run(rng: &mut Rng) -> Result<(), String> {
             1 => drop(share.resize(rng.pick(&[0, 0, 20 << 10, 56 << 10]))),
             2 => {
                 let numbers = scattered(count).skip(rng.below(count));
-                write(&mut engine, &mut model, numbers, |number| draw_value(rng, number));
+                write_with(codec, (&mut engine, &mut model), numbers, |it| draw_value(rng, it));
                 engine.clean();
             }
             _ => {}
@@ -140,7 +158,7 @@ fn run(rng: &mut Rng) -> Result<(), String> {
 #[test]
 fn gets_and_scans_return_the_written_record_or_an_error() {
     let mut rng = Rng::from_env();
-    for _ in 0..prkdb_testkit::sweep(40) {
+    for _ in 0..prkdb_testkit::sweep(60) {
         run(&mut rng).unwrap();
     }
 }
@@ -161,6 +179,58 @@ fn uncompressed_record_is_verified_too() {
     let segment = values.segments.get(leaf.segment.into()).unwrap();
     engine.disk.flip_bit(&segment.path, u64::from(leaf.position) + 120, 0).unwrap();
     assert!(matches!(engine.shard.get(COLLECTION, &key(1)), Err(StorageError::Corrupt { .. })));
+}
+
+#[test]
+fn record_with_a_checksum_is_read_intact_or_not_at_all_after_any_flipped_bit() {
+    let (mut engine, mut model) = (Engine::new(), Model::new());
+    write_with(Compression::None, (&mut engine, &mut model), 0..100, |_| vec![7; 10]);
+    let leaf = engine.shard.leaf(COLLECTION, &key(1)).unwrap();
+    let (_, values) = open_scan(&engine);
+    let segment = values.segments.get(leaf.segment.into()).unwrap();
+    // The header of the batch, and its first three records.
+    let (record, end) = (61 + u64::from(leaf.start), 61 + 3 * u64::from(leaf.start));
+    for (byte, bit) in (0..end).flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
+        let flip =
+            || engine.disk.flip_bit(&segment.path, u64::from(leaf.position) + byte, bit).unwrap();
+        flip();
+        let read = engine.shard.get(COLLECTION, &key(1)).map(Option::unwrap);
+        let is_in_record = (record..record + u64::from(leaf.start)).contains(&byte);
+        assert!(!is_in_record || read.is_err(), "byte {byte}, bit {bit}");
+        check(read, &model[&key(1)], byte < 61 || is_in_record).unwrap();
+        flip();
+    }
+}
+
+#[test]
+fn checksums_of_a_large_index_outlast_a_restart_and_no_read_depends_on_their_file() {
+    let (mut engine, mut model) = (Engine::new(), Model::new());
+    write_with(Compression::None, (&mut engine, &mut model), scattered(33_000), |_| vec![7; 3]);
+    let sums = |engine: &Engine| open_scan(engine).0.map(|(_, leaf)| leaf.sum).collect::<Vec<_>>();
+    let file = |engine: &Engine| {
+        let names = engine.disk.list(Path::new(DIR)).unwrap().into_iter();
+        let mut paths = names
+            .map(|name| Path::new(DIR).join(name))
+            .filter(|it| it.extension().is_some_and(|it| it == "sums"));
+        paths.next().filter(|_| paths.next().is_none()).expect("there is one file of checksums")
+    };
+    let written = sums(&engine);
+    assert!(!written.contains(&RecordSum::NONE));
+    engine.tick();
+    engine.tick();
+    let engine = engine.restart().restart();
+    assert_eq!(sums(&engine), written);
+
+    engine.disk.flip_bit(&file(&engine), 0, 0).unwrap();
+    let engine = engine.restart();
+    assert_ne!(sums(&engine)[0], written[0]);
+    check(engine.shard.get(COLLECTION, &key(0)).map(Option::unwrap), &model[&key(0)], false)
+        .unwrap();
+    engine.disk.remove(&file(&engine)).unwrap();
+    let engine = engine.restart();
+    assert_eq!(sums(&engine), vec![RecordSum::NONE; 33_000]);
+    check(engine.shard.get(COLLECTION, &key(9)).map(Option::unwrap), &model[&key(9)], false)
+        .unwrap();
 }
 
 /// Scans all keys. Returns the decompressed bytes, and whether the scan has read ahead.

@@ -423,7 +423,14 @@ pub(super) fn batch(
     records: &[(Vec<u8>, Option<Vec<u8>>)],
     stamp: ProducerStamp,
 ) -> WriteRequest {
-    let mut builder = BatchBuilder::new(stamp, Compression::Lz4);
+    batch_of(BatchBuilder::new(stamp, Compression::Lz4), partition, records)
+}
+
+pub(super) fn batch_of(
+    mut builder: BatchBuilder,
+    partition: u32,
+    records: &[(Vec<u8>, Option<Vec<u8>>)],
+) -> WriteRequest {
     for (key, value) in records {
         builder.push(4, Some(key), value.as_deref(), &[]).unwrap();
     }

@@ -105,7 +105,7 @@ impl<const N: usize> Newest<N> {
         let Some(root) = root.filter(|root| root.is_large()) else { return };
         for leaf in root.prefetch(keys).leaves() {
             if let Some(segment) = self.segments.get(leaf.segment.into()) {
-                segment.prefetch_record(&segment.views(), leaf.position.into(), leaf.start);
+                segment.prefetch_record(&segment.views(), leaf.record());
             }
         }
     }

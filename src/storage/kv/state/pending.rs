@@ -15,7 +15,7 @@ use crate::{
         codec::{Malformed, Put as _, Take},
     },
     kv::tree::Leaf,
-    log::{LogPosition, entry::Frame},
+    log::{LogPosition, RecordSum, entry::Frame},
 };
 
 /// Memory of a pending record beside its key.
@@ -154,6 +154,7 @@ impl Pending {
                 partition: from.narrow()?,
                 version: from.number()?,
                 expires_ms: from.signed()?,
+                sum: RecordSum::NONE,
             };
             if let Some(renumber) = renumber {
                 leaf.segment = renumber.of_place(leaf.segment, leaf.position)?;
@@ -203,8 +204,8 @@ impl Index {
                 // The clone counts a reference.
                 keys.push(key.clone());
             }
-            let version = record.offset;
-            let leaf = Leaf { segment, position, start, partition, version, expires_ms };
+            let (version, sum) = (record.offset, RecordSum::NONE);
+            let leaf = Leaf { segment, position, start, partition, version, expires_ms, sum };
             self.pending.push(key, Record { producer, leaf, is_tombstone: record.value.is_none() });
         }
     }

@@ -103,7 +103,8 @@ mod tests {
     use super::{super::NEVER, *};
 
     fn leaf(version: u64) -> Leaf {
-        Leaf { segment: 1, position: 2, start: 3, partition: 4, version, expires_ms: NEVER }
+        let sum = crate::log::RecordSum::NONE;
+        Leaf { segment: 1, position: 2, start: 3, partition: 4, version, expires_ms: NEVER, sum }
     }
 
     fn built<'a>(keys: impl Iterator<Item = &'a Vec<u8>>) -> Tree {

@@ -48,7 +48,8 @@ mod tests {
     use crate::kv::tree::{Leaf, NEVER, Tree};
 
     fn leaf(version: u64) -> Leaf {
-        Leaf { segment: 0, position: 0, start: 0, partition: 0, version, expires_ms: NEVER }
+        let sum = crate::log::RecordSum::NONE;
+        Leaf { segment: 0, position: 0, start: 0, partition: 0, version, expires_ms: NEVER, sum }
     }
 
     fn key(number: u32) -> [u8; 4] {

@@ -76,7 +76,8 @@ mod tests {
     use crate::kv::tree::NEVER;
 
     fn leaf(version: u64) -> Leaf {
-        Leaf { segment: 1, position: 0, start: 0, partition: 0, version, expires_ms: NEVER }
+        let sum = crate::log::RecordSum::NONE;
+        Leaf { segment: 1, position: 0, start: 0, partition: 0, version, expires_ms: NEVER, sum }
     }
 
     #[test]

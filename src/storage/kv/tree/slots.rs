@@ -1,4 +1,4 @@
-//! The data of each key in a leaf page: the position of its record in the log (24 bytes), and when
+//! The data of each key in a leaf page: the position of its record in the log and its checksum (28 bytes), and when
 //! it expires (8 bytes, in pages with a key that expires).
 
 #![expect(
@@ -9,35 +9,35 @@
 use std::ops::Range;
 
 use super::{
-    Leaf, NEVER,
+    Leaf, NEVER, RecordSum,
     keys::{clone_entries, grow_by_one},
 };
 use crate::log::prefetch;
 
 /// Bytes of a leaf without its expiry.
-pub(super) const LEAF_SLOT_BYTES: usize = 24;
+pub(super) const LEAF_SLOT_BYTES: usize = 28;
 
 /// A leaf without its expiry.
 pub(super) type LeafSlot = [u8; LEAF_SLOT_BYTES];
 
 /// Returns the bytes of a leaf.
 pub(super) fn slot_of(leaf: Leaf) -> LeafSlot {
-    let Leaf { segment, position, start, partition, version, expires_ms: _ } = leaf;
+    let Leaf { segment, position, start, partition, version, expires_ms: _, sum } = leaf;
     let mut slot = [0; LEAF_SLOT_BYTES];
-    let words = [segment, position, start, partition];
+    let words = [segment, position, start, partition, sum.0];
     for (bytes, word) in slot.as_chunks_mut::<4>().0.iter_mut().zip(words) {
         bytes.copy_from_slice(&word.to_le_bytes());
     }
-    slot[16..].copy_from_slice(&version.to_le_bytes());
+    slot[20..].copy_from_slice(&version.to_le_bytes());
     slot
 }
 
 /// Returns the leaf with these bytes.
 pub(super) fn leaf_of(slot: &LeafSlot, expires_ms: i64) -> Leaf {
     let word = |at: usize| u32::from_le_bytes([slot[at], slot[at + 1], slot[at + 2], slot[at + 3]]);
-    let version = u64::from(word(16)) | u64::from(word(20)) << 32;
+    let version = u64::from(word(20)) | u64::from(word(24)) << 32;
     let (segment, position, start, partition) = (word(0), word(4), word(8), word(12));
-    Leaf { segment, position, start, partition, version, expires_ms }
+    Leaf { segment, position, start, partition, version, expires_ms, sum: RecordSum(word(16)) }
 }
 
 /// When the keys of a page expire, in the order of the keys; nothing if none does.

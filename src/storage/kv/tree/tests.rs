@@ -14,7 +14,15 @@ type Model = BTreeMap<Vec<u8>, Leaf>;
 fn leaf(version: u64) -> Leaf {
     // Some expire, most do not: pages of both kinds are split and merged.
     let expires_ms = if version % 7 == 3 { version.cast_signed() } else { NEVER };
-    Leaf { segment: 3, position: 7, start: 1, partition: 2, version, expires_ms }
+    Leaf {
+        segment: 3,
+        position: 7,
+        start: 1,
+        partition: 2,
+        version,
+        expires_ms,
+        sum: RecordSum::NONE,
+    }
 }
 
 /// A small generator, so that a failure repeats: splitmix64.
