@@ -78,6 +78,42 @@ fn the_last_node_goes_on_alone_and_the_old_majority_cannot_come_back() {
 }
 
 #[test]
+fn emptied_voters_do_not_bootstrap_a_second_cluster_after_a_recovery() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, "put k kept");
+    cluster.catch_up(2);
+    cluster.kill(&[0, 1]);
+    cluster.must(2, &cluster.planned(2, "--lost 1,2"));
+    cluster.kill(&[2]);
+    cluster.start_again(&[2]);
+    // As after the takeover by a standby, their options do not name the survivor.
+    for lost in [0, 1] {
+        fs::remove_dir_all(cluster.data(lost)).unwrap();
+        cluster.spawn_alone(lost, &[]);
+        wait_until("the node refuses clients", || cluster.has_logged(lost, "expects a member"));
+    }
+
+    cluster.kill(&[0, 1]);
+    [0, 1].into_iter().for_each(|lost| fs::remove_dir_all(cluster.data(lost)).unwrap());
+    let survivor = cluster.addresses[2].to_string();
+    cluster.start_alone(0, &["--join", &survivor]);
+    cluster.insist(0, "get k");
+    cluster.insist(2, "member remove 2 --yes");
+    cluster.says(2, 3, "member remove 2 --yes");
+}
+
+#[test]
+fn a_recovery_does_not_suggest_declaring_a_rejoining_node_lost() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, "put k kept");
+    cluster.catch_up(2);
+    cluster.kill(&[0, 1]);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.spawn(1, &[]);
+    cluster.insist(2, "recover --lost 1 --dry-run");
+}
+
+#[test]
 fn positions_and_versions_of_lost_writes_match_no_new_write() {
     let mut cluster = Cluster::start(3);
     cluster.insist(0, "collection create events --no-index --partitions 1 --if-not-exists");

@@ -64,6 +64,8 @@ struct Recovery<'a> {
     lost: BTreeSet<u64>,
     /// Set by the first plan.
     reply: Option<v1::RecoverReply>,
+    /// The members without the standbys, as the first survey found them.
+    voters: Vec<v1::Member>,
 }
 
 /// Recovers the cluster, or returns the plan of a dry run.
@@ -89,8 +91,13 @@ pub async fn recover(
         return Err(Failure::new(ErrorCode::IdentityMismatch, message)
             .with_hint("prkdb recover --dry-run shows it"));
     }
-    let mut recovery =
-        Recovery { node, asks, lost: asks.lost.iter().copied().collect(), reply: None };
+    let mut recovery = Recovery {
+        node,
+        asks,
+        lost: asks.lost.iter().copied().collect(),
+        reply: None,
+        voters: Vec::new(),
+    };
     let mut reason = "the members have not answered yet".into();
     let rounds = async {
         loop {
@@ -126,6 +133,8 @@ impl Recovery<'_> {
         }
         if self.reply.is_none() {
             self.probe(&survivors).await?;
+            let voters = survivors.members().into_values().filter(|it| !it.is_standby);
+            self.voters = voters.map(to_wire).collect();
         }
         let rejoining = self.rejoining(&survivors).await;
         let wall_ms = self.node.clock().wall_ms();
@@ -156,6 +165,10 @@ impl Recovery<'_> {
             ask(node, survivors.leader(shard)?, (fence, shard), Step::Tidy(tidy)).await?;
         } else {
             (1..survivors.shards()).try_for_each(|shard| survivors.leader(shard).map(drop))?;
+            if self.voters.iter().any(|it| self.lost.contains(&it.node_id)) {
+                let expect = Step::Expect(Probe { members: self.voters.clone() });
+                ask(node, survivors.leader(0)?, (fence, 0), expect).await?;
+            }
             let settled =
                 ask(node, survivors.leader(0)?, (fence, 0), Step::Settle(Plain {})).await?;
             let planned = BTreeSet::from_iter(reply.changes.clone());

@@ -1,8 +1,9 @@
 //! Remembers removed members, so that the cluster does not assign their IDs to other machines, and so that a replaced
-//! node returns in its role instead of bootstrapping a second cluster. An entry has no effect while its ID is a member.
+//! or lost node returns in its role instead of bootstrapping a second cluster. An entry has no effect while its ID is a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_proto::v1;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -22,7 +23,7 @@ const ENTRIES_MAX: usize = 1000;
 pub(in crate::cluster) struct Former {
     /// The cluster that stored the list. A restored backup is another cluster.
     cluster: [u8; 16],
-    /// The last recovery before the list was stored. A later recovery has chosen new members, and expects no others.
+    /// The last recovery before the list was stored. A later recovery expects only the nodes that it has declared lost.
     #[serde(default)]
     recovery: u64,
     nodes: BTreeMap<u64, Entry>,
@@ -119,6 +120,23 @@ impl Former {
             let size = self.nodes.values().map(|it| it.expected_below).fold(members, usize::max);
             self.nodes.entry(member.node_id).and_modify(|entry| entry.expected_below = size);
         }
+    }
+
+    /// Expects the voters that a recovery has removed, as if they were replaced. `before` lists all voters before it.
+    pub(in crate::cluster) async fn expect_lost(
+        node: &Node,
+        before: Vec<v1::Member>,
+    ) -> Result<(), Failure> {
+        let (turn, size, left) =
+            (Turn::unchecked(node).await?, before.len(), node.cluster().members());
+        let lost =
+            before.into_iter().filter(|it| left.iter().all(|left| left.node_id != it.node_id));
+        let note = |former: &mut Self| {
+            for (v1::Member { address, node_id, .. }, size) in lost.zip((0..=size).rev()) {
+                former.note_removal(Member { address, node_id, is_standby: false }, true, size);
+            }
+        };
+        Self::change(node, turn, note).await
     }
 
     /// Returns the replaced voters that have neither returned nor got a successor.

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use super::{contents, offsets, preview, settle, waiting};
 use crate::{
     Node, VERSION,
-    cluster::join::{admission::node_of, bootstrap::settle_time},
+    cluster::join::{admission::node_of, bootstrap::settle_time, former::Former},
     config::SHARDS_MAX,
     fence, groups,
     outcome::Failure,
@@ -136,6 +136,7 @@ async fn take(node: Arc<Node>, request: Request) -> Result<Reply, Failure> {
         Step::LowerOffsets(_) => {
             reply.changes = Box::pin(groups::restored::lower_offsets_in(&node, shard)).await?;
         }
+        Step::Expect(voters) => Box::pin(Former::expect_lost(&node, voters.members)).await?,
         Step::Settle(_) => reply.changes = Box::pin(settle::settle(&node)).await?,
     }
     Ok(reply)
