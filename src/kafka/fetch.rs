@@ -30,8 +30,11 @@ const FETCH_BYTES_MAX: usize = 50 << 20;
 const THROTTLE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Clients with an older version of `Fetch`, such as kafka-go, misread a batch without records. Kafka does not send one in a
-/// plain topic, so they must not get one for a gap.
+/// plain topic or at the end of a partition, so they must not get one for a gap, or for the last records after a sweep.
 const PASSES_GAPS: i16 = 11;
+
+/// The ends of the client IDs with which Kafka Streams fills its local state from a topic.
+const STATE_READERS: [&str; 2] = ["-restore-consumer", "-global-consumer"];
 
 /// The isolation level `read_committed`.
 pub(super) const READ_COMMITTED: i8 = 1;
@@ -247,7 +250,14 @@ impl Cursor<'_> {
 
     fn check_in_range(&self, call: &Call, shard: &Shard, log_start: u64) -> Result<()> {
         let (from, log_end) = (self.next_offset, self.data.log_end);
-        if prkdb_node::read::is_in_range(from, log_start, log_end) {
+        // Such a state has lost writes, and Streams discards it only after this error. Other readers would skip records.
+        let has_lost_state = from > log_start
+            && STATE_READERS.iter().any(|end| call.client_id.ends_with(end))
+            && shard
+                .gaps(self.place.partition)
+                .iter()
+                .any(|gap| gap.start < from && from < gap.end);
+        if prkdb_node::read::is_in_range(from, log_start, log_end) && !has_lost_state {
             return Ok(());
         }
         // The offset becomes valid when the recovery ends, or when the mirror has copied it. A reset to the latest offset
@@ -285,7 +295,7 @@ impl Cursor<'_> {
                 let is_gap = is_gap(shard.start_of_hidden(partition, from)..from);
                 // In a mirror, the marker of a transaction leaves a hole, so such clients would often meet one at the end.
                 let is_copied_hole = self.route.collection.layout.mirror.is_some();
-                if (is_gap || is_copied_hole) && call.version < PASSES_GAPS {
+                if (is_gap || is_copied_hole || !is_aborted) && call.version < PASSES_GAPS {
                     self.end_before_gap(first, bounds);
                     return Ok(true);
                 }
