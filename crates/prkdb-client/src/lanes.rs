@@ -59,7 +59,8 @@ pub const FAMILY_MARK: u8 = 0x7d;
 /// of the stable API.
 #[doc(hidden)]
 pub const COMMAND_MARK: u8 = 0x7c;
-/// As [`COMMAND_MARK`], for a command that writes as a family.
+/// As [`COMMAND_MARK`], for a command that writes as a family. Such a command does not use the first ID, which names the
+/// family: `revert` of version 0.1.9 would select only the writes of that ID.
 #[doc(hidden)]
 pub const COMMAND_FAMILY_MARK: u8 = 0x7b;
 
@@ -79,7 +80,7 @@ impl Family {
         }
         let [mark, .., high, low] = &mut self.last;
         *mark = FAMILY_MARK;
-        [*high, *low] = u16::from_be_bytes([*high, *low]).wrapping_add(1).to_be_bytes();
+        [*high, *low] = u16::from_be_bytes([*high, *low]).wrapping_add(1).max(1).to_be_bytes();
         self.left -= 1;
         Ok(u64::from_be_bytes(self.last))
     }
@@ -124,7 +125,8 @@ impl Lanes {
 
     /// Restricts all later lanes to these ids, and their writes to one collection. Only the first call counts.
     pub(crate) fn pin(&self, ids: Range<u64>, collection: u32) {
-        self.pin.get_or_init(|| Pin { ids, used_ids: AtomicU64::new(0), collection });
+        let used_ids = AtomicU64::new((ids.start >> 56 == u64::from(COMMAND_FAMILY_MARK)).into());
+        self.pin.get_or_init(|| Pin { ids, used_ids, collection });
     }
 
     /// Makes all later producer ids belong to one family.
