@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks rolling upgrades from the newest released commit in the table of CHANGELOG.md, with upgrade-check.sh and
-# tests/kafka/upgrade.py, and the refusal of the release before it. The first run builds both.
+# Checks rolling upgrades from the newest released commit in the table of CHANGELOG.md, with upgrade-check.sh,
+# upgrades_check.py and tests/kafka/upgrade.py, and the refusal of the release before it. The first run builds both.
 # usage: previous-release.sh PRKDB-BINARY
 set -euo pipefail
 new=$(realpath "${1:?usage: previous-release.sh PRKDB-BINARY}")
@@ -16,3 +16,4 @@ echo "upgrading from ${commits[0]}"
 "$project/tests/checks/upgrade-check.sh" "$previous" "$new" --standby
 PRKDB_OLD=$previous "$project/tests/kafka/run.sh" "$new" upgrade.py
 "$project/tests/checks/old_release_check.py" "$older" "$previous" "$new"
+"$project/tests/checks/upgrades_check.py" "$previous" "$new"

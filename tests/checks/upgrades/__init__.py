@@ -1,0 +1,1 @@
+"""The situations of `upgrades_check.py`."""
