@@ -153,6 +153,7 @@ fn request(method: &str) -> Bytes {
                 scopes: vec![Scope { collection, ..Default::default() }],
                 destination: Some(Destination::GroupLike("others".to_owned())),
                 allow_new: true,
+                strict: false,
             })
         }
         "Admin/ResetConsumerOffset" => bytes(&v1::ResetConsumerOffsetRequest {

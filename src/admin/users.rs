@@ -359,7 +359,12 @@ pub(super) async fn revoke_token(
         let (own, now_ms) = (login_of(context, owner), context.node.clock().wall_ms());
         let also_revoked = created::settle(user, &id, own, (choice, now_ms))?;
         let info = Some(describe_token(owner, &id, &user.tokens.remove(&id).ok_or_else(unknown)?));
-        Ok(v1::RevokeTokenReply { info, has_password: user.password.is_some(), also_revoked })
+        Ok(v1::RevokeTokenReply {
+            info,
+            has_password: user.password.is_some(),
+            also_revoked,
+            has_settled_created: true,
+        })
     };
     let reply = edit(context, owner, revoke).await?;
     reply.also_revoked.iter().for_each(|credential| context.changes(credential));

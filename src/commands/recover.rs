@@ -72,6 +72,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     Box::pin(check_lost(&session.options, &client.server(), &plan.removed)).await?;
     if !plan.shards.is_empty() {
         check_version(session, &client).await?;
+        check_archive(&plan.changes, ignore_archive)?;
     }
     session.output.list(PLAN, plan.shards.iter().map(row).collect(), &session.stderr)?;
     if plan.is_unchanged {
@@ -175,6 +176,18 @@ async fn check_version(session: &Session, client: &Client) -> Result {
     let message = "cannot recover: the nodes run version 0.1.5, which would reuse the offsets of the lost records";
     Err(Failure::of(ErrorCode::MemberRefused, message)
         .hint("restart all remaining nodes with this version of prkdb, and run the command again")
+        .into())
+}
+
+/// Refuses the plan of version 0.1.9 for a cluster with an archive, because that version only warns of newer writes there.
+fn check_archive(changes: &[String], ignore_archive: bool) -> Result {
+    let is_warning =
+        |it: &&String| it.starts_with("the newest restore point of the archive is from");
+    let Some(warning) = changes.iter().find(is_warning).filter(|_| !ignore_archive) else {
+        return Ok(());
+    };
+    Err(Failure::of(ErrorCode::MemberRefused, format!("the nodes run version 0.1.9; {warning}"))
+        .hint("restart them with this version, which compares the archive with their logs; or add --ignore-archive")
         .into())
 }
 

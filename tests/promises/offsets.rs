@@ -37,6 +37,7 @@ impl Run {
             scopes: vec![Scope { collection: self.expected.name.clone(), partitions }],
             destination: Some(to),
             allow_new: true,
+            strict: false,
         };
         let mut plan = Vec::new();
         // A plan is refused if retention has passed it meanwhile.

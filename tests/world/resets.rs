@@ -164,6 +164,7 @@ async fn plan(
         scopes: vec![Scope { collection: COLLECTION.to_owned(), partitions: Vec::new() }],
         destination: Some(Destination::Offset(offset)),
         allow_new: true,
+        strict: false,
     };
     let offsets = client.plan_offset_reset(request).await?.offsets;
     Ok(wire::ResetConsumerOffsetRequest { group: group.to_owned(), offsets, ..Default::default() })

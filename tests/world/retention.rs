@@ -73,6 +73,7 @@ async fn reset(client: &Client, group: &str, known: Range<u64>) -> Result<u64, C
         scopes: vec![Scope { collection: COLLECTION.to_owned(), partitions: Vec::new() }],
         destination: Some(Destination::Offset(wanted)),
         allow_new: true,
+        strict: false,
     };
     let offsets = client.plan_offset_reset(request).await?.offsets;
     let (start, new) = (offsets[0].log_start, wanted.max(offsets[0].log_start));

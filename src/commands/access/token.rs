@@ -6,7 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use prkdb_client::wire::{self, revoke_token_request::Created};
 use prkdb_documents::{
     access::{self, LISTED_TOKENS, TOKENS},
-    failure::Result,
+    failure::{Failure, Result},
     values,
 };
 
@@ -111,6 +111,9 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
                 session.stderr.notice(&format!("also revoked {}", revoked.also_revoked.join(", ")));
             }
             let info = revoked.info.unwrap_or_default();
+            if created == Created::Revoke && !revoked.has_settled_created {
+                return Err(without_cascade(&info).into());
+            }
             if revoked.has_password {
                 session.stderr.notice(&format!(
                     "the password of {0} stays valid; to change it: prkdb user password {0}",
@@ -121,6 +124,17 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             session.output.done(&access::revoked(info), &done)
         }
     }
+}
+
+fn without_cascade(token: &wire::TokenInfo) -> Failure {
+    let message = format!(
+        "token {} is revoked, but the credentials that it has created are not, because the node runs version 0.1.9",
+        token.id
+    );
+    Failure::partial(message).hint(format!(
+        "revoke the other tokens of {} that prkdb token list shows, and change the password",
+        token.user
+    ))
 }
 
 /// Returns the expiry of a token whose lifetime is shorter than requested.

@@ -63,6 +63,10 @@ pub async fn plan_reset(
     request: v1::PlanOffsetResetRequest,
 ) -> Result<v1::PlanOffsetResetReply, Failure> {
     admit(context, Action::Observe, &request.group)?;
+    if request.strict {
+        let hint = "remove it, and check clamped_from in the output of --dry-run -o json";
+        return Err(invalid("this node does not support --strict").with_hint(hint));
+    }
     context.node.catch_up_catalog().await?;
     if let Some(Destination::GroupLike(other)) = &request.destination {
         context.authorise(Action::Observe, Resource::Group(other))?;

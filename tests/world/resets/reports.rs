@@ -123,6 +123,7 @@ pub(super) async fn check_moving_log_start(client: &Client) {
             scopes: vec![Scope { collection: NAME.to_owned(), partitions: Vec::new() }],
             destination: Some(Destination::Offset(offset)),
             allow_new: true,
+            strict: false,
         };
         let offsets = client.plan_offset_reset(request).await.unwrap().offsets;
         resets.push(wire::ResetConsumerOffsetRequest {
@@ -173,6 +174,7 @@ pub(super) async fn check_expiring(client: &Client) {
             scopes: vec![Scope { collection: NAME.to_owned(), partitions: Vec::new() }],
             destination: Some(Destination::Offset(1)),
             allow_new: true,
+            strict: false,
         };
         let planned = client.plan_offset_reset(request).await.unwrap().offsets;
         assert_eq!(planned[0].is_expiring, is_expiring, "{planned:?}");
