@@ -198,11 +198,14 @@ SHAPES = [
 ]
 
 
-def expect_from_all(readers, expected):
+def expect_from_all(readers, expected, has_transactions=False):
     """Waits until each reader has printed the expected values, and fails at the first surplus value."""
 
     def has_all(name):
         seen = Counter(readers[name][:])
+        if has_transactions and name.startswith("kafka-go"):
+            # It does not know control batches, so it delivers the marker of a transaction, as it does from Kafka.
+            del seen["\0" * 6]
         assert seen <= Counter(expected), f"{name} has read {readers[name][:50]} instead of {expected}"
         return seen == Counter(expected)
 
@@ -212,13 +215,13 @@ def expect_from_all(readers, expected):
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_every_client_reads_the_remaining_records_once(node, request, shape):
-    """kafka-go repeated its partition without end if cleaning had removed the last batch."""
+    """kafka-go would repeat its partition without end if it got an empty batch in place of a removed last batch."""
     expected = values(shape(node))
     readers = {name: follow(request, command(name, node.bootstrap, "t")) for name in NAMES}
     # Each round trip to partition 0 gives the clients time to fetch at the end of partition 1.
     for number, partition in enumerate([0, 0, 0, 1, 0]):
         expected += values(write(node, [(KEYS[partition], f"next-{number}")], partition=partition))
-        expect_from_all(readers, expected)
+        expect_from_all(readers, expected, has_transactions=shape is erased_transaction_at_the_end)
 
 
 def test_every_running_client_reads_the_collection_that_reuses_its_name(node, request):
