@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Checks `clean`, the periodic sweep and `batch-put --sync` together with reverts, readers, splits, mirrors and the archive.
 
+It also checks reads by key from damaged files, resets of offsets, and the old voters after a takeover.
+
 usage: combinations_check.py PRKDB-BINARY [NAME...]
 
 Each name selects one situation, or a group of situations that share their nodes. Each group is a file in `combinations`.
@@ -10,8 +12,23 @@ import sys
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from combinations import archives, mirrors, parents, readers, replicas, reverts, splits, sweeps
+from combinations import (
+    archives,
+    damage,
+    deletions,
+    mirrors,
+    parents,
+    readers,
+    replicas,
+    resets,
+    reverts,
+    splits,
+    sums,
+    sweeps,
+    takeovers,
+)
 from combinations.groups import run
 
 if __name__ == "__main__":
-    run([it.GROUP for it in (splits, replicas, mirrors, reverts, readers, sweeps, parents, archives)], sys.argv[1], sys.argv[2:])
+    files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
+    run([*(it.GROUP for it in files), deletions.REPLICATED], sys.argv[1], sys.argv[2:])

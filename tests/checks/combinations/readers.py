@@ -187,9 +187,9 @@ def readers_continue_after_a_rename_and_clean(table: Table) -> None:
         reader.follow()
 
 
-def let_retention_pass(table: Table) -> None:
+def let_retention_pass(table: Table, suffix: str = "clock") -> None:
     """Waits until a tombstone retention has passed, by the clock of the node."""
-    clock = Table(table.cluster, f"{table.name}-clock", table.second)
+    clock = Table(table.cluster, f"{table.name}-{suffix}", table.second)
     clock.create(BRIEF_TOMBSTONES, "a")
     clock.delete("a")
     clock.remove_tombstones()
