@@ -11,6 +11,9 @@ use super::blocks::BLOCK_BYTES;
 /// A batch up to this size is verified as a whole. A larger record is verified by its blocks.
 pub(super) const SMALL_BYTES: usize = 2 * BLOCK_BYTES;
 
+/// The multiplier of Fibonacci hashing, whose highest bits depend on every bit of the input.
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+
 /// Covers the bytes and the timestamp of a record. The key index has its offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordSum(pub(crate) u32);
@@ -30,8 +33,8 @@ impl RecordSum {
     pub(crate) fn of(record: &RecordView<'_>, bytes: &[u8]) -> Self {
         let len = Records::first_len(bytes).filter(|len| *len <= SMALL_BYTES);
         let Some(bytes) = len.and_then(|len| bytes.get(..len)) else { return Self::NONE };
-        let time = record.timestamp_ms.to_le_bytes();
-        let halves = time.as_chunks().0.iter().map(|half| u32::from_le_bytes(*half));
-        Self(halves.fold(crc32c(bytes), |sum, half| sum ^ half))
+        let time = record.timestamp_ms.cast_unsigned().wrapping_mul(GOLDEN_RATIO);
+        let [a, b, c, d, ..] = time.to_be_bytes();
+        Self(crc32c(bytes) ^ u32::from_be_bytes([a, b, c, d]))
     }
 }
