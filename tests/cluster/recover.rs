@@ -106,7 +106,7 @@ fn emptied_voters_do_not_bootstrap_a_second_cluster_after_a_recovery() {
 }
 
 #[test]
-fn a_recovery_does_not_suggest_declaring_a_rejoining_node_lost() {
+fn a_recovery_counts_an_emptied_voter_that_responds_as_a_survivor() {
     let mut cluster = Cluster::start(3);
     cluster.insist(0, "put k kept");
     cluster.catch_up(2);

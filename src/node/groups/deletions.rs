@@ -41,7 +41,7 @@ pub(super) async fn missed(node: &Node, group: &Group, route: &Route) -> Vec<u32
         .collect()
 }
 
-/// Refuses to copy the offsets of a group in some partitions if it has missed a deletion there. A copy has a new time, so
+/// Refuses to copy or shift the offsets of a group in some partitions if it has missed a deletion there. The commit has a new time, so
 /// nobody would be told afterwards.
 pub(super) async fn check_copy(
     context: &Context,

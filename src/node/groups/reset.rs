@@ -89,14 +89,7 @@ pub async fn plan_reset(
         omitted: Vec::new(),
     };
     let destination = request.destination.ok_or_else(|| invalid("a destination is missing"))?;
-    let timestamp_ms = match &destination {
-        Destination::TimestampMs(time_ms) => Some(*time_ms),
-        Destination::BackMs(back_ms) => {
-            let back_ms = i64::try_from(*back_ms).unwrap_or(i64::MAX);
-            Some(node.clock().wall_ms().saturating_sub(back_ms))
-        }
-        _ => None,
-    };
+    let timestamp_ms = time_of(node, &destination);
     let is_shift = matches!(destination, Destination::Shift(_));
     if let Destination::Targets(targets) = destination {
         planner.add_targets(targets.targets).await?;
@@ -111,6 +104,9 @@ pub async fn plan_reset(
         let scopes = planner.scopes(&named)?;
         if !request.allow_new {
             planner.check_known(&request.group, &scopes)?;
+        }
+        if is_shift {
+            Box::pin(super::deletions::check_copy(context, &request.group, &scopes)).await?;
         }
         planner.add_scopes(scopes, &destination, timestamp_ms).await?;
     }
@@ -130,6 +126,18 @@ pub async fn plan_reset(
         has_hidden_offsets,
         warnings,
     })
+}
+
+/// Returns the time that a destination means, if it is a time.
+fn time_of(node: &Node, destination: &Destination) -> Option<i64> {
+    match destination {
+        Destination::TimestampMs(time_ms) => Some(*time_ms),
+        Destination::BackMs(back_ms) => {
+            let back_ms = i64::try_from(*back_ms).unwrap_or(i64::MAX);
+            Some(node.clock().wall_ms().saturating_sub(back_ms))
+        }
+        _ => None,
+    }
 }
 
 fn warning_of_omitted(group: &str, partitions: &[String]) -> Option<String> {
