@@ -200,7 +200,7 @@ fn record_with_a_checksum_is_read_intact_or_not_at_all_after_any_flipped_bit() {
         check(read, &model[&key(1)], byte < 61 || is_in_record).unwrap();
         // The same damage in both halves of a number must not cancel out.
         let flip_later = || {
-            engine.disk.flip_bit(&segment.path, u64::from(leaf.position) + byte + 4, bit).unwrap()
+            engine.disk.flip_bit(&segment.path, u64::from(leaf.position) + byte + 4, bit).unwrap();
         };
         flip_later();
         check(engine.shard.get(COLLECTION, &key(1)).map(Option::unwrap), &model[&key(1)], true)
