@@ -9,7 +9,7 @@ use prkdb_proto::{
     scan_page::{EncodedRows, RowView},
     v1,
 };
-use tonic::{Status, Streaming};
+use tonic::{Request, Status};
 
 use crate::{
     attempts::{Attempts, Fault, Next},
@@ -18,6 +18,7 @@ use crate::{
     kv::Consistency,
     link::Link,
     pool::Borrowed,
+    replies::Replies,
     shared::Shared,
 };
 
@@ -109,7 +110,7 @@ impl Scan {
 /// It has a connection of its own, so that rows that wait for their reader delay no other call.
 #[derive(Debug)]
 pub struct ScanStream {
-    pages: Streaming<Bytes>,
+    pages: Replies<Bytes>,
     /// The connection and the pool that it returns to, until the last page.
     borrowed: Option<(Arc<Shared>, Arc<Link>)>,
     address: String,
@@ -140,10 +141,12 @@ impl ScanStream {
     }
 
     async fn attempt(shared: &Arc<Shared>, address: &str, scan: &Scan) -> Result<Self, Fault> {
-        if scan.request.count_only {
-            // One short answer.
+        // One short answer, or a scan without a socket, delays no other call.
+        if scan.request.count_only || shared.options.direct.is_some() {
             let link = shared.pool.at(address).await?;
-            return Self::begin(&link, scan, None).await;
+            if scan.request.count_only || link.direct().is_some() {
+                return Self::begin(&link, scan, None).await;
+            }
         }
         let Borrowed { link, was_idle } = shared.pool.borrow(address).await?;
         let lender = Some((Arc::clone(shared), Arc::clone(&link)));
@@ -160,7 +163,11 @@ impl ScanStream {
         scan: &Scan,
         borrowed: Option<(Arc<Shared>, Arc<Link>)>,
     ) -> Result<Self, Fault> {
-        let opened = codec::open(link, scan.request.clone()).await;
+        let request = Request::new(scan.request.clone());
+        let opened = match link.direct() {
+            Some(direct) => direct.scan(request).await.map(Replies::direct),
+            None => codec::open(link, request).await.map(Replies::received),
+        };
         let mut pages = opened.map_err(|status| link.fault(status))?;
         let first = pages.message().await.map_err(|status| link.fault(status))?;
         let mut stream = Self {

@@ -2,12 +2,19 @@
 
 use std::{fmt::Debug, pin::Pin};
 
-use tonic::{Request, Response, Status, codegen::BoxStream};
+use bytes::Bytes;
+use tonic::{
+    Request, Response, Status,
+    codegen::{BoxStream, tokio_stream::Stream},
+};
 
 use crate::v1;
 
 /// A call in progress.
 pub type Call<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
+
+/// The requests of a batch stream.
+pub type Batches = Pin<Box<dyn Stream<Item = v1::ProduceRequest> + Send>>;
 
 /// The most frequent calls of the HTTP API, in the name of one caller. Each runs the handler of the gRPC method with its name.
 #[expect(missing_docs, reason = "the methods are those of the services")]
@@ -20,6 +27,11 @@ pub trait Direct: Debug + Send + Sync {
     fn put(&self, request: Request<v1::PutRequest>) -> Call<'_, v1::WriteReply>;
 
     fn delete(&self, request: Request<v1::DeleteRequest>) -> Call<'_, v1::WriteReply>;
+
+    /// Returns each [`v1::ScanReply`] encoded, so that its rows are not copied.
+    fn scan(&self, request: Request<v1::ScanRequest>) -> Call<'_, BoxStream<Bytes>>;
+
+    fn produce(&self, request: Request<Batches>) -> Call<'_, BoxStream<v1::ProduceReply>>;
 
     fn list_offsets(
         &self,

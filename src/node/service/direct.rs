@@ -5,14 +5,16 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use prkdb_proto::{
-    direct::{Call, Direct},
+    direct::{Batches, Call, Direct},
     v1::{self, kv_server::Kv as _, stream_server::Stream as _},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, codegen::BoxStream};
 
-use super::{Identified, KvService, StreamService};
+use super::{Identified, KvService, StreamService, pages::Reply};
 use crate::{
     Node,
     context::Admission,
@@ -39,7 +41,7 @@ pub fn direct_calls(node: &Arc<Node>, caller: &Caller, own: IpAddr) -> Option<Ar
     if node.config().is_private {
         return None;
     }
-    // A direct call ends with its HTTP request, and a stopping node completes those before its services stop.
+    // A direct call works only during an HTTP request, and a stopping node completes those before its services stop.
     let (admission, stop) = (Admission::of_node(node), CancellationToken::new());
     // All anonymous callers share one client.
     let address = if caller.principal == Principal::Anonymous { Some(own) } else { caller.address };
@@ -78,6 +80,17 @@ impl Direct for DirectCalls {
 
     fn delete(&self, request: Request<v1::DeleteRequest>) -> Call<'_, v1::WriteReply> {
         self.kv.delete(self.admitted(OF_KEYS, request))
+    }
+
+    fn scan(&self, request: Request<v1::ScanRequest>) -> Call<'_, BoxStream<Bytes>> {
+        Box::pin(async {
+            let (_, opened) = self.kv.open_scan(self.admitted("Kv/Scan", request)).await?;
+            Ok(opened.map(|pages| pages.map_ok(Reply::into_bytes).boxed()))
+        })
+    }
+
+    fn produce(&self, request: Request<Batches>) -> Call<'_, BoxStream<v1::ProduceReply>> {
+        Box::pin(self.streams.open_produce(self.admitted("Stream/Produce", request)))
     }
 
     fn list_offsets(

@@ -6,30 +6,25 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf as _, Bytes};
-use futures_util::{
-    StreamExt as _,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use prkdb_driver::signal::lock;
-use prkdb_proto::v1::ProduceRequest;
+use prkdb_proto::{direct::Batches, v1::ProduceRequest};
 use prost::Message as _;
 use tonic::{Request, Streaming, body::Body, codegen::http};
 
 use super::pages::PREFIX_BYTES;
+use crate::Node;
 
 const BATCH_STREAMS: [&str; 2] = ["/prkdb.v1.Stream/Produce", "/prkdb.v1.Kv/BatchPut"];
 /// Smaller messages are copied, because a cached batch keeps its whole buffer in memory.
 const SHARED_BYTES_MIN: usize = 64 << 10;
 
-/// The requests of a batch stream. They end when the client disconnects or sends an invalid message.
-pub(super) type Requests = BoxStream<'static, ProduceRequest>;
-
 /// An extension of a request, with the body that tonic does not get.
 #[derive(Clone)]
 struct RawBody(Arc<Mutex<Body>>);
 
-/// Moves the body of a client's batch stream into an extension, for [`requests`]. Returns the body for tonic.
+/// Moves the body of a client's batch stream into an extension, for [`decode`]. Returns the body for tonic.
 pub(crate) fn divert_batches(head: &mut http::request::Parts, body: Body) -> Body {
     if !BATCH_STREAMS.contains(&head.uri.path()) {
         return body;
@@ -38,17 +33,21 @@ pub(crate) fn divert_batches(head: &mut http::request::Parts, body: Body) -> Bod
     Body::empty()
 }
 
-/// Returns the requests of a call.
-pub(super) fn requests(mut call: Request<Streaming<ProduceRequest>>, bytes_max: usize) -> Requests {
+/// Returns the call with its decoded requests. They end when the client disconnects or sends an invalid message.
+pub(super) fn decode(
+    node: &Node,
+    mut call: Request<Streaming<ProduceRequest>>,
+) -> Request<Batches> {
     let Some(RawBody(body)) = call.extensions_mut().remove::<RawBody>() else {
-        return tokio_stream::StreamExt::map_while(call.into_inner(), Result::ok).boxed();
+        return call.map(|it| tokio_stream::StreamExt::map_while(it, Result::ok).boxed());
     };
+    let bytes_max = node.config().max_message;
     let frames = Frames::new(std::mem::take(&mut *lock(&body)));
     let decoded = stream::unfold(frames, move |mut frames| async move {
         let message = frames.message(bytes_max).await?;
         Some((ProduceRequest::decode(message).ok()?, frames))
     });
-    decoded.boxed()
+    call.map(|_| decoded.boxed())
 }
 
 struct Frames {

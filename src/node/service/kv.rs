@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     convert::{self, ReplyShape, Routed, write_reply},
-    exchange, expire, gathered, pages,
+    exchange, expire, gathered, inbound, pages,
     produce::{self, BatchCall},
     scan,
     split_repeats::Change,
@@ -49,6 +49,23 @@ impl KvService {
     /// Returns the service of a node. Its streams end when `stop` is cancelled.
     pub fn new(admission: Admission, stop: CancellationToken) -> Self {
         Self { admission, stop }
+    }
+
+    /// Admits and opens a scan.
+    pub(super) async fn open_scan(
+        &self,
+        request: Request<v1::ScanRequest>,
+    ) -> Result<(Context, Response<scan::Pages>), Status> {
+        let context = self.admission.of(&request);
+        context.begin(Method::Scan, Direction::Read, request.get_ref()).await?;
+        let opening = async {
+            let stop = self.stop.clone();
+            let stream = scan::serve(&context, request.into_inner(), stop).await?;
+            context.check_deadline()?;
+            Ok(stream)
+        };
+        let opened = context.open_read(Method::Scan, opening).await?;
+        Ok((context, opened))
     }
 }
 
@@ -483,7 +500,8 @@ impl Kv for KvService {
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::BatchPutStream>, Status> {
         let context = self.admission.of(&request);
-        produce::open(BatchCall::BatchPut, context, request, &self.stop).await
+        let requests = inbound::decode(&context.node, request).into_inner();
+        produce::open(BatchCall::BatchPut, context, requests, &self.stop).await
     }
 
     type ScanStream = Replies<v1::ScanReply>;
@@ -492,14 +510,7 @@ impl Kv for KvService {
         &self,
         request: Request<v1::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        let context = self.admission.of(&request);
-        context.begin(Method::Scan, Direction::Read, request.get_ref()).await?;
-        let opened = async {
-            let stop = self.stop.clone();
-            let stream = scan::serve(&context, request.into_inner(), stop).await?;
-            context.check_deadline()?;
-            Ok(stream)
-        };
-        pages::respond(&context, Method::Scan, opened).await
+        let (context, opened) = self.open_scan(request).await?;
+        Ok(pages::send(&context, opened))
     }
 }

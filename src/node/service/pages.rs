@@ -9,7 +9,7 @@ use std::{
     task::Poll,
 };
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use futures_util::{
     StreamExt as _,
     future::AbortHandle,
@@ -92,11 +92,17 @@ impl<T: Message + Default> Reply<T> {
     pub(super) fn into_message(self) -> Result<T, Status> {
         match self {
             Self::Message(message) => Ok(message),
-            Self::Encoded(bytes) => {
-                let mut bytes = Bytes::from(bytes);
-                bytes.advance(PREFIX_BYTES);
-                T::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+            encoded @ Self::Encoded(_) => {
+                T::decode(encoded.into_bytes()).map_err(|error| Status::internal(error.to_string()))
             }
+        }
+    }
+
+    /// Returns the encoded message without its prefix, for a caller within the process.
+    pub(super) fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Message(message) => message.encode_to_vec().into(),
+            Self::Encoded(bytes) => Bytes::from(bytes).slice(PREFIX_BYTES..),
         }
     }
 
@@ -132,12 +138,20 @@ pub(super) async fn respond<T: Message + Default + 'static, R: Into<Reply<T>> + 
     method: Method,
     opening: impl Future<Output = Result<Replies<R>, Failure>>,
 ) -> Result<Response<Replies<T>>, Status> {
-    let (metadata, replies, extensions) = context.open_read(method, opening).await?.into_parts();
+    Ok(send(context, context.open_read(method, opening).await?))
+}
+
+/// Returns the response that sends the replies of an open stream as pages.
+pub(super) fn send<T: Message + Default + 'static, R: Into<Reply<T>> + 'static>(
+    context: &Context,
+    opened: Response<Replies<R>>,
+) -> Response<Replies<T>> {
+    let (metadata, replies, extensions) = opened.into_parts();
     // A caller within the process has no transport, and reads the replies as messages.
     let Ok(CallControl { client, call, wakes, connection }) = CALL.try_with(CallControl::clone)
     else {
         let messages = replies.map(|reply| reply?.into().into_message());
-        return Ok(Response::from_parts(metadata, messages.boxed(), extensions));
+        return Response::from_parts(metadata, messages.boxed(), extensions);
     };
     let mut response = Response::from_parts(metadata, stream::empty().boxed(), extensions);
     let encoder: Box<Encoder<T>> = Box::new(Encoder {
@@ -160,7 +174,7 @@ pub(super) async fn respond<T: Message + Default + 'static, R: Into<Reply<T>> + 
     });
     let body = Some(frames.fuse().boxed());
     response.extensions_mut().insert(EncodedBody(Arc::new(Mutex::new(body))));
-    Ok(response)
+    response
 }
 
 struct Encoder<T> {

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
+    inbound,
     kv::Replies,
     paced,
     produce::{self, BatchCall},
@@ -58,7 +59,8 @@ impl PeerService {
         self.admit(&request)?;
         let context = self.admission.admit(Principal::Producer, None, None);
         let batches = (call, produce::Sender::Node);
-        let replies = produce::serve(batches, context, request, self.stop.clone());
+        let requests = inbound::decode(&context.node, request).into_inner();
+        let replies = produce::serve(batches, context, requests, self.stop.clone());
         Ok(Response::new(replies))
     }
 

@@ -7,21 +7,23 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
-use prkdb_proto::v1::{
-    self, produce_reply,
-    produce_request::{self, IfUnknown},
+use prkdb_proto::{
+    direct::Batches,
+    v1::{
+        self, produce_reply,
+        produce_request::{self, IfUnknown},
+    },
 };
 use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{ErrorCode, batch::Keyless, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Response, Status};
 
 use super::{
     convert,
     forwarder::Forwarder,
-    inbound::{self, Requests},
     kv::{Replies, admit_stream, stopping},
 };
 use crate::{
@@ -81,7 +83,7 @@ pub(crate) enum Sender {
 pub(super) async fn open(
     call: BatchCall,
     context: Context,
-    requests: Request<Streaming<v1::ProduceRequest>>,
+    requests: Batches,
     stop: &CancellationToken,
 ) -> Result<Response<Replies<v1::ProduceReply>>, Status> {
     // Batches are counted, each by itself; so is a stream that is not opened.
@@ -95,10 +97,9 @@ pub(super) async fn open(
 pub(crate) fn serve(
     (call, sender): (BatchCall, Sender),
     context: Context,
-    requests: Request<Streaming<v1::ProduceRequest>>,
+    requests: Batches,
     stop: CancellationToken,
 ) -> Replies<v1::ProduceReply> {
-    let requests = inbound::requests(requests, context.node.config().max_message);
     let (replies, stream) = mpsc::channel(PLACES);
     // Ends with its stream.
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -127,7 +128,7 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(&self, mut requests: Requests, stop: &CancellationToken) -> Result<(), Failure> {
+    async fn run(&self, mut requests: Batches, stop: &CancellationToken) -> Result<(), Failure> {
         let replies = &self.replies;
         let opened = tokio::select! {
             opened = self.open(&mut requests) => opened?,
@@ -238,7 +239,7 @@ impl Reader {
     }
 
     /// Reads the opening message and answers it. `None`: the client disconnected first.
-    async fn open(&self, requests: &mut Requests) -> Result<Option<(String, u32)>, Failure> {
+    async fn open(&self, requests: &mut Batches) -> Result<Option<(String, u32)>, Failure> {
         let Some(first) = requests.next().await else { return Ok(None) };
         let Some(produce_request::Message::Open(open)) = first.message else {
             return Err(invalid("a batch stream must begin with the collection it is for"));

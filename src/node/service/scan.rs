@@ -51,7 +51,7 @@ const PARALLEL_ROWS_MIN: usize = 128;
 /// At most this many threads read a page. One thread walks the index and sends all pages, which limits the gain.
 const READERS_MAX: usize = 4;
 
-type Pages = Replies<Reply<v1::ScanReply>>;
+pub(super) type Pages = Replies<Reply<v1::ScanReply>>;
 
 /// A scan in progress.
 struct Scan {

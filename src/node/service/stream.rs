@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
-use prkdb_proto::v1::{self, position::Place, stream_server::Stream};
+use prkdb_proto::{
+    direct::Batches,
+    v1::{self, position::Place, stream_server::Stream},
+};
 use prkdb_storage::Fetched;
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::Instant;
@@ -12,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    gathered,
+    gathered, inbound,
     kv::{Replies, stopping},
     pages,
     produce::{self, BatchCall},
@@ -83,6 +86,15 @@ impl StreamService {
     /// Returns the service of a node. Its streams end when `stop` is cancelled.
     pub fn new(admission: Admission, stop: CancellationToken) -> Self {
         Self { admission, stop }
+    }
+
+    /// Admits and opens a stream of batches.
+    pub(super) async fn open_produce(
+        &self,
+        request: Request<Batches>,
+    ) -> Result<Response<Replies<v1::ProduceReply>>, Status> {
+        let context = self.admission.of(&request);
+        produce::open(BatchCall::Produce, context, request.into_inner(), &self.stop).await
     }
 
     async fn open(
@@ -361,8 +373,7 @@ impl Stream for StreamService {
         &self,
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
-        let context = self.admission.of(&request);
-        produce::open(BatchCall::Produce, context, request, &self.stop).await
+        self.open_produce(inbound::decode(&self.admission.node, request)).await
     }
 
     type FetchStream = Replies<v1::FetchReply>;

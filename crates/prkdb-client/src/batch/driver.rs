@@ -19,7 +19,7 @@ use prkdb_proto::v1::{
 use prkdb_types::{ErrorCode, Retry};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status};
 
 use crate::{
     attempts::{Attempts, Effect, Fault, Next},
@@ -31,6 +31,7 @@ use crate::{
     detail,
     error::{ClientError, Outcome},
     link::Link,
+    replies::Replies,
 };
 
 /// How many batches are queued for the transport; the windows hold the rest.
@@ -56,7 +57,7 @@ pub(super) struct Driver {
 struct Stream {
     link: Arc<Link>,
     requests: mpsc::Sender<ProduceRequest>,
-    replies: Streaming<ProduceReply>,
+    replies: Replies<ProduceReply>,
 }
 
 /// How a stream came to its end.
@@ -209,12 +210,17 @@ impl Driver {
             let first = ProduceRequest { message: Some(open) };
             // The queue is empty, so this fits.
             let _queued = requests.try_send(first);
-            let requests_of_stream = ReceiverStream::new(queue);
-            let opened = match self.core.purpose {
-                Purpose::Puts => link.kv().batch_put(requests_of_stream).await,
-                Purpose::Events => link.stream().produce(requests_of_stream).await,
+            let batches = ReceiverStream::new(queue);
+            let opened = match (self.core.purpose, link.direct()) {
+                (Purpose::Puts, _) => link.kv().batch_put(batches).await.map(Replies::received),
+                (Purpose::Events, None) => {
+                    link.stream().produce(batches).await.map(Replies::received)
+                }
+                (Purpose::Events, Some(direct)) => {
+                    direct.produce(Request::new(Box::pin(batches))).await.map(Replies::direct)
+                }
             };
-            let mut replies = opened.map_err(|status| link.fault(status))?.into_inner();
+            let mut replies = opened.map_err(|status| link.fault(status))?;
             let reply = replies.message().await.map_err(|status| link.fault(status))?;
             match reply.and_then(|reply| reply.message) {
                 Some(produce_reply::Message::Opened(opened)) => {

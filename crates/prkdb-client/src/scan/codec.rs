@@ -4,19 +4,22 @@ use bytes::{Buf as _, Bytes};
 use prkdb_proto::v1::ScanRequest;
 use prost::Message as _;
 use tonic::{
-    Request, Status, Streaming,
+    Request, Response, Status, Streaming,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     codegen::http::uri::PathAndQuery,
 };
 
 use crate::link::Link;
 
-pub(super) async fn open(link: &Link, request: ScanRequest) -> Result<Streaming<Bytes>, Status> {
+pub(super) async fn open(
+    link: &Link,
+    request: Request<ScanRequest>,
+) -> Result<Response<Streaming<Bytes>>, Status> {
     let mut grpc = link.grpc();
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
     let path = PathAndQuery::from_static("/prkdb.v1.Kv/Scan");
-    Ok(grpc.server_streaming(Request::new(request), path, ScanCodec).await?.into_inner())
+    grpc.server_streaming(request, path, ScanCodec).await
 }
 
 struct ScanCodec;
