@@ -102,7 +102,7 @@ impl Mirrors for MirrorsService {
         context
             .answer_read(
                 Method::ReadMirrorGroup,
-                Box::pin(mirrored::read(&context, &request.get_ref().group)),
+                Box::pin(mirrored::read(&context, request.get_ref())),
             )
             .await
     }

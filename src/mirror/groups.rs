@@ -175,6 +175,22 @@ fn left_behind(
     )))
 }
 
+/// Refuses to copy an offset before a tombstone that the target has removed. The commit has a new time, so the group would not be told.
+fn check_removals(state: &GroupState, present: &wire::ReadMirrorGroupReply) -> Result<()> {
+    let offsets: BTreeMap<_, _> =
+        state.commits.iter().map(|it| ((&it.collection, it.partition), it.offset)).collect();
+    let missed = present.removals.iter().find(|it| {
+        let offset = offsets.get(&(&it.collection, it.partition));
+        offset.is_some_and(|offset| it.log_start < *offset && *offset < it.end)
+    });
+    let Some(removal) = missed else { return Ok(()) };
+    let (topic, partition, end) = (&removal.collection, removal.partition, removal.end);
+    Err(refused(format!(
+        "compaction at the target has removed a deletion from {topic}/{partition} that the group has not read"
+    ))
+    .hint(format!("let the group commit offset {end} or a later one at the source, or pass --skip-groups")))
+}
+
 /// One pass over all groups.
 pub(crate) struct GroupPass<'a> {
     pub(crate) source: &'a dyn Source,
@@ -216,14 +232,19 @@ impl GroupPass<'_> {
                 let state = GroupState { group: group.clone(), ..GroupState::default() };
                 return Ok(is_unknown_reader.then_some(state));
             }
-            let present = self.target.read_group(&group.name).await?;
+            let topics: BTreeSet<_> = offsets.keys().map(|(topic, _)| topic).collect();
+            let collections = topics.into_iter().cloned().collect();
+            let request = wire::ReadMirrorGroupRequest { group: group.name.clone(), collections };
+            let present = self.target.read_group(request).await?;
             let state = GroupState::of(group, offsets.clone(), &present, self.mirrors);
             self.check_deletions(&state).await?;
+            check_removals(&state, &present)?;
             if state.commits.is_empty() || !commits {
                 return Ok(Some(state));
             }
             let newest = self.in_mirrors(self.source.offsets(group).await?);
             let state = GroupState::of(group, newest, &present, self.mirrors);
+            check_removals(&state, &present)?;
             let request = wire::CommitMirrorGroupRequest {
                 group: group.name.clone(),
                 offsets: state.commits.clone(),
@@ -315,7 +336,8 @@ impl GroupPass<'_> {
 
     /// Reads a group that has offsets in the mirrors only at the target. Returns it if a mirror has copied them.
     async fn visit_at_target(&self, name: String) -> Result<Option<GroupState>> {
-        let present = match self.target.read_group(&name).await {
+        let request = wire::ReadMirrorGroupRequest { group: name.clone(), collections: Vec::new() };
+        let present = match self.target.read_group(request).await {
             // This user cannot have copied the group.
             Err(failure) if code(&failure) == Some(ErrorCode::PermissionDenied) => return Ok(None),
             present => present?,

@@ -61,7 +61,10 @@ pub trait Target {
     /// Lists the groups that the user may see.
     fn groups(&self) -> Call<'_, Vec<wire::Group>>;
 
-    fn read_group<'a>(&'a self, group: &'a str) -> Call<'a, wire::ReadMirrorGroupReply>;
+    fn read_group(
+        &self,
+        request: wire::ReadMirrorGroupRequest,
+    ) -> Call<'_, wire::ReadMirrorGroupReply>;
 
     fn commit(&self, request: wire::CommitMirrorGroupRequest) -> Call<'_, ()>;
 

@@ -123,6 +123,33 @@ fn group_that_has_missed_a_deletion_is_not_copied() {
 
 #[test]
 #[ignore = "slow"]
+fn group_before_a_tombstone_that_only_the_mirror_has_removed_is_not_copied() {
+    let sites = Sites::new();
+    let (source, target) = (&sites.source, &sites.target);
+    source.done(
+        "collection create people --partitions 1 --cleanup compact --tombstone-retention 1ms",
+    );
+    source.done("put -c people zoe gone");
+    source.done("put -c people ada kept");
+    let consume = "consume people --group g --commit-on-write -f %k,";
+    assert_eq!(source.done(&format!("{consume} -n 2")), "zoe,ada,");
+    source.done("delete -c people zoe");
+    source.done("put -c people bob new");
+    sites.mirror("run people --exit-at-end --skip-groups g", 0);
+    wait_until("the tombstone is removed", || {
+        target.run("clean people");
+        target.done("consume people --exit-at-end -f %k,") == "ada,bob,"
+    });
+    let refused = sites.mirror("promote people --dry-run", 7).stderr;
+    assert!(refused.contains("at the target has removed a deletion from people/0"), "{refused}");
+    assert!(refused.contains("commit offset 3 or a later one"), "{refused}");
+    assert_eq!(source.done(&format!("{consume} -n 1")), "zoe,");
+    sites.mirror("promote people --yes", 0);
+    assert_eq!(target.done(&format!("{consume} --exit-at-end")), "bob,");
+}
+
+#[test]
+#[ignore = "slow"]
 fn cutover_from_another_cluster_keeps_records_versions_and_groups() {
     cutover_keeps_records_versions_and_groups(&Sites::new());
 }

@@ -141,7 +141,9 @@ pub(super) async fn add_retention_without_source(
     let Some(warning) = removal.warning() else { return Ok(()) };
     plan.warnings.push(warning);
     for group in target.groups().await?.iter().filter(|it| it.collections.contains(name)) {
-        let offsets = match target.read_group(&group.name).await {
+        let request =
+            wire::ReadMirrorGroupRequest { group: group.name.clone(), collections: Vec::new() };
+        let offsets = match target.read_group(request).await {
             Err(failure) if code(&failure) == Some(ErrorCode::PermissionDenied) => continue,
             read => read?.offsets,
         };

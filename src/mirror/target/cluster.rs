@@ -348,8 +348,10 @@ impl Target for ClusterTarget {
         Box::pin(async { self.client.list_groups().await.map_err(|error| failure(&error)) })
     }
 
-    fn read_group<'a>(&'a self, group: &'a str) -> Call<'a, wire::ReadMirrorGroupReply> {
-        let request = wire::ReadMirrorGroupRequest { group: group.to_owned() };
+    fn read_group(
+        &self,
+        request: wire::ReadMirrorGroupRequest,
+    ) -> Call<'_, wire::ReadMirrorGroupReply> {
         Box::pin(async {
             self.client.read_mirror_group(request).await.map_err(|error| failure(&error))
         })

@@ -613,11 +613,20 @@ impl Target for ShardTarget {
         })
     }
 
-    fn read_group<'a>(&'a self, group: &'a str) -> Call<'a, wire::ReadMirrorGroupReply> {
-        Box::pin(self.serve(("read_group", group), || {
-            let (offsets, is_active) = self.groups.borrow().get(group).cloned().unwrap_or_default();
-            Ok(wire::ReadMirrorGroupReply { offsets: offsets.into_values().collect(), is_active })
-        }))
+    fn read_group(
+        &self,
+        request: wire::ReadMirrorGroupRequest,
+    ) -> Call<'_, wire::ReadMirrorGroupReply> {
+        Box::pin(async move {
+            let group = &request.group;
+            self.serve(("read_group", group), || {
+                let (offsets, is_active) =
+                    self.groups.borrow().get(group).cloned().unwrap_or_default();
+                let offsets = offsets.into_values().collect();
+                Ok(wire::ReadMirrorGroupReply { offsets, is_active, removals: Vec::new() })
+            })
+            .await
+        })
     }
 
     fn commit(&self, request: wire::CommitMirrorGroupRequest) -> Call<'_, ()> {

@@ -2,43 +2,49 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use prkdb_proto::v1::{GroupPartition, figures_request::Item};
+use prkdb_proto::v1::{GroupPartition, figures_reply, figures_request::Item};
 use prkdb_storage::kv::catalog::CollectionEntry;
 use prkdb_types::{Cleanup, ErrorCode};
 
 use super::{CommitKey, Group, commits::committed_to, start::first_offset, store};
 use crate::{Node, context::Context, forward::figures, outcome::Failure, router::Route};
 
-/// Returns the numbers of those partitions of a collection. The settings at the removal decide, not the present ones.
-pub(super) async fn missed(node: &Node, group: &Group, route: &Route) -> Vec<u32> {
-    let row = &route.collection;
+/// Returns the figures of the last removal of tombstones from some partitions of a collection, by their numbers. The settings at
+/// the removal decide, not the present ones.
+pub(super) async fn removals(
+    node: &Node,
+    row: &CollectionEntry,
+    is_asked: impl Fn(u32) -> bool,
+) -> Vec<(u32, figures_reply::Item)> {
     if row.settings.cleanup != Cleanup::Compact && row.version == 0 {
         // It has never been compacted.
         return Vec::new();
     }
-    let positions = row
-        .partitions
-        .iter()
-        .filter_map(|place| Some((*place, position(group, row, place.number)?)));
-    let positions: Vec<_> = positions.collect();
-    let requests = positions.iter().map(|(place, _)| {
+    let places: Vec<_> = row.partitions.iter().filter(|place| is_asked(place.number)).collect();
+    let requests = places.iter().map(|place| {
         (
             place.shard,
             Item { partition: place.partition, with_removed_tombstones: true, ..Item::default() },
         )
     });
-    let found = figures::look_up(node, requests.collect(), &mut 0).await;
-    let has_missed = |partition, (offset, committed_ms)| {
-        let removal = found.get(&partition);
-        removal.is_some_and(|it| {
-            offset < it.removed_tombstones_end && committed_ms <= it.stale_until_ms
-        })
-    };
-    positions
-        .into_iter()
-        .filter(|(place, position)| has_missed(place.partition, *position))
-        .map(|(place, _)| place.number)
+    let mut found = figures::look_up(node, requests.collect(), &mut 0).await;
+    found.retain(|_, item| item.removed_tombstones_end > 0);
+    places
+        .iter()
+        .filter_map(|place| Some((place.number, found.remove(&place.partition)?)))
         .collect()
+}
+
+/// Returns the numbers of the partitions of a collection in which a group has missed a deletion.
+pub(super) async fn missed(node: &Node, group: &Group, route: &Route) -> Vec<u32> {
+    let position = |number| position(group, &route.collection, number);
+    let removals = removals(node, &route.collection, |number| position(number).is_some()).await;
+    let missed = removals.into_iter().filter(|(number, removal)| {
+        position(*number).is_some_and(|(offset, committed_ms)| {
+            offset < removal.removed_tombstones_end && committed_ms <= removal.stale_until_ms
+        })
+    });
+    missed.map(|(number, _)| number).collect()
 }
 
 /// Refuses to copy or shift the offsets of a group in some partitions if it has missed a deletion there. The commit has a new time, so

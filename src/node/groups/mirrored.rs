@@ -1,13 +1,14 @@
 //! The offsets that a mirror copies from its source. They never replace a commit of a client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use prkdb_proto::v1;
+use prkdb_proto::v1::{self, read_mirror_group_reply::Removal};
 use prkdb_types::ErrorCode;
 
 use super::{
     Change, CommitKey, CommitNote, Edit, Group, check_coordinates, check_name,
     commits::{self, check_inactive, checked_offsets},
+    deletions,
 };
 use crate::{
     context::Context,
@@ -25,11 +26,15 @@ fn admit(context: &Context, group: &str) -> Result<(), Failure> {
     check_coordinates(&context.node, Some(group))
 }
 
-/// Returns the offsets of a group in the mirrors that the caller may see.
+/// Returns the offsets of a group in the mirrors that the caller may see, and how far compaction has removed their tombstones.
 ///
 /// # Errors
 /// [`ErrorCode::PermissionDenied`], and the errors of reading a group.
-pub async fn read(context: &Context, name: &str) -> Result<v1::ReadMirrorGroupReply, Failure> {
+pub async fn read(
+    context: &Context,
+    request: &v1::ReadMirrorGroupRequest,
+) -> Result<v1::ReadMirrorGroupReply, Failure> {
+    let name = &request.group;
     admit(context, name)?;
     context.node.catch_up_catalog().await?;
     let (group, catalog) = (commits::read(&context.node, name).await?, context.node.catalog());
@@ -51,7 +56,27 @@ pub async fn read(context: &Context, name: &str) -> Result<v1::ReadMirrorGroupRe
     Ok(v1::ReadMirrorGroupReply {
         offsets: offsets.collect(),
         is_active: check_inactive(name, &group).is_err(),
+        removals: removals(context, &request.collections).await,
     })
+}
+
+async fn removals(context: &Context, collections: &[String]) -> Vec<Removal> {
+    let mut removals = Vec::new();
+    for name in collections.iter().collect::<BTreeSet<_>>() {
+        // A mirror of a dry run may not exist.
+        if let Ok(route) = context.node.route(name)
+            && context.lists(Resource::Collection(name))
+        {
+            let found = deletions::removals(&context.node, &route.collection, |_| true).await;
+            removals.extend(found.into_iter().map(|(partition, it)| Removal {
+                collection: name.clone(),
+                partition,
+                log_start: it.log_start,
+                end: it.removed_tombstones_end,
+            }));
+        }
+    }
+    removals
 }
 
 /// Copies offsets of a group.

@@ -307,6 +307,22 @@ def group_is_told_by_a_mirror_that_has_removed_the_tombstone_too(table: Table) -
     consumer.is_told(MISSED)
 
 
+@situation
+def group_is_told_by_a_mirror_that_has_removed_the_tombstone_before_its_source(table: Table) -> None:
+    """Each cluster cleans at its own time, so the source can still have the tombstone when the offset is copied."""
+    table.create(f"{BRIEF_TOMBSTONES} --partitions 1")
+    consumer = Consumer(table)
+    table.sync(removed="b")
+    table.put("a")
+    target = table.at(table.second)
+    target.run(f"mirror run {table.name} {source_option(table)} --exit-at-end --skip-groups {table.name}")
+    target.remove_tombstones()
+    done = target.attempt(f"mirror run {table.name} {source_option(table)} --exit-at-end")
+    if MISSED not in done.stderr:
+        consumer.table = target
+        consumer.is_told(MISSED)
+
+
 @replicated
 def readers_are_told_by_each_leader(table: Table) -> None:
     """Each node has removed the tombstone from its own replica. Any node refuses to copy the offset."""

@@ -80,8 +80,11 @@ impl Target for Frozen {
         Box::pin(std::future::pending())
     }
 
-    fn read_group<'a>(&'a self, group: &'a str) -> Call<'a, wire::ReadMirrorGroupReply> {
-        self.cluster.read_group(group)
+    fn read_group(
+        &self,
+        request: wire::ReadMirrorGroupRequest,
+    ) -> Call<'_, wire::ReadMirrorGroupReply> {
+        self.cluster.read_group(request)
     }
 
     fn commit(&self, request: wire::CommitMirrorGroupRequest) -> Call<'_, ()> {
