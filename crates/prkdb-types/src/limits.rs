@@ -102,3 +102,6 @@ const _: () =
 
 /// How many replicas of a shard vote at most. Further ones only follow, since each vote slows a write.
 pub const MAX_VOTERS: usize = 5;
+
+/// How far the time of a reset may be ahead of the clock, so that a client's "now" still selects the end of a partition.
+pub const CLOCK_LEAD_MAX_MS: i64 = 60_000;

@@ -11,7 +11,7 @@ use prkdb_proto::v1::{
     plan_offset_reset_request::{Destination, Scope, Target},
 };
 use prkdb_storage::Bounds;
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, limits::CLOCK_LEAD_MAX_MS};
 
 use super::{
     Change, CommitKey, Edit, Group, ResetOffset, ResetRow, RowEdit,
@@ -40,9 +40,6 @@ const PARTITIONS_MAX: usize = 4096;
 
 /// Longest reason of a reset in bytes.
 const REASON_MAX: usize = 1024;
-
-/// How far the clock of a client may be ahead, so that its "now" still selects the end of a partition.
-const CLOCK_LEAD_MAX_MS: i64 = 60_000;
 
 /// The state that a plan is computed from.
 struct Planner<'a> {
