@@ -193,11 +193,11 @@ fn a_tree_that_was_emptied_is_as_new() {
     let mut tree = Tree::new();
     let bytes = tree.bytes();
     for round in 0..3 {
-        for number in 0..20_000_u64 {
+        for number in 0..20_000_usize {
             tree.insert(&number.wrapping_mul(0x9e37_79b9).to_be_bytes(), leaf(number));
         }
         let snapshot = tree.root();
-        for number in 0..20_000_u64 {
+        for number in 0..20_000_usize {
             // Forwards, backwards and scattered.
             let number = match round {
                 0 => number,
@@ -346,5 +346,34 @@ proptest! {
             assert_same(root, model);
             assert_same_range(root, model, Included(&from), Excluded(&to));
         }
+    }
+}
+
+#[test]
+fn page_reuses_the_room_of_removed_keys_and_counts_only_present_ones() {
+    let (mut keys, mut model) = (keys::Keys::<8>::default(), BTreeMap::new());
+    let (mut random, mut peak) = (Random(5), 0);
+    let mut below = |limit: usize| usize::try_from(random.below(limit as u64)).unwrap();
+    for step in 0..20_000_usize {
+        // The page is sometimes empty, and the first keys after that have a longer prefix.
+        let (goal, spread) = [(100, 1000), (3, 10), (0, 1), (60, 10)][step / 500 % 4];
+        let number = below(spread);
+        let key = format!("user/{number:03}/{}", "x".repeat(below(30))).into_bytes();
+        if model.len() > goal {
+            let index = below(model.len());
+            model.remove(&keys.key(index));
+            keys.remove(index);
+        } else if let Err(index) = keys.search(&key) {
+            keys.insert(index, &key, &step.to_le_bytes());
+            model.insert(key, step.to_le_bytes());
+        }
+        let stored = (0..keys.len()).map(|index| (keys.key(index), *keys.slot(index)));
+        assert!(stored.eq(model.clone()), "step {step}");
+        // Each key has a byte for its length, and the prefix is stored once.
+        let whole: usize = model.keys().map(|key| 1 + key.len()).sum();
+        let is_exact = |prefix| keys.byte_len() + prefix * model.len() == whole + prefix;
+        assert!((0..10).any(is_exact), "step {step}");
+        peak = peak.max(whole + 8 * model.len());
+        assert!(keys.heap_bytes() < peak + 2048, "step {step}: {} bytes", keys.heap_bytes());
     }
 }
