@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks `clean`, the periodic sweep and `batch-put --sync` together with reverts, readers, splits, mirrors and the archive.
 
-It also checks reads by key from damaged files, resets of offsets, and the old voters after a takeover.
+It also checks reads by key from damaged files, resets of offsets, the old voters after a takeover, and HTTP scans and appends.
 
 usage: combinations_check.py PRKDB-BINARY [NAME...]
 
@@ -16,6 +16,8 @@ from combinations import (
     archives,
     damage,
     deletions,
+    http_api,
+    mirrored_groups,
     mirrors,
     parents,
     readers,
@@ -31,4 +33,5 @@ from combinations.groups import run
 
 if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
-    run([*(it.GROUP for it in files), deletions.REPLICATED], sys.argv[1], sys.argv[2:])
+    others = deletions.REPLICATED, mirrored_groups.GROUP, *http_api.GROUPS
+    run([*(it.GROUP for it in files), *others], sys.argv[1], sys.argv[2:])

@@ -25,6 +25,7 @@ class Group:
     options: str = ""
     nodes: int = 1
     has_second_cluster: bool = False
+    has_key: bool = False
     situations: list[Situation] = field(default_factory=list)
 
     def __call__(self, situation: Situation) -> Situation:
@@ -36,7 +37,7 @@ class Group:
         """Takes situations from a list, and returns the name of the first that fails. Its nodes may then be in any state."""
         with (
             tempfile.TemporaryDirectory() as vault,
-            Cluster(binary, self.nodes, *SMALL, *self.options.format(vault=vault).split()) as cluster,
+            Cluster(binary, self.nodes, *SMALL, *self.options.format(vault=vault).split(), has_key=self.has_key) as cluster,
         ):
             second = cluster.enter_context(Cluster(binary, 1, *SMALL)) if self.has_second_cluster else cluster
             while waiting:
