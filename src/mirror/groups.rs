@@ -181,12 +181,12 @@ fn check_removals(state: &GroupState, present: &wire::ReadMirrorGroupReply) -> R
         state.commits.iter().map(|it| ((&it.collection, it.partition), it.offset)).collect();
     let missed = present.removals.iter().find(|it| {
         let offset = offsets.get(&(&it.collection, it.partition));
-        offset.is_some_and(|offset| it.log_start < *offset && *offset < it.end)
+        offset.is_some_and(|offset| (1..it.end).contains(offset))
     });
     let Some(removal) = missed else { return Ok(()) };
     let (topic, partition, end) = (&removal.collection, removal.partition, removal.end);
     Err(refused(format!(
-        "compaction at the target has removed a deletion from {topic}/{partition} that the group has not read"
+        "compaction at the target has removed a deletion from {topic}/{partition} that is after the group's offset"
     ))
     .hint(format!("let the group commit offset {end} or a later one at the source, or pass --skip-groups")))
 }

@@ -79,7 +79,7 @@ pub(super) async fn check_copy(
     let message = format!(
         "group '{name}' is out of range in {collection}/{number}: compaction has removed a deletion that it had not read; nothing was changed"
     );
-    let hint = "discard your copy of the keys, and pass --to-earliest; to continue without that deletion, pass the offset with --to-offset";
+    let hint = "discard your copy of the keys, and pass --to-earliest; to continue without that deletion, run prkdb consume with --skip-trimmed";
     Err(Failure::new(ErrorCode::ResetRefused, message).with_hint(hint))
 }
 

@@ -71,7 +71,6 @@ async fn removals(context: &Context, collections: &[String]) -> Vec<Removal> {
             removals.extend(found.into_iter().map(|(partition, it)| Removal {
                 collection: name.clone(),
                 partition,
-                log_start: it.log_start,
                 end: it.removed_tombstones_end,
             }));
         }

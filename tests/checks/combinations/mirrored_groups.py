@@ -249,7 +249,7 @@ def shift_of_a_stale_group_is_refused_in_each_direction(table: Table) -> None:
 
 @situation
 def stale_group_continues_at_an_explicit_offset(table: Table) -> None:
-    """`--to-offset` from the hint accepts the missed deletion, and a shift works afterwards."""
+    """An explicit offset accepts the missed deletion, and a shift works afterwards."""
     Stale(table)
     let_retention_pass(table)
     table.run("reset-offset {} --all-topics --to-offset 8 --yes")
@@ -312,3 +312,20 @@ def group_is_refused_after_compaction_has_emptied_whole_segments(table: Table) -
     Consumer(table)
     table.cluster.run(f"produce {table.name} --format jsonl", padding)
     Ahead(table).refuses()
+
+
+@situation
+def group_at_the_start_of_a_truncated_log_is_refused_or_told(table: Table) -> None:
+    """The group has read the key, and the truncation has removed exactly the records that it has read."""
+    consumer = reading(table)
+    table.put("b")
+    consumer.follow()
+    table.run("collection truncate {} --before latest --yes")
+    table.keys = {}
+    table.put("b")
+    ahead = Ahead(table)
+    if MISSED not in ahead.messages(code=None):
+        consumer.table = ahead.target
+        done = ahead.target.attempt(consumer.command())
+        consumer.take(done.stdout)
+        expect(done.returncode or "b" not in consumer.keys, "exit code 0, and the copy keeps the deleted key")
