@@ -133,8 +133,10 @@ class Api:
                 writer.result()
 
     def denials(self) -> list[Row]:
-        """Returns the entries of the audit log for this user."""
-        return [it for it in rows((self.node.dir / "audit.log").read_text()) if it["user"] == self.user]
+        """Returns the complete entries of the audit log for this user. The first entry creates the file."""
+        path = self.node.dir / "audit.log"
+        text = path.read_text().rpartition("\n")[0] if path.exists() else ""
+        return [it for it in rows(text) if it["user"] == self.user]
 
     def metric(self, name: str, labels: str) -> float:
         """Returns the value of one series."""
