@@ -187,6 +187,21 @@ async fn a_shard_returns_to_its_node_and_one_node_leads_all_again_if_asked() {
     assert_eq!(cluster.leader_among(&ALL).await, 1);
 }
 
+#[test]
+fn stopping_node_transfers_its_data_shard_although_it_does_not_lead_the_metadata_shard() {
+    let mut cluster = spread();
+    let before = leaders(&cluster, 0).unwrap();
+    let (witness, stopped) = (before[&0], (before[&0] + 1) % 3);
+    let transfers = |cluster: &Cluster| cluster.count_logged(stopped, "leadership is handed over");
+    let earlier = transfers(&cluster);
+    cluster.signal(stopped, "TERM");
+    assert_eq!(cluster.ended(stopped), Some(0));
+    assert!(transfers(&cluster) > earlier, "the shard is left to an election");
+    wait_until("the other nodes lead every shard", || {
+        leaders(&cluster, witness).is_some_and(|now| now.values().all(|node| *node != stopped))
+    });
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_change_where_every_node_leads() {
     let mut cluster = Cluster::new(4).with(&["--segment-bytes", "1MiB", "--shards", "3"]);

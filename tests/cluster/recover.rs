@@ -113,7 +113,16 @@ fn a_recovery_counts_an_emptied_voter_that_responds_as_a_survivor() {
     cluster.kill(&[0, 1]);
     fs::remove_dir_all(cluster.data(1)).unwrap();
     cluster.spawn(1, &[]);
-    cluster.insist(2, "recover --lost 1 --dry-run");
+    // Until node 2 has reported its empty disk, the hint names it too.
+    wait_until("the survivor knows that node 2 is empty", || {
+        let status = cluster.status_document(2).unwrap_or_default().to_string();
+        status.contains("start node 1 with the old data directory")
+    });
+    cluster.must(2, &cluster.planned(2, "--lost 1"));
+    cluster.await_ready(1);
+    assert_eq!(cluster.must(1, "get k"), "kept");
+    let members = cluster.rows(2, "member list");
+    assert_eq!(members.len(), 2, "{members:?}");
 }
 
 #[test]

@@ -42,6 +42,18 @@ fn a_node_that_ran_alone_cannot_join_or_become_a_standby() {
 }
 
 #[test]
+fn only_voter_with_a_standby_ignores_join_to_another_cluster() {
+    let (mut cluster, mut other) = (node_with_standby(), Cluster::new(1));
+    other.start_alone(0, &[]);
+    done(&cluster, 0, "put k kept");
+    cluster.kill(&[0]);
+    cluster.start_alone(0, &["--join", &other.addresses[0].to_string()]);
+    assert_eq!(cluster.must(0, "get k"), "kept");
+    assert_eq!(cluster.rows(0, "replication list").len(), 1);
+    assert_eq!(other.rows(0, "member list").len(), 1);
+}
+
+#[test]
 fn the_hint_for_a_stopped_standby_keeps_its_role() {
     let mut cluster = node_with_standby();
     cluster.kill(&[1]);

@@ -110,8 +110,8 @@ struct Faults {
     /// No node can connect to this host, as if its name still had an old address.
     hidden: Option<u8>,
     partial: Option<(u8, Partial)>,
-    /// The only host whose link has that fault.
-    partial_to: Option<u8>,
+    /// The only hosts whose links have that fault.
+    partial_to: Option<&'static [u8]>,
     /// The clients' connections up to this port hold back the bytes of one direction.
     held: Option<(u16, Direction)>,
     /// Hosts without power.
@@ -132,7 +132,7 @@ impl Faults {
 
     /// Returns whether a link between two nodes has a partial fault.
     fn has(&self, fault: Partial, (from, to): (u8, u8)) -> bool {
-        let is_meant = self.partial_to.is_none_or(|other| [from, to].contains(&other));
+        let is_meant = self.partial_to.is_none_or(|all| all.contains(&from) || all.contains(&to));
         is_meant
             && from != 0
             && to != 0
@@ -312,10 +312,10 @@ pub(crate) fn impair(fault: Option<(u8, Partial)>) {
     FAULTS.send_modify(|faults| (faults.partial, faults.partial_to) = (fault, None));
 }
 
-/// Makes only the link between two hosts lose large packets.
-pub(crate) fn impair_pair(one: u8, other: u8) {
+/// Makes only the links between one host and some others lose large packets.
+pub(crate) fn impair_links(one: u8, others: &'static [u8]) {
     impair(Some((one, Partial::LargePackets)));
-    FAULTS.send_modify(|faults| faults.partial_to = Some(other));
+    FAULTS.send_modify(|faults| faults.partial_to = Some(others));
 }
 
 /// Breaks the connections that a host has now.

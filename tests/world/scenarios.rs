@@ -158,6 +158,9 @@ scenarios! {
     status_does_not_suggest_a_recovery_while_slow_nodes_elect_no_leader: 217, 3, quorum::endless_elections;
     status_does_not_fill_in_an_empty_voter_as_lost: 218, 2, quorum::empty_voter_of_two;
     drain_succeeds_while_its_node_is_being_elected: 219, 3, quorum::drain_during_an_election;
+    status_suggests_replacing_one_of_four_voters_although_another_is_drained: 221, 4, quorum::dead_voter_of_four;
+    new_partitions_avoid_a_shard_without_a_quorum: 222, 5, quorum::new_partitions_beside_a_lost_shard;
+    leader_with_two_bad_links_is_replaced_while_a_voter_is_down: 223, 5, half::bad_links_beside_a_dead_voter;
     leaving_node_transfers_many_shards_in_time_on_slow_disks: 213, 3, quorum::many_shards_on_slow_disks;
     node_that_has_stepped_aside_leads_a_shard_that_no_other_node_can: 214, 5, leaders::last_resort;
     preferred_leader_does_not_return_twice_through_different_nodes: 215, 3, leaders::second_return;

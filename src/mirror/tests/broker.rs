@@ -119,6 +119,8 @@ pub(crate) struct Broker {
     pub(crate) served_max: Cell<usize>,
     /// So many fetches of a partition are out of range, as at a new leader that has not caught up.
     pub(crate) refused_fetches: Cell<usize>,
+    /// A fetch from an earlier offset gets no records.
+    pub(crate) served_from: Cell<u64>,
     pub(crate) connections: Cell<u64>,
     /// Makes values and topic IDs unique.
     counter: Cell<u64>,
@@ -439,6 +441,7 @@ impl Broker {
             failing: RefCell::default(),
             served_max: Cell::new(usize::MAX),
             refused_fetches: Cell::new(0),
+            served_from: Cell::new(0),
             connections: Cell::new(0),
             counter: Cell::new(0),
         }
@@ -682,6 +685,9 @@ impl Source for Broker {
                 if let Some(left) = self.refused_fetches.get().checked_sub(1) {
                     self.refused_fetches.set(left);
                     return Ok(Fetched::OutOfRange);
+                }
+                if *from < self.served_from.get() {
+                    return self.at(place, |log| log.fetch(*from, 0));
                 }
                 let fetched = self.at(place, |log| log.fetch(*from, self.below(4).max(least)))?;
                 least &=

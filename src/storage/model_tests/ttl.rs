@@ -66,6 +66,29 @@ fn sweeps_grow_while_keys_expire_faster_than_they_are_removed() {
 }
 
 #[test]
+fn sweeps_of_a_backlog_double_up_to_their_limit() {
+    let (mut engine, mut pace) = (Engine::new(), SweepPace::default());
+    for first in (0_u32..33_000).step_by(100) {
+        let puts = (first..first + 100).map(|number| RunPut {
+            key: number.to_be_bytes().to_vec().into(),
+            value: Bytes::new(),
+            timestamp_ms: 3,
+            ttl: Some(Ttl::Ms(1)),
+        });
+        let (partition, puts) = (partition_of(&[0]), puts.collect());
+        let run = PutRun { partition, collection: COLLECTION, producer: None, puts };
+        engine.accept(&WriteRequest::Puts(run.into()));
+        engine.commit();
+    }
+    // No sweep is applied, so the backlog only gets older.
+    let sizes = [20, 40, 60, 80, 100, 120, 140].map(|later_ms| {
+        let parts = pace.next(&engine.shard, engine.now_ms + later_ms);
+        parts.iter().map(|part| part.keys.len()).sum::<usize>()
+    });
+    assert_eq!(sizes, [1000, 2000, 4000, 8000, 16_000, 32_000, 32_000]);
+}
+
+#[test]
 fn a_sweep_takes_what_is_expired_and_was_not_written_since() {
     let sweep = |versions: &[(&[u8], u64)]| WriteRequest::Sweep {
         partition: partition_of(versions[0].0),

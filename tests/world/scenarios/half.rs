@@ -149,7 +149,7 @@ pub(super) async fn follower_without_entries(run: &Run) {
     .await;
 
     // Only the link to the leader is bad, so the follower has a quorum, but not the entries.
-    network::impair_pair(3, 2);
+    network::impair_links(3, &[2]);
     client.put(Put::new("default", "key", LARGE)).await.unwrap();
     assert_soon("a follower without entries is ready", async || is_aside(2).await).await;
     assert_eq!(leader_of(&client, 1).await, 3);
@@ -305,10 +305,21 @@ pub(super) async fn bad_link_beside_a_dead_standby(run: &Run) {
     run.hosts.kill(standby, None);
     sleep(Duration::from_secs(5)).await;
     let (first_line, mut tail) = (log::len(), log::Tail::new());
-    network::impair_pair(1, 2);
+    network::impair_links(1, &[2]);
     tail.next(&["does not receive large messages"]).await;
     sleep(Duration::from_secs(10)).await;
     assert_eq!(log::lines(first_line).iter().find(|it| it.contains("steps aside")), None);
+}
+
+/// The leader has good links to only one running follower, but the three running followers are a quorum without it.
+pub(super) async fn bad_links_beside_a_dead_voter(run: &Run) {
+    start(run).await;
+    run.hosts.kill(5, None);
+    sleep(Duration::from_secs(5)).await;
+    network::impair_links(1, &[2, 3]);
+    let writer = run.hosts.client(Some(Duration::from_secs(30))).await;
+    writer.put(Put::new("default", "key", LARGE)).await.unwrap();
+    assert_ne!(leader_of(&client_of(4).await, 1).await, 1);
 }
 
 /// With many shards, an introduction is larger than a packet, so only heartbeats show that the followers run.

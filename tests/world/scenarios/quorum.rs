@@ -165,6 +165,41 @@ pub(super) async fn needed_leader_without_clients(run: &Run) {
     .await;
 }
 
+/// Two available voters are a quorum of the three that remain, although they are no quorum of four.
+pub(super) async fn dead_voter_of_four(run: &Run) {
+    start(run).await;
+    client_of(3).await.drain(false).await.unwrap();
+    run.hosts.kill(4, None);
+    sleep(REPORT_TIME).await;
+    let reasons = status_from(1).await;
+    assert!(reasons.iter().any(|it| it.hint.contains("prkdb member replace 4")), "{reasons:?}");
+}
+
+/// A shard has lost two of its three voters, while the catalogue and another data shard have a quorum.
+pub(super) async fn new_partitions_beside_a_lost_shard(run: &Run) {
+    let client = start(run).await;
+    let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 3 };
+    client.rebalance_with(request).await.unwrap();
+    operator::await_healthy(run).await;
+    let shards = client.list_shards().await.unwrap();
+    let hosts_of = |shard: &wire::ClusterShard| -> Vec<u8> {
+        shard.replicas.iter().map(|it| it.node.try_into().unwrap()).collect()
+    };
+    let first = hosts_of(&shards[1]);
+    let mut others = shards[2..].iter().map(hosts_of);
+    let mut dead = others.find(|all| all.iter().any(|it| !first.contains(it))).unwrap();
+    dead.sort_by_key(|host| first.contains(host));
+    dead[..2].iter().for_each(|host| run.hosts.kill(*host, None));
+    sleep(REPORT_TIME).await;
+
+    let client = run.hosts.client(Some(Duration::from_secs(30))).await;
+    let settings = wire::CollectionSettings::default();
+    client.create_range_collection("ranges", settings, ["b", "c"]).await.unwrap();
+    for key in ["a", "b", "c"] {
+        client.put(Put::new("ranges", key, "value")).await.unwrap();
+    }
+}
+
 /// The leader reported that its followers do not respond.
 pub(super) async fn hanging_majority(run: &Run) {
     let client = start(run).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Sites, TABLE, assert_fails, seconds};
 use crate::{broker::Kind, paused};
@@ -52,6 +52,21 @@ fn table_has_diverged_if_a_key_has_another_value_after_the_last_common_record() 
             }
         });
     }
+}
+
+#[test]
+fn comparison_fails_temporarily_while_the_source_does_not_serve_earlier_records() {
+    paused(async {
+        let sites = Sites::with_orders(TABLE, &[&["a"], &["old"; 39], &["-x"]]).await;
+        sites.broker.log("orders", 0, |log| log.lose(1));
+        sites.abort();
+        sites.broker.served_from.set(30);
+        let copied = timeout(seconds(3600), sites.copy()).await.expect("the comparison ends");
+        assert_fails(copied, 4, "does not serve offset");
+        assert!(!sites.listed("orders").is_broken);
+        sites.broker.served_from.set(0);
+        sites.copy().await.unwrap();
+    });
 }
 
 #[test]
