@@ -394,3 +394,33 @@ fn archive_that_is_behind_keeps_its_segments_until_it_has_caught_up() {
     sync(&node);
     assert_eq!(vault.restored("").done("get -c customers grace").trim(), "kept");
 }
+
+#[test]
+#[ignore = "slow"]
+fn interval_of_zero_disables_the_periodic_sweep() {
+    let [never, often] = ["0", "2s"].map(|interval| {
+        let node = Node::start();
+        delete_customer(&node, "");
+        Node::start_with(node.killed(), &["--clean-every", interval])
+    });
+    wait_until("the node that started later has erased the value", || !has_secret(&often));
+    assert!(has_secret(&never) && !never.log().contains("a sweep has ended"));
+}
+
+#[test]
+fn node_is_clean_if_only_a_collection_that_was_not_specified_keeps_values() {
+    let node = Node::start();
+    for line in ["collection create ledger", "put -c ledger a 1", "put -c ledger a 2"] {
+        node.done(line);
+    }
+    let said = clean(&node, "--removable --columns state --no-headers", 0);
+    assert_eq!(said.text(), "clean\n");
+    assert!(said.stderr.contains("'ledger' has no compaction"), "{}", said.stderr);
+}
+
+#[test]
+fn limit_is_ignored_with_a_warning() {
+    let node = Node::start();
+    let warns = |options| clean(&node, options, 0).stderr.contains("--limit has no effect");
+    assert_eq!(["--removable --limit 1", "--removable"].map(warns), [true, false]);
+}

@@ -1,11 +1,15 @@
 //! `consume` and resets end where they say.
 
+#[path = "../cluster/transactions/client.rs"]
+#[expect(dead_code, reason = "the tests of clusters use the rest")]
+mod kafka;
+
 use std::{
     io::Read as _,
     time::{Duration, Instant},
 };
 
-use prkdb_testkit::{signal, wait_until};
+use prkdb_testkit::{free_addresses, signal, wait_until};
 
 use crate::{
     serve::Node,
@@ -122,4 +126,26 @@ fn a_reset_knows_that_a_group_reads_the_child_of_a_split_from_its_start() {
     node.done("reset-offset idle --topic users --shift-by -1 --dry-run");
     node.done("reset-offset idle --topic users --to-current --yes");
     assert_eq!(read("idle"), "second");
+}
+
+#[test]
+fn member_stops_before_an_open_transaction_with_a_warning() {
+    let listeners = free_addresses(1);
+    let node = Node::start_with(Home::new(), &["--kafka", &listeners[0].to_string()]);
+    node.done("collection create t --partitions 3 --no-index");
+    node.write("line", "before\n");
+    node.done("produce t line --partition 0");
+    let mut producer = kafka::Producer::start(&listeners, "billing", 600_000);
+    producer.begin();
+    producer.write(0, None, "inside").unwrap();
+    let consume = "consume t -g g --commit-on-write --exit-at-end -f %v,";
+    let first = node.run(consume);
+    assert_eq!((first.code, first.text().as_str()), (0, "before,"), "{}", first.stderr);
+    let warning = "t/0 stops at offset 1: later records wait for the open transaction 'billing'";
+    assert_eq!(first.stderr.matches(warning).count(), 1, "{}", first.stderr);
+
+    producer.end(true).unwrap();
+    wait_until("the transaction is complete", || producer.is_all_stable());
+    let second = node.run(consume);
+    assert_eq!((second.code, second.text().as_str(), second.stderr.as_str()), (0, "inside,", ""));
 }

@@ -36,8 +36,13 @@ impl Home {
         let log = self.file("node.log");
         let count = || fs::read_to_string(&log).unwrap_or_default().matches(words).count();
         let before = count();
+        let last_run = || fs::read(self.file("d/LAST_RUN")).ok();
+        let stored = last_run();
         let process = Process::spawn(&mut Node::command(self.dir.path(), options));
-        wait_until(words, || count() > before);
+        wait_until(words, || {
+            assert_eq!(last_run(), stored, "the node has started without waiting");
+            count() > before
+        });
         process
     }
 }

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 
 use crate::{
     serve::Node,
-    support::{Said, said},
+    support::{Said, lines, said},
     terminal::{end, start_with},
 };
 
@@ -304,4 +304,26 @@ fn null_deletes_the_key() {
     node.done("batch-put null.jsonl");
     assert_eq!(node.run("get a").code, 3);
     assert_eq!(node.done("get b"), "null\n");
+}
+
+#[test]
+fn lines_with_a_separator_that_look_like_csv_get_a_notice_unless_the_format_is_specified() {
+    let node = Node::start();
+    node.write("notes", "1;\"a;b\"\n2;plain\n");
+    for (option, has_notice) in [("", true), ("--format delimited", false)] {
+        let said = node.run(&format!("batch-put notes --separator ; {option}"));
+        let notice = "looks like CSV with quotes, but each line is only split at its first ';'";
+        assert_eq!((said.code, said.stderr.contains(notice)), (0, has_notice), "{}", said.stderr);
+        assert_eq!(node.done("get 1"), "\"a;b\"\n");
+    }
+}
+
+#[test]
+fn notice_about_a_row_is_printed_once_for_a_long_file() {
+    let node = Node::start();
+    let rows = lines(20_000, |number| format!("{number},{}", "x".repeat(100)));
+    node.write("joined.csv", format!("id,note\n0,first\nid,note\n{rows}"));
+    let said = node.run("produce notes joined.csv --create=1");
+    let count = said.stderr.matches("line 3 repeats the header").count();
+    assert_eq!((said.code, count), (0, 1), "{}", said.stderr);
 }

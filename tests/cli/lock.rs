@@ -355,3 +355,13 @@ fn copy_of_a_lock_without_its_time_to_live_is_not_a_lock() {
     };
     assert_eq!(["", "--ttl 1h"].map(attempt), [true, false]);
 }
+
+#[test]
+fn lock_waits_for_another_value_to_expire_but_not_for_a_copy_of_a_lock() {
+    let node = Node::start();
+    node.done("put job other --ttl 300ms");
+    node.done("lock job -- /bin/true");
+    node.done(r#"put job {"host":"a","pid":1,"id":"0","ttl_ms":1000} --ttl 1h"#);
+    let said = node.run("lock job -- /bin/true");
+    assert!(said.code == 7 && said.stderr.contains("is not a lock"), "{}", said.stderr);
+}

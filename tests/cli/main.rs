@@ -42,6 +42,7 @@ mod groups;
 mod guards;
 mod guesses;
 mod help;
+mod http_pages;
 mod input;
 mod inputs;
 mod limits;

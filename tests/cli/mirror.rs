@@ -457,3 +457,24 @@ fn mirror_continues_after_both_sides_are_cleaned() {
     sites.assert_equal(RECORDS);
     sites.assert_equal("scan -c prices --columns key,value,version");
 }
+
+#[test]
+fn group_behind_a_truncation_is_not_reported_to_have_missed_a_deletion() {
+    let sites = Sites::new();
+    sites.source.done("collection truncate orders --partition 1 --before 7 --drop-unread --yes");
+    let said = sites.mirror("run orders --exit-at-end", 0);
+    assert!(!said.stderr.contains("deletion"), "{}", said.stderr);
+    assert_eq!(said.text(), "copied 2 records to 1 collection, with the offsets of 1 group\n");
+}
+
+#[test]
+fn dry_run_does_not_count_a_skipped_collection_as_a_success() {
+    let sites = Sites::new();
+    sites.source.done("collection create _taken");
+    sites.source.done("collection create __skipped");
+    sites.target.done("collection create _taken");
+    let failed = sites.mirror("run _* --dry-run -o csv", 7).text();
+    assert!(failed.contains("__skipped,skip"), "{failed}");
+    let partial = sites.mirror("run _* prices --dry-run", 8).stderr;
+    assert!(partial.contains("1 of 2 collections would fail"), "{partial}");
+}

@@ -106,3 +106,18 @@ fn last_commit_waits_for_a_paused_node() {
     node.signal("CONT");
     assert_eq!((child.wait().unwrap().code(), committed(&node).as_str()), (Some(0), "900"));
 }
+
+#[test]
+#[ignore = "slow"]
+fn member_warns_of_duplicates_only_if_it_has_lost_its_partition() {
+    for (options, is_lost) in [("--processing-timeout 1s", true), ("", false)] {
+        let (node, child, mut stdout) = blocked_member(options);
+        if is_lost {
+            node.done("consumer wait g --state empty");
+        }
+        stdout.read_to_end(&mut Vec::new()).unwrap();
+        let stderr = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+        let warning = "has lost partition 0, so its last records are not committed";
+        assert_eq!(stderr.contains(warning), is_lost, "{stderr}");
+    }
+}

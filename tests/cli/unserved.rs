@@ -2,8 +2,13 @@
 
 use std::thread;
 
+use prkdb_client::ErrorCode;
 use prkdb_proto::v1;
-use prkdb_testkit::{Process, free_addresses, wait_until};
+use prkdb_testkit::{
+    Process,
+    fake::{Step, refusal},
+    free_addresses, wait_until,
+};
 
 use crate::{fake::Fake, serve::Node, support::Home};
 
@@ -68,4 +73,14 @@ fn health_of_a_node_that_serves_reads_fails_only_without_a_leader_of_shard_0() {
         node.state().reasons = vec![reason];
         assert_eq!(node.run("health").code, exit, "{code} of shard {shard}");
     }
+}
+
+#[test]
+fn health_reports_not_ready_if_its_read_is_refused_as_unauthenticated() {
+    let node = Fake::new();
+    let refused = refusal(ErrorCode::Unauthenticated, v1::Outcome::NotApplied);
+    node.state().script.push_back(Step::Refuse(refused));
+    let said = node.run("health");
+    assert!(said.code == 10 && said.stderr.contains("see its /readyz"), "{}", said.stderr);
+    assert_eq!(node.run("health").text(), "ready\n");
 }

@@ -1,9 +1,11 @@
 //! Secured data stays secured, and revoked credentials stay revoked.
 
-use std::fs;
+use std::{fs, process::Stdio};
+
+use prkdb_testkit::Process;
 
 use crate::{
-    archive::Vault,
+    archive::{Vault, stopped},
     serve::Node,
     support::{Home, said},
 };
@@ -113,4 +115,75 @@ fn revocation_of_a_token_that_has_created_another_needs_a_choice() {
     let (_, second) = node.run_with_token(&first, "token create");
     assert_eq!(node.run_with_token(&second, &format!("token revoke {first}")).0, 0);
     assert!(node.accepts(&second));
+}
+
+#[test]
+#[ignore = "slow"]
+fn certificate_of_a_dropped_user_stays_refused_after_another_user_is_dropped() {
+    let node = Node::secured();
+    for line in [
+        "user create ann --role admin",
+        "user create bob --role admin",
+        "user certificate ann --file old.pem",
+        "user drop ann --yes",
+        "user drop bob --yes",
+        "user create ann --role admin",
+        "user certificate ann --file new.pem",
+    ] {
+        node.must(line);
+    }
+    node.done("scan --tls-cert new.pem");
+    let refused = node.run("scan --tls-cert old.pem");
+    assert!(refused.code == 6 && refused.stderr.contains("was dropped"), "{}", refused.stderr);
+}
+
+#[test]
+#[ignore = "slow"]
+fn open_connection_is_closed_when_the_ca_of_its_certificate_is_removed() {
+    let home = Home::new();
+    for file in ["cluster.key", "company.key", "other.key"] {
+        home.ends(0, &format!("auth init {file}"));
+    }
+    let node = Node::start_with(home, &[KEY[0], KEY[1], "--tls-client-ca", "company.key"]);
+    node.must("user create ann --role admin");
+    node.must("user certificate ann --file cluster.pem");
+    node.done("user certificate ann --cluster-key company.key --file company.pem");
+    node.write("ca.pem", node.must("auth ca"));
+    node.must("put first v");
+    let [mut removed, mut trusted] = ["company.pem", "cluster.pem"].map(|certificate| {
+        let mut watch = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+        watch.args(["watch", "--initial", "-f", "%k\\n", "-s", &node.address]);
+        watch.args(["--tls-cert", certificate, "--tls-ca", "ca.pem"]);
+        let mut watch = Process::spawn(watch.stdout(Stdio::piped()).stderr(Stdio::null()));
+        assert_eq!(watch.read_line(), "first\n");
+        watch
+    });
+
+    fs::rename(node.home.file("other.key"), node.home.file("company.key")).unwrap();
+    node.signal("HUP");
+    assert_eq!(removed.wait(), Some(6));
+    node.must("put second v");
+    assert_eq!(trusted.read_line(), "second\n");
+}
+
+/// Each write of the property is a change of the catalogue, so a node that repeated it would never be idle.
+#[test]
+fn secured_node_does_not_log_again_that_it_is_secured() {
+    let count = |home: &Home| -> usize {
+        let in_file = |path| {
+            let bytes = fs::read(path).unwrap();
+            bytes.windows(7).filter(|word| *word == b"secured").count()
+        };
+        let files = fs::read_dir(home.file("d/shard-0000000000")).unwrap();
+        let paths = files.map(|file| file.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == "log")).map(in_file).sum()
+    };
+    let node = Node::secured();
+    node.must("user create ann --role admin");
+    let home = stopped(node);
+    let before = count(&home);
+    assert!(before > 0);
+    let node = Node::start_with(home, &KEY);
+    node.must("user create bob --role admin");
+    assert_eq!(count(&stopped(node)), before);
 }

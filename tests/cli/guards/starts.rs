@@ -11,10 +11,12 @@ use std::{
 use prkdb_testkit::{Process, free_addresses, wait_until};
 
 use crate::{
-    archive::{Vault, sync},
+    archive::{Vault, stopped, sync},
     serve::Node,
     support::{Home, NOBODY, said},
 };
+
+const AFTER_JUMP: &str = "more than 30 days after the last run";
 
 /// Sets the time in the file `LAST_RUN` to some days from now.
 fn set_last_run(home: &Home, days: i64) {
@@ -25,17 +27,19 @@ fn set_last_run(home: &Home, days: i64) {
     fs::write(home.file("d/LAST_RUN"), format!("{time_ms}{rest}")).unwrap();
 }
 
+/// Makes the next start see a time that is 40 days after the last run and after all entries of the logs.
+fn advance_clock(home: &Home) {
+    fs::write(home.file("d/CLOCK"), (-40 * 86_400_000_i64).to_string()).unwrap();
+}
+
+fn shell(home: &Home, script: &str) {
+    let status = Command::new("sh").args(["-c", script]).current_dir(home.file("")).status();
+    assert!(status.unwrap().success(), "{script}");
+}
+
 /// Replaces the data directory with a copy of another directory.
 fn copy_back(home: &Home) {
-    let script = "rm -rf d && cp -a original d";
-    assert!(
-        Command::new("sh")
-            .args(["-c", script])
-            .current_dir(home.file(""))
-            .status()
-            .unwrap()
-            .success()
-    );
+    shell(home, "rm -rf d && cp -a original d");
     // The file system of the test may have no birth times.
     if !home.file("d/BIRTH").exists() {
         fs::write(home.file("d/BIRTH"), "").unwrap();
@@ -236,4 +240,47 @@ fn restore_that_finds_its_directory_filled_leaves_no_lock() {
     assert_ne!(restore.wait(), Some(0));
     let names = fs::read_dir(home.file("d")).unwrap().map(|it| it.unwrap().file_name());
     assert_eq!(names.collect::<Vec<_>>(), ["other"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn clock_jump_delays_the_start_only_if_a_key_or_a_restore_point_could_expire() {
+    let after_jump = |node: Node, line: &str| {
+        node.done(line);
+        let home = stopped(node);
+        advance_clock(&home);
+        home
+    };
+    Node::start_in(after_jump(Node::start(), "put k v")).done("get k");
+    let home = after_jump(Node::start(), "put k v --ttl 1d");
+    drop(home.waits(&[], AFTER_JUMP));
+    let vault = Vault::new();
+    let home = after_jump(vault.start(Home::new(), &[]), "archive sync");
+    drop(home.waits(&["--archive", &vault.url()], AFTER_JUMP));
+}
+
+/// In a cluster, the replica of shard 0 can be behind the replicas of the data shards.
+#[test]
+#[ignore = "slow"]
+fn clock_jump_delays_the_start_if_only_a_data_shard_knows_of_a_retention() {
+    let home = stopped(Node::start());
+    shell(&home, "cp -a d/shard-0000000000 outdated");
+    let node = Node::start_in(home);
+    for line in ["put k v", "collection create a --retention 7d", "put -c a k v"] {
+        node.done(line);
+    }
+    let home = stopped(node);
+    shell(&home, "rm -r d/shard-0000000000 && mv outdated d/shard-0000000000");
+    advance_clock(&home);
+    drop(home.waits(&[], AFTER_JUMP));
+}
+
+#[test]
+fn quiet_init_prints_nothing() {
+    let (empty, used) = (Home::new(), Node::start().killed());
+    for home in [&empty, &used] {
+        let said = home.run("init --data-dir d -q");
+        assert_eq!((said.code, said.text().as_str(), said.stderr.as_str()), (0, "", ""));
+    }
+    assert_eq!([empty, used].map(|home| home.file("d/INIT").exists()), [true, false]);
 }
