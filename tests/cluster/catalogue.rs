@@ -1,4 +1,4 @@
-//! Changes of the catalogue while nodes die or are down.
+//! Changes of the catalogue while nodes die or are down, and while clients run.
 
 use std::{fs, process::Stdio};
 
@@ -58,4 +58,17 @@ fn a_new_kind_of_row_needs_only_a_majority() {
     let alter = ["collection", "alter", "default", "--partitioner", "client"];
     let altered = cluster.prkdb(0, &alter);
     assert!(altered.status.success(), "{altered:?}");
+}
+
+/// Any partition accepts any key, so no refusal tells the client of the new partition.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_notices_a_partition_that_is_added_to_a_collection_with_the_client_partitioner() {
+    let cluster = Cluster::start(1);
+    cluster.must(0, "collection create t --partitions 1");
+    cluster.must(0, "collection alter t --partitioner client");
+    let client = client_of(&cluster.addresses, Transport::Unary, u32::MAX).await;
+    let count = async || client.partitions("t").await.unwrap().count();
+    assert_eq!(count().await, 1);
+    cluster.must(0, "collection alter t --partitions 2 --yes");
+    wait_until_async("the client knows both partitions", async || count().await == 2).await;
 }

@@ -1,10 +1,11 @@
-//! A consumer group whose coordinator is killed: the leader of the shard that has its rows.
+//! Consumer groups: a coordinator that is killed, and resets of offsets.
 
 use std::time::Duration;
 
+use prkdb_client::{Put, Transport};
 use prkdb_testkit::speed_goal;
 
-use crate::{moves, nodes::Cluster, readers};
+use crate::{clients::client_of, moves, nodes::Cluster, readers};
 
 /// Kills the node that leads; returns it, and the one that leads next.
 async fn fail_over(cluster: &mut Cluster) -> (usize, usize) {
@@ -49,4 +50,26 @@ async fn a_frozen_leader_is_a_pause_for_those_who_follow_it() {
     .await;
     readers::say(&format!("nothing was read for {pause:?}"));
     speed_goal("the pause after a freeze", pause, Duration::from_secs(15));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_to_a_future_time_is_accepted_if_a_record_of_one_partition_has_reached_it() {
+    const YEAR_2100_MS: i64 = 4_102_444_800_000;
+    let cluster = Cluster::start(1);
+    cluster.must(0, "collection create past --partitions 1");
+    cluster.must(0, "collection create future --partitions 1");
+    cluster.must(0, "put -c past k v");
+    cluster.must(0, "put -c future k v");
+    let reset = "reset-offset g --topic future --topic past --to-datetime 2099-01-01T00:00:00Z --allow-new --yes";
+    cluster.says(0, 7, reset);
+
+    let client = client_of(&cluster.addresses, Transport::Unary, u32::MAX).await;
+    for value in ["first", "second"] {
+        client.put(Put::new("future", "k", value).timestamp_ms(YEAR_2100_MS)).await.unwrap();
+    }
+    cluster.must(0, reset);
+    let unread = |name| {
+        cluster.must(0, &format!("consume {name} --group g --no-commit --exit-at-end -f %v,"))
+    };
+    assert_eq!(["future", "past"].map(unread), ["first,second,", ""]);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Attempt, Client, ClientError, ClientOptions, Endpoint, Get};
+use prkdb_client::{Attempt, Client, ClientError, ClientOptions, Endpoint, Get, Put};
 use tokio::net::TcpListener;
 
 use crate::server::Fake;
@@ -72,4 +72,26 @@ async fn https_address_without_credentials_is_refused_instead_of_used_unencrypte
         let error = connect(servers).await.unwrap_err();
         assert!(matches!(error, ClientError::Address { .. }), "{error}");
     }
+}
+
+#[tokio::test]
+async fn attempts_at_a_dead_leader_use_no_retries_while_another_server_is_known() {
+    let (fake, (leader, listener)) = (Fake::start().await, silent().await);
+    fake.state().leader = leader.to_string();
+    let options = ClientOptions { timeout: None, retries: 1, ..fake.options() };
+    let client = Client::connect(options).await.unwrap();
+    let election = async {
+        for _ in 0..4 {
+            drop(listener.accept().await.unwrap());
+        }
+        fake.state().leader.clear();
+        loop {
+            drop(listener.accept().await.unwrap());
+        }
+    };
+    tokio::select! {
+        written = client.put(Put::new("default", "a", "v")) => assert!(!written.unwrap().duplicate),
+        () = election => {}
+    }
+    assert_eq!(fake.state().leader, "");
 }
