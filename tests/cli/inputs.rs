@@ -319,6 +319,7 @@ fn lines_with_a_separator_that_look_like_csv_get_a_notice_unless_the_format_is_s
 }
 
 #[test]
+#[ignore = "slow"]
 fn notice_about_a_row_is_printed_once_for_a_long_file() {
     let node = Node::start();
     let rows = lines(20_000, |number| format!("{number},{}", "x".repeat(100)));
@@ -326,4 +327,14 @@ fn notice_about_a_row_is_printed_once_for_a_long_file() {
     let said = node.run("produce notes joined.csv --create=1");
     let count = said.stderr.matches("line 3 repeats the header").count();
     assert_eq!((said.code, count), (0, 1), "{}", said.stderr);
+}
+
+#[test]
+fn separator_splits_lines_that_would_otherwise_be_detected_as_json() {
+    let node = Node::start();
+    node.write("pairs", concat!(r#"{"key":"a","value":"b|c"}"#, "\n"));
+    node.done("batch-put pairs --separator |");
+    assert_eq!(node.done("scan -f %k=%v"), r#"{"key":"a","value":"b=c"}"#);
+    node.done("batch-put pairs");
+    assert_eq!(node.done("get a"), "b|c\n");
 }

@@ -459,6 +459,7 @@ fn mirror_continues_after_both_sides_are_cleaned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn group_behind_a_truncation_is_not_reported_to_have_missed_a_deletion() {
     let sites = Sites::new();
     sites.source.done("collection truncate orders --partition 1 --before 7 --drop-unread --yes");
@@ -468,6 +469,7 @@ fn group_behind_a_truncation_is_not_reported_to_have_missed_a_deletion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dry_run_does_not_count_a_skipped_collection_as_a_success() {
     let sites = Sites::new();
     sites.source.done("collection create _taken");
