@@ -193,11 +193,11 @@ fn a_tree_that_was_emptied_is_as_new() {
     let mut tree = Tree::new();
     let bytes = tree.bytes();
     for round in 0..3 {
-        for number in 0..20_000_usize {
+        for number in 0..20_000_u64 {
             tree.insert(&number.wrapping_mul(0x9e37_79b9).to_be_bytes(), leaf(number));
         }
         let snapshot = tree.root();
-        for number in 0..20_000_usize {
+        for number in 0..20_000_u64 {
             // Forwards, backwards and scattered.
             let number = match round {
                 0 => number,
