@@ -2,7 +2,7 @@
 
 use std::{fs, process::Stdio};
 
-use prkdb_client::Transport;
+use prkdb_client::{Put, Transport};
 use prkdb_testkit::wait_until_async;
 
 use crate::{
@@ -71,4 +71,24 @@ async fn client_notices_a_partition_that_is_added_to_a_collection_with_the_clien
     assert_eq!(count().await, 1);
     cluster.must(0, "collection alter t --partitions 2 --yes");
     wait_until_async("the client knows both partitions", async || count().await == 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_that_only_puts_uses_an_added_partition() {
+    let cluster = Cluster::start(1);
+    cluster.must(0, "collection create t --partitions 1");
+    cluster.must(0, "collection alter t --partitioner client");
+    let writer = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;
+    writer.put(Put::new("t", "first", "v")).await.unwrap();
+    // The description of this client is newer, so it expires after that of the writer.
+    let reader = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;
+    let partitions = async || reader.partitions("t").await.unwrap();
+    assert_eq!(partitions().await.count(), 1);
+    cluster.must(0, "collection alter t --partitions 2 --yes");
+    wait_until_async("the reader knows both partitions", async || partitions().await.count() == 2)
+        .await;
+
+    let partitions = partitions().await;
+    let key = (0..100).map(|it| format!("k{it}")).find(|it| partitions.of(it.as_bytes()) == 1);
+    assert_eq!(writer.put(Put::new("t", key.unwrap(), "v")).await.unwrap().partition, 1);
 }

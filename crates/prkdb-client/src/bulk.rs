@@ -167,7 +167,7 @@ impl Client {
         for round in rounds(changes) {
             let mut positions = round.as_slice();
             // A single write looks the collection up, and has the right error if that fails.
-            if self.shared.routes.known(collection).is_none()
+            if self.shared.routes.unexpired(collection).is_none()
                 && let Some((first, others)) = positions.split_first()
             {
                 bulk.unsent.push_back(Part::single(*first));

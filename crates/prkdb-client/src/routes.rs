@@ -83,7 +83,7 @@ impl Partitions {
     }
 
     /// Returns whether partitions may have been added unnoticed. That is possible if any partition accepts any key.
-    pub(crate) fn has_expired(&self) -> bool {
+    fn has_expired(&self) -> bool {
         (self.collection.client_partitioner
             || self.collection.settings.is_some_and(|it| it.key_index() == wire::KeyIndex::Off))
             && !self.has_ranges()
@@ -199,6 +199,16 @@ impl Routes {
     pub(crate) fn known(&self, collection: &str) -> Option<Arc<Partitions>> {
         let known = self.lock();
         known.get(collection).or_else(|| known.get(&*folded(collection))).cloned()
+    }
+
+    /// As [`Self::known`], but forgets a description that has expired. Whoever chooses the partition of a write needs this.
+    pub(crate) fn unexpired(&self, collection: &str) -> Option<Arc<Partitions>> {
+        let known = self.known(collection)?;
+        if known.has_expired() {
+            self.forget(&known);
+            return None;
+        }
+        Some(known)
     }
 
     /// Waits for the turn to ask.

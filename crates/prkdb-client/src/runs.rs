@@ -202,7 +202,7 @@ impl Shared {
         if !is_plain || self.options.transport != Transport::Stream || self.lanes.is_idle() {
             return None;
         }
-        let partitions = self.routes.known(&put.collection)?;
+        let partitions = self.routes.unexpired(&put.collection)?;
         if !partitions.accepts_put_runs || partitions.has_client_partitioner() {
             return None;
         }

@@ -224,11 +224,8 @@ impl Shared {
         collection: &str,
         effect: Effect,
     ) -> Result<Arc<Partitions>, Fault> {
-        if let Some(known) = self.routes.known(collection) {
-            if !known.has_expired() {
-                return Ok(known);
-            }
-            self.routes.forget(&known);
+        if let Some(known) = self.routes.unexpired(collection) {
+            return Ok(known);
         }
         // Boxed, because it would make the future of every write larger.
         Box::pin(self.ask_for_partitions(collection, effect)).await

@@ -217,7 +217,7 @@ impl Shared {
         attempts: &Attempts,
     ) -> Result<(Arc<Partitions>, u32), Fault> {
         let collection = course.write.collection();
-        let asked = match self.routes.known(collection) {
+        let asked = match self.routes.unexpired(collection) {
             Some(known) => Ok(known),
             None => {
                 attempts.within(false, self.partitions_for(collection, Effect::Sequenced)).await
