@@ -188,7 +188,9 @@ fn check_removals(state: &GroupState, present: &wire::ReadMirrorGroupReply) -> R
     Err(refused(format!(
         "compaction at the target has removed a deletion from {topic}/{partition} that is after the group's offset"
     ))
-    .hint(format!("let the group commit offset {end} or a later one at the source, or pass --skip-groups")))
+    .hint(format!(
+        "let the group commit offset {end} or a later one at the source; if it has nothing left to read there, reset it to that offset; or pass --skip-groups"
+    )))
 }
 
 /// One pass over all groups.
