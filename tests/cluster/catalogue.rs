@@ -2,8 +2,10 @@
 
 use std::{fs, process::Stdio};
 
-use prkdb_client::{Put, Transport};
+use prkdb_client::{Delete, Put, Transport};
+use prkdb_proto::v1::{self, kv_client::KvClient};
 use prkdb_testkit::wait_until_async;
+use tonic::transport::Channel;
 
 use crate::{
     balance::{leaders, spread_for_failovers},
@@ -91,4 +93,35 @@ async fn client_that_only_puts_uses_an_added_partition() {
     let partitions = partitions().await;
     let key = (0..100).map(|it| format!("k{it}")).find(|it| partitions.of(it.as_bytes()) == 1);
     assert_eq!(writer.put(Put::new("t", key.unwrap(), "v")).await.unwrap().partition, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_retry_may_name_another_partition_than_that_of_its_key() {
+    let cluster = Cluster::start(1);
+    cluster.must(0, "collection create t --partitions 2 --colocate");
+    let client = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;
+    let hashed = client.partitions("t").await.unwrap().of(b"k");
+    let chosen = 1 - hashed;
+    cluster.must(0, "collection alter t --partitioner client");
+    let address = format!("http://{}", cluster.addresses.first().unwrap());
+    let mut kv = KvClient::new(Channel::from_shared(address).unwrap().connect_lazy());
+    let mut put = async |id, partition, is_first_attempt| {
+        let request = v1::PutRequest {
+            collection: "t".into(),
+            partition: Some(partition),
+            key: "k".into(),
+            timestamp_ms: 1,
+            producer: Some(v1::Producer { id, is_first_attempt, ..Default::default() }),
+            ..Default::default()
+        };
+        let reply = kv.put(request).await.map_err(|status| status.message().to_owned());
+        reply.map(|reply| reply.into_inner().partition)
+    };
+    let refusal = |own, other| Err(format!("the key belongs to partition {own}, not {other}"));
+    assert_eq!(put(1, chosen, true).await, refusal(hashed, chosen));
+    assert_eq!(put(2, chosen, false).await, Ok(chosen));
+    assert_eq!(put(3, hashed, true).await, refusal(chosen, hashed));
+
+    // This client's description is from before the client partitioner.
+    assert_eq!(client.delete(Delete::new("t", "k")).await.unwrap().partition, chosen);
 }

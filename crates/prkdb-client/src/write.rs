@@ -156,9 +156,10 @@ impl Shared {
             if !attempts.is_in_doubt() && self.mend(&mut course, &fault)? {
                 continue;
             }
-            // The collection was created again, and the node that was asked may still report the old ID.
+            // The collection was created again or altered, and the node that was asked may still describe it as it was.
             if !attempts.is_in_doubt()
-                && fault.refused_with() == Some(ErrorCode::CollectionNotFound)
+                && let Some(ErrorCode::CollectionNotFound | ErrorCode::WrongPartition) =
+                    fault.refused_with()
                 && let Some((partitions, _)) = &course.place
             {
                 self.routes.forget(partitions);

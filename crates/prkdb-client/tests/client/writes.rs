@@ -197,6 +197,15 @@ async fn write_is_retried_while_its_collection_id_is_outdated() {
 }
 
 #[tokio::test]
+async fn write_is_retried_while_its_partition_count_is_outdated() {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let outdated = || Step::Refuse(refusal(ErrorCode::WrongPartition, v1::Outcome::NotApplied));
+    fake.script([outdated(), outdated(), outdated()]);
+    client.put(put("k")).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_new_leader_is_followed_to_its_address() {
     let (old, new) = (Fake::start().await, Fake::start().await);
     let client = old.client().await;

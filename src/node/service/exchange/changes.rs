@@ -13,7 +13,7 @@ use crate::{
     quotas::Direction,
     router::Route,
     service::{
-        convert::{Routed, may_arrive_again, place_of_deletion, place_of_put, stamp},
+        convert::{Claim, Routed, may_arrive_again, place_of_deletion, place_of_put, stamp},
         expire, kv,
     },
 };
@@ -35,6 +35,7 @@ pub(super) async fn route(
     let v1::ChangeRunRequest { collection, partition, producer, changes } = request;
     let route = kv::route_to_write(context, &collection, producer.as_ref()).await?;
     let may_arrive_again = may_arrive_again(producer.as_ref());
+    let claim = Claim::new(Some(partition), producer.as_ref());
     let Some(producer) = stamp(producer)? else {
         return Err(invalid("a run of changes needs a producer; without one, send single writes"));
     };
@@ -43,7 +44,7 @@ pub(super) async fn route(
             "collection '{collection}' does not accept runs of changes, because its clients choose the partitions; send single writes"
         )));
     }
-    let checked = changes.into_iter().map(|it| check_change(&context.node, &route, partition, it));
+    let checked = changes.into_iter().map(|it| check_change(&context.node, &route, claim, it));
     let changes = checked.collect::<Result<_, _>>()?;
     let place = route.place(partition)?;
     let run = ChangeRun {
@@ -59,18 +60,18 @@ pub(super) async fn route(
 fn check_change(
     node: &Node,
     route: &Route,
-    partition: u32,
+    claim: Claim,
     change: change_run_request::Change,
 ) -> Result<RunChange, Failure> {
     use change_run_request::change::Condition::{IfAbsent, IfVersion};
     let change_run_request::Change { key, value, timestamp_ms, ttl_ms, condition, deleted_at } =
         change;
     match &value {
-        Some(value) => place_of_put(node, route, (&key, value), Some(partition))?,
+        Some(value) => place_of_put(node, route, (&key, value), claim)?,
         None if ttl_ms.is_some() || condition == Some(IfAbsent(true)) => {
             return Err(invalid("a deletion cannot have if_absent or ttl_ms"));
         }
-        None => place_of_deletion(node, route, &key, Some(partition))?,
+        None => place_of_deletion(node, route, &key, claim)?,
     };
     let condition = match condition {
         Some(IfAbsent(true)) => deleted_at.map_or(Condition::IfAbsent, Condition::IfDeletedAt),

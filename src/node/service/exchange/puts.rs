@@ -22,7 +22,7 @@ use crate::{
     router::Route,
     security::Action,
     service::{
-        convert::{place_of_put, record_reply, stamp},
+        convert::{Claim, place_of_put, record_reply, stamp},
         expire, kv,
         rates::cost,
     },
@@ -103,7 +103,8 @@ impl Reader {
         for (request, size) in requests {
             let Some(Operation::Put(put)) = request.operation else { continue };
             costs += cost(Direction::Write, size);
-            let checked = place_of_put(node, route, (&put.key, &put.value), put.partition)
+            let claim = Claim::new(put.partition, put.producer.as_ref());
+            let checked = place_of_put(node, route, (&put.key, &put.value), claim)
                 .and_then(|place| Ok((place, put.ttl_ms.map(expire::ttl).transpose()?)));
             let (place, ttl) = match checked {
                 Ok(checked) => checked,
@@ -157,9 +158,10 @@ fn check_run(
     if request.producer.is_none() {
         return Err(invalid("a run of puts needs a producer; without one, send single puts"));
     }
+    let claim = Claim::new(Some(request.partition), request.producer.as_ref());
     let mut puts = Vec::with_capacity(count);
     for v1::put_run_request::Put { key, value, timestamp_ms, ttl_ms } in request.puts {
-        place_of_put(node, route, (&key, &value), Some(request.partition))?;
+        place_of_put(node, route, (&key, &value), claim)?;
         puts.push(RunPut { key, value, timestamp_ms, ttl: ttl_ms.map(expire::ttl).transpose()? });
     }
     let place = route.place(request.partition)?;
