@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Checks `clean`, the periodic sweep and `batch-put --sync` together with reverts, readers, splits, mirrors and the archive.
 
-It also checks reads by key from damaged files, resets of offsets, the old voters after a takeover, and HTTP scans and appends.
+It also checks reads by key from damaged files, resets of offsets, the old voters after a takeover, HTTP scans and appends,
+and long-running writers after partitions are added.
 
 usage: combinations_check.py PRKDB-BINARY [NAME...]
 
@@ -13,7 +14,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from combinations import (
+    added_partitions,
     archives,
+    copied_offsets,
     damage,
     deletions,
     http_api,
@@ -33,5 +36,5 @@ from combinations.groups import run
 
 if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
-    others = deletions.REPLICATED, mirrored_groups.GROUP, *http_api.GROUPS
+    others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
     run([*(it.GROUP for it in files), *others], sys.argv[1], sys.argv[2:])
