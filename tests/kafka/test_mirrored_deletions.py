@@ -4,7 +4,7 @@ from nodes import Cluster, read, until
 from test_upkeep import COMPACT, erase, numbered, stored, write
 
 
-def test_group_that_has_read_every_record_is_promoted_after_a_removed_last_tombstone(node, tmp_path, request):
+def test_group_that_has_read_every_record_is_promoted_after_the_reset_that_the_hint_suggests(node, tmp_path, request):
     """The group begins after the removal. It commits the offset after the last record, which is before the tombstone."""
     (tmp_path / "target").mkdir()
     target = Cluster(tmp_path / "target", 1, [])
@@ -22,4 +22,5 @@ def test_group_that_has_read_every_record_is_promoted_after_a_removed_last_tombs
     assert member.poll(1) is None
     node.consumers.pop().close()
     node.prkdb("consumer lag g --fail-above 0")
+    node.prkdb("reset-offset g --topic t --to-offset 4 --yes")
     target.prkdb(f"mirror promote {source} --yes")

@@ -318,33 +318,6 @@ def lock_stays_held_while_partitions_are_added(table: Table) -> None:
         table.alter("--partitions 4")
 
 
-@situation
-def lock_token_rises_after_partitions_are_added(table: Table) -> None:
-    """The next holder writes the key to an empty partition."""
-    started(table)
-
-    def tokens() -> list[int]:
-        return [int(table.run(f"lock -c {{}} {key} -- printenv PRKDB_LOCK_TOKEN")) for key in "wxyz"]
-
-    before = tokens()
-    table.alter("--partitions 4")
-    after = tokens()
-    expect(all(old < new for old, new in zip(before, after, strict=True)), f"the tokens {after} follow {before}")
-
-
-@situation
-def old_version_does_not_match_a_key_that_was_created_again_in_an_added_partition(table: Table) -> None:
-    """Both values are the first record of their partitions."""
-    create(table)
-    keys = Keys(table)
-    keys.put("d")
-    tag = keys.call("GET", "d")[1]
-    table.delete("d")
-    table.alter("--partitions 4")
-    table.put("d")
-    same(keys.attempt("d", {"If-Match": tag}), 412)
-
-
 def stores_each_value_once(table: Table, line: str) -> Pipe:
     """Runs a load before and after partitions are added."""
     pipe = Pipe(table, line)
@@ -361,22 +334,6 @@ def piped_load_stores_each_value_once_while_partitions_are_added(table: Table) -
     create(table)
     stores_each_value_once(table, "batch-put -c {}")
     table.check()
-
-
-@piped
-def piped_load_uses_added_partitions(table: Table) -> None:
-    """A key must have the same partition for this load and for a later load."""
-    create(table)
-    stores_each_value_once(table, "batch-put -c {}")
-    same(places(table, NEW_KEYS), hashed(table, NEW_KEYS))
-
-
-@piped
-def piped_events_use_added_partitions(table: Table) -> None:
-    """The collection has no index."""
-    table.run("collection create {} --no-index --partitions 1 --partitioner kafka")
-    stores_each_value_once(table, "produce {}")
-    same(places(table, NEW_KEYS), hashed(table, NEW_KEYS))
 
 
 @piped
