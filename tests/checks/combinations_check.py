@@ -2,7 +2,7 @@
 """Checks `clean`, the periodic sweep and `batch-put --sync` together with reverts, readers, splits, mirrors and the archive.
 
 It also checks reads by key from damaged files, resets of offsets, the old voters after a takeover, HTTP scans and appends,
-and long-running writers after partitions are added.
+long-running writers after partitions are added, and writes to keys whose partition a producer has chosen.
 
 usage: combinations_check.py PRKDB-BINARY [NAME...]
 
@@ -16,6 +16,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from combinations import (
     added_partitions,
     archives,
+    chosen_partitions,
     copied_offsets,
     damage,
     deletions,
@@ -37,4 +38,4 @@ from combinations.groups import run
 if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
-    run([*(it.GROUP for it in files), *others], sys.argv[1], sys.argv[2:])
+    run([*(it.GROUP for it in files), *others, *chosen_partitions.GROUPS], sys.argv[1], sys.argv[2:])

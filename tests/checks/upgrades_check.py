@@ -11,11 +11,11 @@ import sys
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from upgrades import access, clients, copies, indexes, members, options, rolling, single
+from upgrades import access, clients, copies, indexes, members, options, partitions, rolling, single
 from upgrades.fleet import Binaries
 from upgrades.routes import run
 
 if __name__ == "__main__":
     routes = [*rolling.ROUTES, *single.ROUTES, *access.ROUTES, *clients.ROUTES, *copies.ROUTES, *members.ROUTES]
-    routes += [*indexes.ROUTES, *options.ROUTES]
+    routes += [*indexes.ROUTES, *options.ROUTES, *partitions.ROUTES]
     run(routes, Binaries(*map(os.path.realpath, sys.argv[1:3])), sys.argv[3:])
