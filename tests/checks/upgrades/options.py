@@ -159,7 +159,7 @@ def old_client_resets_after_the_hint_about_strict(case: Case) -> Steps:
     case.run("collection truncate {} --before 2 --yes")
     yield
     line = "reset-offset {} --topic {} --to-offset 0"
-    expect("clamped_from" in case.old(f"{line} --strict --yes", 2), "the hint is missing")
+    expect("clamped_from" in case.old(f"{line} --strict --yes", 1), "the hint is missing")
     expect("clamped_from" in case.old(f"{line} --dry-run -o json"), "the field is missing")
     case.old(f"{line} --yes")
     same(case.consume(), sorted(case.events[2:]))
