@@ -40,6 +40,19 @@ struct Partition {
     present: Vec<usize>,
     /// When each offset could last be read.
     seen_ms: BTreeMap<usize, i64>,
+    /// The end of the removed tombstones, as the shard reported it after the last step.
+    reported_end: u64,
+}
+
+impl Partition {
+    /// Checks that only a tombstone that was written until a time can raise the reported end.
+    fn check_reported(&mut self, end: u64, written_until_ms: i64) {
+        if end > std::mem::replace(&mut self.reported_end, end) {
+            let (record, at_ms) = &self.written[usize::try_from(end).unwrap() - 1];
+            let is_old = record.value.is_none() && *at_ms <= written_until_ms;
+            assert!(is_old, "readers are told of a tombstone that was only replaced");
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -212,6 +225,8 @@ impl World {
             for (offset, record) in &found {
                 assert_eq!(*record, model.written[*offset].0);
             }
+            let reported_end = self.engine.shard.removed_tombstones(partition).end;
+            model.check_reported(reported_end, now_ms - self.tombstone_ms);
             // Whatever a reader could read before this step, it could read until now.
             model.seen_ms.extend(model.present.iter().map(|offset| (*offset, now_ms)));
             for &offset in model.present.iter().filter(|offset| !found.contains_key(offset)) {
@@ -243,6 +258,7 @@ impl World {
                             "a reader can miss a deletion"
                         );
                     }
+                    assert!((offset as u64) < reported_end, "readers are not told of a removal");
                     removed.tombstones += 1;
                 }
             }

@@ -36,7 +36,7 @@ mod weigh;
 pub(super) use clean::Replacement;
 pub use index::Bounds;
 pub(super) use index::{Frames, StreamIndex};
-pub(super) use obsolete::{BySegment, Findings, Pass};
+pub(super) use obsolete::{BySegment, Findings, ObsoleteKind, Pass};
 pub(super) use removable::Removable;
 pub use sidecar::{SidecarDone, SidecarJob};
 pub use sizes::counts_towards_size;

@@ -4,6 +4,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use prkdb_types::RecordView;
+
 use super::index::StreamIndex;
 use crate::{bug::bug, kv::compaction::Rules};
 
@@ -15,6 +17,28 @@ pub(crate) struct Obsolete {
     count: u64,
     /// The offset of the first one that is no tombstone.
     first_value: Option<u64>,
+    /// The offset after the last [`ObsoleteKind::FinalTombstone`].
+    final_tombstones_end: u64,
+}
+
+/// What an obsolete record is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ObsoleteKind {
+    Value,
+    /// A tombstone that is obsolete only because its key has a later record in the partition, which readers get instead.
+    ReplacedTombstone,
+    /// Any other tombstone. A reader that has not reached it can miss a deletion.
+    FinalTombstone,
+}
+
+impl ObsoleteKind {
+    pub(crate) fn of(record: &RecordView<'_>, is_final: bool) -> Self {
+        match record.value {
+            Some(_) => Self::Value,
+            None if is_final => Self::FinalTombstone,
+            None => Self::ReplacedTombstone,
+        }
+    }
 }
 
 /// The obsolete records of one partition, by segment.
@@ -22,7 +46,7 @@ pub(crate) type BySegment = BTreeMap<u64, Arc<Obsolete>>;
 
 impl Obsolete {
     /// Adds a record after the others.
-    pub(crate) fn push(&mut self, offset: u64, has_value: bool) {
+    pub(crate) fn push(&mut self, offset: u64, kind: ObsoleteKind) {
         let (word, bit) = (offset / 64, 1 << (offset % 64));
         match self.words.last_mut() {
             Some((last, bits)) if *last == word => *bits |= bit,
@@ -32,7 +56,16 @@ impl Obsolete {
             }
         }
         self.count += 1;
-        self.first_value = self.first_value.or(has_value.then_some(offset));
+        match kind {
+            ObsoleteKind::Value => self.first_value = self.first_value.or(Some(offset)),
+            ObsoleteKind::ReplacedTombstone => {}
+            ObsoleteKind::FinalTombstone => self.final_tombstones_end = offset + 1,
+        }
+    }
+
+    /// Returns whether an obsolete tombstone is final, or is before one that is.
+    pub(crate) fn is_final(&self, offset: u64) -> bool {
+        offset < self.final_tombstones_end
     }
 
     pub(crate) fn contains(&self, offset: u64) -> bool {

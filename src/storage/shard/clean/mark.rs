@@ -21,7 +21,7 @@ use crate::{
         state::{DECOMPRESSED_BYTES_MAX, State},
     },
     shard::stream::read_frame,
-    stream::{Findings, FrameRef, Pass},
+    stream::{Findings, FrameRef, ObsoleteKind, Pass},
 };
 
 /// The number of keys in one pass (`compaction-keys`). Their table takes 50 MiB.
@@ -202,12 +202,13 @@ impl Shard {
             let (Some(key), offset) = (record.key, record.offset) else { return true };
             let is_tombstone = record.value.is_none();
             let can_age = is_tombstone && range.as_ref().is_none_or(|range| range.contains(key));
-            if (can_age && offset < pass.tombstones_before)
-                || last.replaces(key, offset)
+            let known = pass.known.get(&segment).filter(|known| known.contains(offset));
+            let is_final = (can_age && offset < pass.tombstones_before)
                 || withdrawn.as_ref().is_some_and(|withdrawn| withdrawn.contains(record))
-                || pass.known.get(&segment).is_some_and(|known| known.contains(offset))
-            {
-                found.obsolete.entry(segment).or_default().push(offset, !is_tombstone);
+                || known.is_some_and(|known| known.is_final(offset));
+            if is_final || known.is_some() || last.replaces(key, offset) {
+                let kind = ObsoleteKind::of(record, is_final);
+                found.obsolete.entry(segment).or_default().push(offset, kind);
             } else if can_age {
                 found.first_tombstone.get_or_insert(offset);
             }
@@ -228,11 +229,8 @@ impl Shard {
         let offsets = (pass.log_start, pass.end.min(withdrawn.before));
         self.for_each_record(partition, offsets, pace, |segment, record| {
             if withdrawn.contains(record) {
-                found
-                    .obsolete
-                    .entry(segment)
-                    .or_default()
-                    .push(record.offset, record.value.is_some());
+                let kind = ObsoleteKind::of(record, true);
+                found.obsolete.entry(segment).or_default().push(record.offset, kind);
             }
             true
         })?;

@@ -272,7 +272,7 @@ impl CleaningView {
                     }
                     let stays = !obsolete.contains(record.offset)
                         || (hosted.keeps_tombstones && record.value.is_none());
-                    if !stays && record.value.is_none() {
+                    if !stays && record.value.is_none() && obsolete.is_final(record.offset) {
                         removed.add(
                             frame.partition,
                             Removal { end: record.offset + 1, ..hosted.removal },
