@@ -145,6 +145,8 @@ impl Draw {
         match self.fault {
             Fault::Link(Partial::Bandwidth) => 0,
             _ if has_preferred_leaders => 4,
+            // A data shard can lose its leader before shard 0 does. It then returns to that node, and follows shard 0.
+            Fault::Frozen => 3,
             _ => 2,
         }
     }
