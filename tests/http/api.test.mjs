@@ -366,7 +366,7 @@ test("each caller has their own rights, in open streams too", async (t) => {
   assert.equal((await node.api("history", { headers: writer })).status, 403);
   const paths = ["records?from=latest", "keys?prefix=none"];
   const streams = await Promise.all(paths.map((path) => node.api(`collections/default/${path}`, { headers: { ...reader, ...EVENTS } })));
-  await node.api("session", { method: "DELETE", headers: reader });
+  await node.prkdb("user drop r --yes");
   for (const stream of streams) assert.equal((await events(stream, 1))[0].error.code, "unauthenticated");
 });
 
