@@ -201,7 +201,7 @@ impl Routes {
         known.get(collection).or_else(|| known.get(&*folded(collection))).cloned()
     }
 
-    /// As [`Self::known`], but forgets a description that has expired. Whoever chooses the partition of a write needs this.
+    /// As [`Self::known`], but evicts an expired description. Use it to choose the partition of a write.
     pub(crate) fn unexpired(&self, collection: &str) -> Option<Arc<Partitions>> {
         let known = self.known(collection)?;
         if known.has_expired() {
