@@ -21,7 +21,7 @@ use crate::{lanes::PartitionKey, wire};
 /// How many collections are remembered.
 const COLLECTIONS_MAX: usize = 4096;
 /// How long a description is used if a node would not refuse the writes that follow from an outdated one.
-const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The partitions of one collection, as a server described them.
 #[derive(Clone, Debug)]

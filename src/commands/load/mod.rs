@@ -31,6 +31,7 @@ mod resume;
 mod run;
 mod sync;
 
+mod added_partitions;
 mod answers;
 mod conditional;
 mod intake;

@@ -6,10 +6,10 @@
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 
-use prkdb_client::Clock;
+use prkdb_client::{Clock, Partitions};
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::{Compression, limits::PRODUCER_WINDOW_BATCHES};
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     lane::{Cut, Lane},
@@ -107,8 +107,10 @@ pub(crate) struct Pipeline<'a> {
     pub(super) is_read: bool,
     /// A split has left complete batches in lanes that no record may reach soon.
     pub(super) has_regrouped: bool,
-    /// Records without a key go to so many partitions: those that there were before any split during the run.
+    /// The number of partitions for records without a key, which a split does not change.
     pub(super) keyless_lanes: u32,
+    /// Changes when partitions are added; `None` if the run keeps its partitions.
+    pub(super) latest_partitions: Option<watch::Receiver<Arc<Partitions>>>,
     /// Send no record at or after this position of the input.
     pub stop_at: Option<u64>,
     /// Number of records in failed batches that may have been stored nevertheless.
@@ -136,6 +138,7 @@ impl<'a> Pipeline<'a> {
             is_read: false,
             has_regrouped: false,
             keyless_lanes: link.lanes(),
+            latest_partitions: None,
             link,
             options,
             lanes: vec![Lane::default(); lanes],
@@ -225,6 +228,7 @@ impl<'a> Pipeline<'a> {
             if let Some(stderr) = self.stderr {
                 source.report_doubts(stderr);
             }
+            self.use_added_partitions().await?;
             self.items(items).await?;
             self.progress.set(self.read_to.offset, self.tally.written);
         }
@@ -294,7 +298,7 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Sends all complete batches, and waits for their acknowledgements.
-    async fn settle(&mut self) -> Result {
+    pub(super) async fn settle(&mut self) -> Result {
         // Send them all before waiting: the node writes batches together that arrive together.
         for partition in 0..self.lanes.len() {
             self.send_waiting(partition).await?;

@@ -26,7 +26,7 @@ use crate::support::{
 };
 
 /// Memory for incomplete batches of all lanes: with many partitions, batches are smaller.
-const OPEN_BYTES_MAX: u64 = 64 << 20;
+pub(super) const OPEN_BYTES_MAX: u64 = 64 << 20;
 /// Size of the headers of a batch and its message, which count against the server's limit.
 pub(super) const MESSAGE_OVERHEAD: u64 = 1024;
 

@@ -96,11 +96,12 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     };
     source.notices.iter().for_each(|notice| notice.print(session.stderr));
     let point = tokio::select! {
-        point = announce_point(session, job, client, state) => point?,
+        point = announce_point(session, job, client.clone(), state) => point?,
         code = signals.next() => return Err(interrupted_early(job, code)),
     };
-    if source.is_live && job.run.checkpoint.is_none() {
-        // A pipe can run for days.
+    // A pipe can run for days.
+    let is_endless = source.is_live && job.run.checkpoint.is_none();
+    if is_endless {
         options.stamps = Stamps::Clock(Arc::clone(&session.options.clock));
         if let Link::Puts(puts) = &mut link {
             puts.stamps = options.stamps.clone();
@@ -109,6 +110,9 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     let progress = Progress::new(session.stderr.has_progress, source.size);
     let mut pipeline = Pipeline::new(link, options, progress);
     pipeline.stderr = Some(session.stderr);
+    if let Some(client) = client.filter(|_| is_endless) {
+        pipeline.watch_partitions(&client);
+    }
     let known = state.map_or_else(Rejected::default, |state| state.rejects);
     pipeline.with_rejects(open_rejects(job, known, source.header_row.as_deref())?);
     if let Some(state) = state {

@@ -1,13 +1,58 @@
-//! Ranges, and the splits and moves of partitions.
+//! Added partitions, ranges, and the splits and moves of partitions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::{sync::watch, time::sleep};
 
 use super::Client;
-use crate::{attempts::Effect, error::ClientError, link::Link, wire};
+use crate::{
+    attempts::Effect,
+    error::ClientError,
+    link::Link,
+    routes::{Partitions, UNCHECKED_AGE_MAX},
+    wire,
+};
 
 impl Client {
+    /// Reports partitions that are added to a collection of hashed keys, until the last receiver is dropped. A writer of batches
+    /// needs that, because a node accepts any key in any partition of such a collection. It is not part of the stable API.
+    #[doc(hidden)]
+    pub fn watch_partitions(&self, mut known: Arc<Partitions>) -> watch::Receiver<Arc<Partitions>> {
+        let (sender, receiver) = watch::channel(Arc::clone(&known));
+        if known.has_ranges() {
+            return receiver;
+        }
+        let client = self.with_own_timeouts();
+        tokio::spawn(async move {
+            let polling = async {
+                loop {
+                    sleep(UNCHECKED_AGE_MAX).await;
+                    if let Some(now) = client.added_partitions(&known).await {
+                        known = now;
+                        sender.send_replace(Arc::clone(&known));
+                    }
+                }
+            };
+            tokio::select! {
+                () = sender.closed() => {}
+                () = polling => {}
+            }
+        });
+        receiver
+    }
+
+    /// Returns the partitions of the same collection if it now has more of them. A failure must not stop a writer.
+    async fn added_partitions(&self, known: &Partitions) -> Option<Arc<Partitions>> {
+        let wire::Collection { id, name, .. } = known.collection();
+        let has_more = |now: &wire::Collection| {
+            now.id == *id && now.settings.is_some_and(|it| it.partitions > known.count())
+        };
+        // This call keeps the cached routes, which the writer needs during an outage of the catalogue.
+        self.metadata(&[name]).await.ok()?.collections.into_iter().find(has_more)?;
+        self.partitions_to_write(name).await.ok().filter(|now| has_more(now.collection()))
+    }
+
     /// Creates a collection whose partitions are ranges of keys: one below the first split key, and one from each of them
     /// on. The partitioner and the number of partitions in the settings are ignored.
     ///

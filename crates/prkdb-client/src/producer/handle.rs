@@ -29,8 +29,8 @@ use crate::{
 /// are.
 ///
 /// A record with a key goes to the key's partition; one without goes to the partition whose batch is being filled,
-/// until that batch is closed. The partitions are those that the collection had when the producer was opened,
-/// but keys follow the splits of ranges, in their order.
+/// until that batch is closed. Keys follow the splits of ranges, in their order. The producer notices added partitions
+/// after about five seconds, and uses them as soon as its earlier records are stored.
 ///
 /// After a batch failed, its partition is halted: its later records are not applied, records without a key go to other
 /// partitions, and a record that belongs to it is refused until [`Self::resume`].
@@ -118,7 +118,8 @@ impl Producer {
         let (writer, answers) =
             BatchWriter::open_with(client, collection, writer_options, OnTimeout::Halt).await?;
         let sticky = first_partition(writer.producer_id(), partitions.count());
-        let settings = Arc::new(Settings::new(&options, partitions, &writer.limits()));
+        let latest = client.watch_partitions(partitions);
+        let settings = Arc::new(Settings::new(&options, latest, &writer.limits()));
         let outbox = Mutex::new(Outbox::new(Arc::clone(&settings), sticky));
         let core = Arc::new(Core {
             settings,

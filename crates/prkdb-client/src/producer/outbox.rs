@@ -11,7 +11,7 @@ use std::{
 };
 
 use prkdb_types::{ErrorCode, Retry};
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     batch::{Acked, BatchAnswer},
@@ -28,8 +28,12 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Outbox {
     settings: Arc<Settings>,
-    /// The partitions of keys, with the splits that this producer has followed.
+    /// The partitions of keys, with the splits and additions that this producer has followed.
     partitions: Arc<Partitions>,
+    /// Changes when partitions are added.
+    latest: watch::Receiver<Arc<Partitions>>,
+    /// The number of partitions for records without a key, which a split does not change.
+    keyless_partitions: u32,
     /// Partitions that were split, and whose batches are all answered.
     split: Vec<u32>,
     queues: BTreeMap<u32, Queue>,
@@ -75,6 +79,8 @@ impl Outbox {
     pub(super) fn new(settings: Arc<Settings>, sticky: u32) -> Self {
         Self {
             partitions: Arc::clone(&settings.partitions),
+            latest: settings.latest.clone(),
+            keyless_partitions: settings.partitions.count(),
             split: Vec::new(),
             settings,
             queues: BTreeMap::new(),
@@ -99,6 +105,10 @@ impl Outbox {
         timestamp_ms: i64,
     ) -> Result<Added, ClientError> {
         self.check_open()?;
+        if !self.use_added_partitions() {
+            self.urge();
+            return Ok(Added::Full);
+        }
         let partition = match (record.partition, record.key) {
             // The partition that it names had the key when the producer was opened.
             (_, Some(key)) if self.partitions.has_ranges() && !key.is_empty() => {
@@ -118,6 +128,20 @@ impl Outbox {
         }
         let (delivery, is_news) = self.encode(partition, record, bytes_max, timestamp_ms)?;
         Ok(Added::Into { delivery, is_news })
+    }
+
+    /// Switches to added partitions. Returns false while earlier records are unanswered, because a later record of their key could
+    /// overtake them in its new partition. For the same reason, the switch waits until every halted partition is resumed.
+    fn use_added_partitions(&mut self) -> bool {
+        if !self.latest.has_changed().unwrap_or(false) || !self.lost.is_empty() {
+            return true;
+        }
+        if self.buffered_bytes > 0 {
+            return false;
+        }
+        self.partitions = Arc::clone(&self.latest.borrow_and_update());
+        self.keyless_partitions = self.partitions.count();
+        true
     }
 
     /// Adds a record to a partition. Returns its delivery, and whether the sender must be woken.
@@ -394,13 +418,13 @@ impl Outbox {
     /// Moves records without a key to another partition once their batch is closed, as in Kafka's KIP-480.
     fn move_on(&mut self, partition: u32) {
         if partition == self.sticky {
-            self.sticky = (partition + 1) % self.settings.partitions.count();
+            self.sticky = (partition + 1) % self.keyless_partitions;
         }
     }
 
     /// Returns the partition for a record without a key, skipping halted ones.
     fn sticky(&mut self) -> Result<u32, ClientError> {
-        let count = self.settings.partitions.count();
+        let count = self.keyless_partitions;
         for _ in 0..count {
             if self.failure(self.sticky).is_none() {
                 return Ok(self.sticky);

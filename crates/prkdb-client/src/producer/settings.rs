@@ -9,6 +9,7 @@ use prkdb_types::{
     batch::{InputError, check_key, check_partition, check_value},
     limits,
 };
+use tokio::sync::watch;
 
 use crate::{
     error::ClientError,
@@ -22,7 +23,10 @@ const ENVELOPE_BYTES: usize = 128;
 /// The options of a producer, within the limits.
 #[derive(Debug)]
 pub(super) struct Settings {
+    /// The partitions when the producer was opened.
     pub(super) partitions: Arc<Partitions>,
+    /// The same with the partitions that were added since.
+    pub(super) latest: watch::Receiver<Arc<Partitions>>,
     pub(super) batch_bytes: usize,
     pub(super) batch_records: u32,
     pub(super) linger: Duration,
@@ -38,9 +42,10 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn new(
         options: &ProducerOptions,
-        partitions: Arc<Partitions>,
+        mut latest: watch::Receiver<Arc<Partitions>>,
         reported: &Limits,
     ) -> Self {
+        let partitions = Arc::clone(&latest.borrow_and_update());
         let limit =
             |reported: u64, default: usize| match usize::try_from(reported).unwrap_or(usize::MAX) {
                 0 => default,
@@ -60,6 +65,7 @@ impl Settings {
         };
         Self {
             partitions,
+            latest,
             batch_bytes: options.batch_bytes.min(record_bytes_max),
             batch_records: options.batch_records.clamp(1, records_max),
             linger: options.linger.min(crate::client::WAIT_MAX),
@@ -78,8 +84,9 @@ impl Settings {
     pub(super) fn check(&self, record: &Record<'_>) -> Result<usize, ClientError> {
         if let Some(partition) = record.partition
             && partition >= self.partitions.count()
+            && let count = self.latest.borrow().count()
+            && partition >= count
         {
-            let count = self.partitions.count();
             let name = &self.partitions.collection().name;
             let message = format!(
                 "collection '{name}' has no partition {partition}; its partition count is {count}"

@@ -1,13 +1,19 @@
 //! A producer's records are applied once, in order per partition, and each gets its outcome.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use prkdb_client::{
     Client, ClientError, ClientOptions, Compression, Delivered, ErrorCode, Outcome, Producer,
     ProducerCounts, ProducerOptions, Record,
 };
 use prkdb_proto::v1;
-use prkdb_testkit::fake::{Step, refusal};
+use prkdb_testkit::{
+    fake::{Step, refusal},
+    wait_until_async,
+};
 use prkdb_types::{DecompressLimit, PartitionTable, Partitioner, SharedRecord};
 use tokio::time::timeout;
 
@@ -107,6 +113,60 @@ async fn keys_go_where_the_server_looks_for_them() {
         }
         assert_eq!(count, 500);
     }
+}
+
+/// Returns a key that has another partition among six than among three, and these two partitions.
+fn moving_key() -> ([u8; 4], u32, u32) {
+    let of = |count, key: &[u8]| PartitionTable::shared(Partitioner::Ring, count).partition(key);
+    let keys = (0_u32..100).map(u32::to_be_bytes);
+    keys.map(|key| (key, of(3, &key), of(6, &key))).find(|(_, _, new)| *new >= 3).unwrap()
+}
+
+/// Doubles the partitions, and waits until the producer knows that. Only the check of a record's partition shows it.
+async fn add_partitions(fake: &Fake, producer: &Producer) {
+    fake.state().partitions = 6;
+    let large = vec![0; 2 << 20];
+    let refusal = || producer.try_enqueue(&Record::new(&large).partition(5)).unwrap_err().code();
+    wait_until_async("the partitions are known", async || refusal() == ErrorCode::MessageTooLarge)
+        .await;
+}
+
+#[tokio::test]
+async fn added_partitions_are_used_after_the_earlier_records_are_stored() {
+    let fake = Fake::start().await;
+    let producer = open(&fake, full(2)).await;
+    let (key, old, new) = moving_key();
+    let record = Record::new(b"v").key(&key);
+    fake.hold_acks();
+    let first = producer.enqueue(record).await.unwrap();
+    add_partitions(&fake, &producer).await;
+    assert!(producer.try_enqueue(&record).unwrap().is_none());
+    fake.received(1).await;
+    fake.release_acks();
+    assert_eq!(producer.send(record).await.unwrap().partition, new);
+    assert_eq!(first.await.unwrap().partition, old);
+
+    let mut keyless = BTreeSet::new();
+    for _ in 0..6 {
+        keyless.insert(producer.send(Record::new(b"v")).await.unwrap().partition);
+    }
+    assert_eq!(keyless, (0..6).collect());
+    let missing = producer.enqueue(Record::new(b"v").partition(6)).await.unwrap_err();
+    assert_eq!(missing.code(), ErrorCode::PartitionNotFound);
+}
+
+#[tokio::test]
+async fn key_of_a_halted_partition_does_not_continue_in_an_added_one() {
+    let fake = Fake::start().await;
+    fake.script([Step::Refuse(refusal(ErrorCode::BatchInvalid, v1::Outcome::NotApplied))]);
+    let producer = open(&fake, ProducerOptions::default()).await;
+    let (key, old, new) = moving_key();
+    let record = Record::new(b"v").key(&key);
+    producer.send(record).await.unwrap_err();
+    add_partitions(&fake, &producer).await;
+    assert_eq!(producer.send(record).await.unwrap_err().code(), ErrorCode::Halted);
+    producer.resume(old).await.unwrap();
+    assert_eq!(producer.send(record).await.unwrap().partition, new);
 }
 
 #[tokio::test]
