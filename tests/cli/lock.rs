@@ -196,6 +196,17 @@ fn command_can_read_the_terminal() {
 }
 
 #[test]
+fn collection_with_the_client_partitioner_is_refused() {
+    let node = Node::start();
+    node.done("collection create t --partitions 1");
+    node.done("collection alter t --partitioner client");
+    let said = node.run_script("lock -c t l --conflict-exit-code 0 -- touch", "ran");
+    assert!(said.code == 7 && said.stderr.contains("client partitioner"), "{}", said.stderr);
+    assert!(!node.home.dir.path().join("ran").exists());
+    assert_eq!(node.run("get -c t l").code, 3);
+}
+
+#[test]
 fn key_of_somebody_else_is_neither_replaced_nor_deleted() {
     let node = Node::start();
     let binary = env!("CARGO_BIN_EXE_prkdb");

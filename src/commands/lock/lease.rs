@@ -138,11 +138,24 @@ impl Lease {
                 }
                 found => found.map(|own| own.version),
             };
+            self.check_collection().await?;
             let is_written = self.write().await?;
             if let Some(version) = self.version.filter(|_| is_written) {
                 return Ok(Attempt::Taken(version));
             }
         }
+    }
+
+    /// Refuses a collection in which the key can change its partition. The token is an offset, so it could then fall.
+    async fn check_collection(&self) -> std::result::Result<(), Failure> {
+        if !self.client().partitions(&self.collection).await?.has_client_partitioner() {
+            return Ok(());
+        }
+        let message = format!(
+            "collection '{}' has the client partitioner, so the lock's token would not always rise",
+            self.collection
+        );
+        Err(Failure::unsuitable(message).hint("choose another collection with -c"))
     }
 
     /// Extends the time to live, and retries until that succeeds. Returns `false` if the lock is lost.

@@ -167,17 +167,20 @@ def started(table: Table, node: Node | None = None, options: str = "") -> Keys:
 
 @contextlib.contextmanager
 def locked(table: Table, key: str) -> Iterator[None]:
-    """Holds a lock during a `with` block, and checks that the lock was never lost."""
+    """Takes a lock, sets the client partitioner, and checks after the `with` block that the lock was never lost."""
     stop = table.cluster.home / f"{table.name}.stop"
     process = table.spawn(f"lock -c {{}} {key} --ttl 30s -- sh -c 'until [ -e {stop} ]; do sleep 0.2; done'")
     wait_until("the lock is held", lambda: key in table.scan())
+    table.alter("--partitioner client")
     yield
     count = len(table.log())
     wait_until("the lock is renewed", lambda: len(table.log()) > count)
     table.run(f"lock -c {{}} {key} --wait 0 -- true", 7)
     stop.touch()
     same(process.wait(TIME_LIMIT_SECONDS), 0)
-    table.run(f"lock -c {{}} {key} --wait 0 -- true")
+    expect(key not in table.scan(), "the lock is not released")
+    refusal = table.attempt(f"lock -c {{}} {key} -- true")
+    expect(refusal.returncode == 7 and "client partitioner" in refusal.stderr, f"a new holder is not refused: {refusal}")
 
 
 @situation
@@ -313,7 +316,7 @@ def deletion_by_prefix_follows_the_partitions_of_the_keys(table: Table) -> None:
 @situation
 def lock_stays_held_while_partitions_are_added(table: Table) -> None:
     """The hash of its key then selects another partition."""
-    create(table)
+    table.run("collection create {} --partitions 1 --partitioner kafka")
     with locked(table, "d"):
         table.alter("--partitions 4")
 
@@ -334,6 +337,37 @@ def piped_load_stores_each_value_once_while_partitions_are_added(table: Table) -
     create(table)
     stores_each_value_once(table, "batch-put -c {}")
     table.check()
+
+
+def uses_added_partitions(table: Table, line: str) -> None:
+    """Checks that a key has the same partition for a running load as for a new load."""
+    pipe = Pipe(table, line)
+    pipe.store(KEYS)
+    table.alter("--partitions 4")
+
+    def has_noticed() -> bool:
+        pipe.store(KEYS)
+        return any(it["partition"] for it in table.log())
+
+    wait_until("the load uses an added partition", has_noticed)
+    pipe.store(NEW_KEYS)
+    pipe.finish()
+    same(places(table, NEW_KEYS), hashed(table, NEW_KEYS))
+
+
+@piped
+def piped_load_uses_added_partitions(table: Table) -> None:
+    """The scan has the last value of each key."""
+    create(table)
+    uses_added_partitions(table, "batch-put -c {}")
+    same(table.scan(), table.keys)
+
+
+@piped
+def piped_events_use_added_partitions(table: Table) -> None:
+    """The collection has no index."""
+    table.run("collection create {} --no-index --partitions 1 --partitioner kafka")
+    uses_added_partitions(table, "produce {}")
 
 
 @piped
@@ -448,12 +482,12 @@ def http_puts_are_stored_once_if_the_leader_is_killed_before_an_expiry(table: Ta
 @replicated
 def conditional_load_and_lock_continue_after_the_node_of_their_lookups_is_killed(table: Table) -> None:
     """That node is not the leader, so only the renewal of the description needs it."""
-    create(table)
+    table.run("collection create {} --partitions 1 --partitioner kafka")
     home, *others = table.cluster.nodes
     transfer(table, 2)
-    pipe = Pipe(table, f"batch-put -c {{}} --if-absent -s {home.server}")
-    pipe.store(KEYS)
     with locked(table, "z"):
+        pipe = Pipe(table, f"batch-put -c {{}} --if-absent -s {home.server}")
+        pipe.store(KEYS)
         home.kill()
         grow(table)
         pipe.store(NEW_KEYS)

@@ -286,15 +286,16 @@ def only_one_concurrent_update_succeeds_in_a_chosen_partition(table: Table) -> N
 
 
 @contended
-def contended_lock_has_one_holder_after_its_key_was_in_a_chosen_partition(table: Table) -> None:
-    """The first holder waits until that key expires."""
+def one_conditional_put_creates_a_key_that_has_expired_in_a_chosen_partition(table: Table) -> None:
+    """The puts compete for the key."""
     create(table)
     chosen(table)
     table.run(f"expire -c {{}} {KEY} --in 300ms")
-    line = f"lock -c {{}} {KEY} --wait 100s -- sh -c 'mkdir held && rmdir held'"
+    wait_until("the key has expired", lambda: KEY not in table.scan())
     with ThreadPoolExecutor(4) as pool:
-        list(pool.map(table.run, [line] * 8))
-    same(table.scan().keys(), {"z"})
+        codes = [it.returncode for it in pool.map(table.attempt, [f"put -c {{}} {KEY} new --if-absent"] * 8)]
+    same(sorted(codes), [0] + [7] * 7)
+    same(table.scan().keys(), {KEY, "z"})
 
 
 @replicated
