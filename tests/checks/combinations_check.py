@@ -25,6 +25,7 @@ from combinations import (
     mirrors,
     parents,
     readers,
+    replaced_tombstones,
     replicas,
     resets,
     reverts,
@@ -38,4 +39,4 @@ from combinations.groups import run
 if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
-    run([*(it.GROUP for it in files), *others, *chosen_partitions.GROUPS], sys.argv[1], sys.argv[2:])
+    run([*(it.GROUP for it in files), *others, *chosen_partitions.GROUPS, *replaced_tombstones.GROUPS], sys.argv[1], sys.argv[2:])
