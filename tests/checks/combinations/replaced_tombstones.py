@@ -473,3 +473,13 @@ def each_leader_refuses_readers_only_for_a_key_that_stays_deleted(table: Table) 
         trial.judge_readers(trial.cases[2 * number : 2 * number + 2])
         node.start().ready()
     trial.finish()
+
+
+@copied
+def watch_is_refused_for_a_deletion_between_aborted_transactions(table: Table) -> None:
+    """Cleaning joins two aborted runs across the removed tombstone, so the watch did not see a gap and kept the key."""
+    trial = Trial(table, {"indexed": ["abort delete abort", "abort delete put delete abort"]}, serve_kafka(table))
+    trial.write()
+    trial.remove_all(table.sweep)
+    trial.judge_readers()
+    trial.finish()
