@@ -135,7 +135,12 @@ class Load:
         before = {client: client.progress() for client in clients}
 
         def wait_for(client: Client | Member) -> None:
-            wait_until(f"{client.name} continues after {event}", lambda: client.progress() > before[client])
+            try:
+                wait_until(f"{client.name} continues after {event}", lambda: client.progress() > before[client])
+            except SystemExit:
+                if isinstance(client, Client):
+                    print(client.state())
+                raise
 
         for client in clients:
             wait_for(client)

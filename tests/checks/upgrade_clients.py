@@ -2,11 +2,13 @@
 
 import itertools
 import json
+import logging
 import signal
 import sys
 import threading
 import time
-from collections import Counter
+import traceback
+from collections import Counter, deque
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -19,6 +21,7 @@ messages, services = grpc.protos_and_services("prkdb/v1/txn.proto")
 
 PAUSE_SECONDS = 0.05
 CALL_SECONDS = 10
+LOG_LINES = 300
 COORDINATOR_ERRORS = {"NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS", "_TRANSPORT"}
 
 
@@ -68,14 +71,20 @@ class Client(threading.Thread):
             while not self.is_over:
                 self.step(next(numbers))
                 time.sleep(PAUSE_SECONDS)
-        except Exception:
+        except BaseException:
+            # A thread ends silently at the SystemExit of a failed wait.
+            traceback.print_exc()
             self.has_crashed = True
-            raise
 
     def progress(self) -> int:
         """Returns the number of successes. Fails if the client has crashed."""
         expect(not self.has_crashed, f"{self.name} has crashed")
         return self.acknowledged
+
+    def state(self) -> str:
+        """Describes what the client is doing."""
+        frame = sys._current_frames().get(self.ident or 0)
+        return f"{self.name} has {self.acknowledged} successes\n{''.join(traceback.format_stack(frame) if frame else [])}"
 
     def stop(self) -> None:
         """Waits for the end of the current step."""
@@ -109,12 +118,27 @@ class Member:
         expect(code == 128 + signal.SIGTERM, f"{self.name} has exited with code {code}")
 
 
+class RecentLog(logging.Handler):
+    """Keeps the last lines of a log."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines: deque[str] = deque(maxlen=LOG_LINES)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Adds a line."""
+        self.lines.append(f"{record.relativeCreated / 1000:.1f} {record.getMessage()}")
+
+
 class Copier(Client):
     """Copies `events` to `copies` in Kafka transactions, which also commit the offsets of the group `copiers`."""
 
     def __init__(self, brokers: str) -> None:
         super().__init__("the Kafka worker")
-        common = {"bootstrap.servers": brokers, "log_level": 0, "reconnect.backoff.max.ms": 1000}
+        self.log = RecentLog()
+        logger = logging.Logger("librdkafka")
+        logger.addHandler(self.log)
+        common = {"bootstrap.servers": brokers, "reconnect.backoff.max.ms": 1000, "debug": "cgrp,eos,topic", "logger": logger}
         group = {"group.id": "copiers", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
         self.consumer = kafka.Consumer(common | group)
         self.consumer.subscribe(["events"])
@@ -138,7 +162,8 @@ class Copier(Client):
             offsets = [kafka.TopicPartition("events", partition, end) for partition, end in ends.items()]
             self.producer.send_offsets_to_transaction(offsets, self.consumer.consumer_group_metadata(), TIME_LIMIT_SECONDS)
             self.producer.flush(TIME_LIMIT_SECONDS)
-            if number % 5:
+            # Steps without records must not count: the client can need exactly four of them after each abort.
+            if (self.acknowledged + self.aborted + 1) % 5:
                 self.producer.commit_transaction(TIME_LIMIT_SECONDS)
                 self.acknowledged += 1
                 return
@@ -148,6 +173,10 @@ class Copier(Client):
         self.producer.abort_transaction(TIME_LIMIT_SECONDS)
         self.aborted += 1
         wait_until("the Kafka worker has its committed offsets", self.rewind)
+
+    def state(self) -> str:
+        """Adds the end of the client library's log."""
+        return "\n".join([*self.log.lines.copy(), f"{self.aborted} transactions were aborted", super().state()])
 
     def rewind(self) -> bool:
         """Seeks to the committed offsets. Returns false if the coordinator has moved, which the client does not retry."""
