@@ -295,6 +295,10 @@ impl Source {
         };
         let mut read = Read { next_offset: fetched.next_offset, gap_end: None, hole_end: None };
         let (mut expected, mut decoded) = (from + fetched.aborted, 0);
+        // Cleaning joins aborted runs across the records that it removes.
+        if fetched.aborted > 0 && from < shard.removed_tombstones(partition).end {
+            read.gap_end = Some(expected);
+        }
         for batch in Batches::new(fetched.parts) {
             let batch = batch.map_err(damaged)?;
             batch.verify_crc().map_err(damaged)?;
