@@ -20,7 +20,9 @@ from combinations import (
     copied_offsets,
     damage,
     deletions,
+    disturbed_writers,
     http_api,
+    lock_collections,
     mirrored_groups,
     mirrors,
     parents,
@@ -28,6 +30,7 @@ from combinations import (
     replicas,
     resets,
     reverts,
+    running_writers,
     splits,
     sums,
     sweeps,
@@ -38,4 +41,5 @@ from combinations.groups import run
 if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
-    run([*(it.GROUP for it in files), *others, *chosen_partitions.GROUPS], sys.argv[1], sys.argv[2:])
+    writers = *chosen_partitions.GROUPS, running_writers.GROUP, *disturbed_writers.GROUPS, *lock_collections.GROUPS
+    run([*(it.GROUP for it in files), *others, *writers], sys.argv[1], sys.argv[2:])
