@@ -22,6 +22,7 @@ from combinations import (
     deletions,
     disturbed_writers,
     http_api,
+    late_polls,
     lock_collections,
     mirrored_groups,
     mirrors,
@@ -42,4 +43,4 @@ if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
     writers = *chosen_partitions.GROUPS, running_writers.GROUP, *disturbed_writers.GROUPS, *lock_collections.GROUPS
-    run([*(it.GROUP for it in files), *others, *writers], sys.argv[1], sys.argv[2:])
+    run([*(it.GROUP for it in files), *others, *writers, late_polls.GROUP], sys.argv[1], sys.argv[2:])
