@@ -20,7 +20,10 @@ from combinations import (
     copied_offsets,
     damage,
     deletions,
+    disturbed_writers,
     http_api,
+    late_polls,
+    lock_collections,
     mirrored_groups,
     mirrors,
     parents,
@@ -29,6 +32,7 @@ from combinations import (
     replicas,
     resets,
     reverts,
+    running_writers,
     splits,
     sums,
     sweeps,
@@ -40,3 +44,5 @@ if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
     run([*(it.GROUP for it in files), *others, *chosen_partitions.GROUPS, *replaced_tombstones.GROUPS], sys.argv[1], sys.argv[2:])
+    writers = *chosen_partitions.GROUPS, running_writers.GROUP, *disturbed_writers.GROUPS, *lock_collections.GROUPS
+    run([*(it.GROUP for it in files), *others, *writers, late_polls.GROUP], sys.argv[1], sys.argv[2:])
