@@ -2,7 +2,7 @@
 """Checks `clean`, the periodic sweep and `batch-put --sync` together with reverts, readers, splits, mirrors and the archive.
 
 It also checks reads by key from damaged files, resets of offsets, the old voters after a takeover, HTTP scans and appends,
-long-running writers after partitions are added, and writes to keys whose partition a producer has chosen.
+replaced tombstones, long-running writers after partitions are added, and writes to keys whose partition a producer has chosen.
 
 usage: combinations_check.py PRKDB-BINARY [NAME...]
 
@@ -43,6 +43,5 @@ from combinations.groups import run
 if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
-    run([*(it.GROUP for it in files), *others, *chosen_partitions.GROUPS, *replaced_tombstones.GROUPS], sys.argv[1], sys.argv[2:])
     writers = *chosen_partitions.GROUPS, running_writers.GROUP, *disturbed_writers.GROUPS, *lock_collections.GROUPS
-    run([*(it.GROUP for it in files), *others, *writers, late_polls.GROUP], sys.argv[1], sys.argv[2:])
+    run([*(it.GROUP for it in files), *others, *writers, late_polls.GROUP, *replaced_tombstones.GROUPS], sys.argv[1], sys.argv[2:])

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use prkdb_client::Client;
 use prkdb_documents::failure::Result;
 
-use super::{lane::Lane, link::Link, pipeline::Pipeline, prepare::OPEN_BYTES_MAX};
+use super::{
+    lane::Lane, link::Link, pace::paced_count, pipeline::Pipeline, prepare::OPEN_BYTES_MAX,
+};
 
 impl Pipeline<'_> {
     /// Begins to watch for added partitions. A run with a checkpoint must not, because `--resume` repeats its batches.
     pub(super) fn watch_partitions(&mut self, client: &Client) {
         if let Link::Batches { partitions, .. } = &self.link {
-            self.latest_partitions = Some(client.watch_partitions(Arc::clone(partitions)));
+            let latest = client.watch_partitions(Arc::clone(partitions), std::future::pending());
+            self.latest_partitions = Some(latest);
         }
     }
 
@@ -32,6 +35,9 @@ impl Pipeline<'_> {
         self.lanes.resize_with(now.count() as usize, Lane::default);
         let share = usize::try_from(OPEN_BYTES_MAX).unwrap_or(usize::MAX) / self.lanes.len();
         self.options.cut.bytes = self.options.cut.bytes.min(share);
+        if let Some(rate) = self.options.rate {
+            self.options.cut.records = self.options.cut.records.min(paced_count(rate, now.count()));
+        }
         if let Link::Batches { partitions, .. } = &mut self.link {
             *partitions = now;
         }

@@ -21,11 +21,13 @@ impl Pipeline<'_> {
     /// # Errors
     /// As [`Pipeline::run`].
     pub(super) async fn items(&mut self, items: Vec<Item>) -> Result {
+        self.use_added_partitions().await?;
         let mut now_ms = self.options.stamps.now_ms();
         let mut items = items.into_iter();
         while let Some(next) = items.as_slice().first() {
             if self.options.rate.is_some() && next.start.record >= self.options.skip {
                 self.pace().await?;
+                self.use_added_partitions().await?;
                 now_ms = self.options.stamps.now_ms();
             }
             if self.is_stopping {

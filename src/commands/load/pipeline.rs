@@ -228,7 +228,6 @@ impl<'a> Pipeline<'a> {
             if let Some(stderr) = self.stderr {
                 source.report_doubts(stderr);
             }
-            self.use_added_partitions().await?;
             self.items(items).await?;
             self.progress.set(self.read_to.offset, self.tally.written);
         }

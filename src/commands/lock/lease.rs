@@ -155,7 +155,8 @@ impl Lease {
             "collection '{}' has the client partitioner, so the lock's token would not always rise",
             self.collection
         );
-        Err(Failure::unsuitable(message).hint("choose another collection with -c"))
+        let hint = "pass another collection with -c on all machines, and reset the stored tokens, because they start again there";
+        Err(Failure::unsuitable(message).hint(hint))
     }
 
     /// Extends the time to live, and retries until that succeeds. Returns `false` if the lock is lost.

@@ -31,8 +31,8 @@ Examples:
   prkdb lock deploy --wait 5m -- printenv PRKDB_LOCK_TOKEN
   prkdb lock cleanup --wait 0 --conflict-exit-code 0 -- echo started
 
-The exit code is that of COMMAND. It is 2 if COMMAND cannot be started, 7 if the lock is still held after --wait or its key has \
-another value, and 5 if the lock is lost. PRKDB_LOCK_TOKEN is a number that is higher for each new holder of the lock.
+The exit code is that of COMMAND. It is 2 if COMMAND cannot be started, 7 if the lock is still held after --wait, its key has \
+another value or its collection has the client partitioner, and 5 if the lock is lost. PRKDB_LOCK_TOKEN is a number that is higher for each new holder of the lock.
 
 The lock is a key whose value has the host and process ID of the holder. It is renewed after each fifth of --ttl. If that fails, \
 COMMAND and all its descendants get SIGTERM after 80 % of --ttl, and SIGKILL after 90 %. They are killed immediately if a \

@@ -1,6 +1,6 @@
 //! Added partitions, ranges, and the splits and moves of partitions.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::{sync::watch, time::sleep};
@@ -14,11 +14,19 @@ use crate::{
     wire,
 };
 
+/// The pause after a refused request for added partitions. A node writes each denied call to its audit log.
+const REFUSED_PAUSE: Duration = Duration::from_mins(5);
+
 impl Client {
-    /// Reports partitions that are added to a collection of hashed keys, until the last receiver is dropped. A writer of batches
-    /// needs that, because a node accepts any key in any partition of such a collection. It is not part of the stable API.
+    /// Reports partitions that are added to a collection of hashed keys, until `stop` completes or the last receiver is dropped. A
+    /// writer of batches needs that, because a node accepts any key in any partition of such a collection. It is not part of the
+    /// stable API.
     #[doc(hidden)]
-    pub fn watch_partitions(&self, mut known: Arc<Partitions>) -> watch::Receiver<Arc<Partitions>> {
+    pub fn watch_partitions(
+        &self,
+        mut known: Arc<Partitions>,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> watch::Receiver<Arc<Partitions>> {
         let (sender, receiver) = watch::channel(Arc::clone(&known));
         if known.has_ranges() {
             return receiver;
@@ -28,13 +36,18 @@ impl Client {
             let polling = async {
                 loop {
                     sleep(UNCHECKED_AGE_MAX).await;
-                    if let Some(now) = client.added_partitions(&known).await {
-                        known = now;
-                        sender.send_replace(Arc::clone(&known));
+                    match client.added_partitions(&known).await {
+                        Ok(Some(now)) => {
+                            known = now;
+                            sender.send_replace(Arc::clone(&known));
+                        }
+                        Err(error) if !error.is_retryable() => sleep(REFUSED_PAUSE).await,
+                        Ok(None) | Err(_) => {}
                     }
                 }
             };
             tokio::select! {
+                () = stop => {}
                 () = sender.closed() => {}
                 () = polling => {}
             }
@@ -42,15 +55,20 @@ impl Client {
         receiver
     }
 
-    /// Returns the partitions of the same collection if it now has more of them. A failure must not stop a writer.
-    async fn added_partitions(&self, known: &Partitions) -> Option<Arc<Partitions>> {
+    /// Returns the partitions of the same collection if it now has more of them.
+    async fn added_partitions(
+        &self,
+        known: &Partitions,
+    ) -> Result<Option<Arc<Partitions>>, ClientError> {
         let wire::Collection { id, name, .. } = known.collection();
         let has_more = |now: &wire::Collection| {
             now.id == *id && now.settings.is_some_and(|it| it.partitions > known.count())
         };
         // This call keeps the cached routes, which the writer needs during an outage of the catalogue.
-        self.metadata(&[name]).await.ok()?.collections.into_iter().find(has_more)?;
-        self.partitions_to_write(name).await.ok().filter(|now| has_more(now.collection()))
+        if !self.metadata(&[name]).await?.collections.iter().any(has_more) {
+            return Ok(None);
+        }
+        Ok(Some(self.partitions_to_write(name).await?).filter(|now| has_more(now.collection())))
     }
 
     /// Creates a collection whose partitions are ranges of keys: one below the first split key, and one from each of them

@@ -6,7 +6,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
 };
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     batch::{BatchAnswers, BatchWriter, OnTimeout, Purpose, Slot, WriterOptions},
@@ -95,6 +95,8 @@ struct Core {
     work: Notify,
     /// Wakes the callers that wait for room.
     room: Notify,
+    /// Stops the watch for added partitions.
+    ended: CancellationToken,
 }
 
 impl Producer {
@@ -118,7 +120,8 @@ impl Producer {
         let (writer, answers) =
             BatchWriter::open_with(client, collection, writer_options, OnTimeout::Halt).await?;
         let sticky = first_partition(writer.producer_id(), partitions.count());
-        let latest = client.watch_partitions(partitions);
+        let ended = CancellationToken::new();
+        let latest = client.watch_partitions(partitions, ended.clone().cancelled_owned());
         let settings = Arc::new(Settings::new(&options, latest, &writer.limits()));
         let outbox = Mutex::new(Outbox::new(Arc::clone(&settings), sticky));
         let core = Arc::new(Core {
@@ -128,6 +131,7 @@ impl Producer {
             outbox,
             work: Notify::new(),
             room: Notify::new(),
+            ended,
         });
         let sender = tokio::spawn(send_batches(Arc::clone(&core)));
         let settler = tokio::spawn(take_answers(Ending(Arc::clone(&core)), answers));
@@ -288,6 +292,7 @@ impl Core {
 
     fn end(&self, error: &ClientError) {
         self.with(|outbox| outbox.end(Purpose::Events.operation(), error));
+        self.ended.cancel();
         self.work.notify_one();
         self.room.notify_waiters();
     }

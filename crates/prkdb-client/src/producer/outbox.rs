@@ -6,7 +6,7 @@
 mod splits;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -50,6 +50,8 @@ pub(super) struct Outbox {
     ended: Option<ClientError>,
     /// Why records of a partition have failed since it was last resumed.
     lost: BTreeMap<u32, ClientError>,
+    /// Partitions whose last batch has an unknown outcome. Only that partition can detect a repetition of its records.
+    in_doubt: BTreeSet<u32>,
     counts: ProducerCounts,
 }
 
@@ -93,6 +95,7 @@ impl Outbox {
             is_closed: false,
             ended: None,
             lost: BTreeMap::new(),
+            in_doubt: BTreeSet::new(),
             counts: ProducerCounts::default(),
         }
     }
@@ -131,9 +134,10 @@ impl Outbox {
     }
 
     /// Switches to added partitions. Returns false while earlier records are unanswered, because a later record of their key could
-    /// overtake them in its new partition. For the same reason, the switch waits until every halted partition is resumed.
+    /// overtake them in its new partition. The switch also waits while failed records may be sent again.
     fn use_added_partitions(&mut self) -> bool {
-        if !self.latest.has_changed().unwrap_or(false) || !self.lost.is_empty() {
+        let is_due = self.latest.has_changed().unwrap_or(false);
+        if !is_due || !self.lost.is_empty() || !self.in_doubt.is_empty() {
             return true;
         }
         if self.buffered_bytes > 0 {
@@ -264,6 +268,7 @@ impl Outbox {
 
     fn acked(&mut self, acked: &Acked) {
         let Some(batch) = self.release(acked.token) else { return };
+        self.in_doubt.remove(&acked.partition);
         self.counts.records += u64::from(acked.records);
         self.counts.batches += 1;
         self.counts.bytes += u64::try_from(batch.bytes).unwrap_or(u64::MAX);
@@ -279,6 +284,9 @@ impl Outbox {
     pub(super) fn refuse(&mut self, token: u64, error: ClientError) {
         if let Some(batch) = self.release(token) {
             self.counts.failed_batches += 1;
+            if is_unknown(&error) {
+                self.in_doubt.insert(batch.partition);
+            }
             if is_unknown(&error) || !self.lost.contains_key(&batch.partition) {
                 self.lost.insert(batch.partition, error.clone());
             }

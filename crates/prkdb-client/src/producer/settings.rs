@@ -110,9 +110,10 @@ impl Settings {
         if let Some(key) = record.key.filter(|key| !key.is_empty()) {
             check_key(key, limits::key_limit(self.key_bytes_max, record.value.is_some()))?;
             if let Some(partition) = record.partition
-                && !self.partitions.has_client_partitioner()
+                && let latest = self.latest.borrow()
+                && !latest.has_client_partitioner()
             {
-                check_partition(partition, self.partitions.of(key))?;
+                check_partition(partition, latest.of(key))?;
             }
         }
         check_value(record.value.map_or(0, <[u8]>::len), self.value_bytes_max)

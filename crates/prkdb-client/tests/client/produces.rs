@@ -170,6 +170,31 @@ async fn key_of_a_halted_partition_does_not_continue_in_an_added_one() {
 }
 
 #[tokio::test]
+async fn record_with_an_unknown_outcome_is_repeated_in_its_old_partition() {
+    let fake = Fake::start().await;
+    fake.script([Step::Refuse(refusal(ErrorCode::BatchInvalid, v1::Outcome::Unknown))]);
+    let producer = open(&fake, ProducerOptions::default()).await;
+    let (key, old, new) = moving_key();
+    let record = Record::new(b"v").key(&key);
+    assert_eq!(producer.send(record).await.unwrap_err().outcome(), Some(Outcome::Unknown));
+    add_partitions(&fake, &producer).await;
+    producer.resume(old).await.unwrap();
+    assert_eq!(producer.send(record).await.unwrap().partition, old);
+    assert_eq!(producer.send(record).await.unwrap().partition, new);
+}
+
+#[tokio::test]
+async fn key_may_name_its_added_partition() {
+    let fake = Fake::start().await;
+    fake.state().stream.key_index = v1::KeyIndex::On;
+    let producer = open(&fake, ProducerOptions::default()).await;
+    let (key, _, new) = moving_key();
+    add_partitions(&fake, &producer).await;
+    let record = Record::new(b"v").key(&key).partition(new);
+    assert_eq!(producer.send(record).await.unwrap().partition, new);
+}
+
+#[tokio::test]
 async fn what_waits_while_the_window_is_full_makes_the_next_batch() {
     let fake = Fake::start().await;
     fake.hold_acks();
