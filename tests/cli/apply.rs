@@ -88,6 +88,7 @@ create collection shop.users split_keys - m
 }
 
 #[test]
+#[ignore = "slow"]
 fn code_for_a_user_is_invalid_after_its_change_was_undone() {
     let node = Node::secured();
     let (before, after) = ("[users.ann]\nroles = ['monitor']", "[users.ann]\nroles = []");

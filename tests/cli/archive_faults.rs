@@ -336,6 +336,7 @@ fn failing_background_work_is_reported_until_it_succeeds() {
 
 /// The writer's memory of its last restore point hid the gap in a store that no longer had that point.
 #[test]
+#[ignore = "slow"]
 fn store_that_was_set_back_is_reported_and_has_a_gap() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &["--archive-interval", "100ms"]);

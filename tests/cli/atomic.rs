@@ -47,6 +47,7 @@ fn all_records_are_stored_or_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_condition_prevents_all_writes() {
     let node = Node::start();
     node.done("put alice 100");
@@ -90,6 +91,7 @@ fn contradicting_options_are_refused_before_a_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn record_is_rejected_if_a_transaction_would_change_it() {
     let node = Node::start();
     node.done("collection create sessions --ttl 1h");

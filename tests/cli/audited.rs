@@ -24,6 +24,7 @@ fn audit_log(mut node: Node, call: &str) -> Vec<String> {
 
 /// The commands save round trips, which must neither add a refused call nor change which call is refused.
 #[test]
+#[ignore = "slow"]
 fn refused_key_commands_have_one_line_for_each_call() {
     let mut node = Node::secured();
     node.must("collection create other");

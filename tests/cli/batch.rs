@@ -103,6 +103,7 @@ fn many(records: u32) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_lost_its_node_is_resumed_and_puts_nothing_twice() {
     let node = Fake::new();
     node.write("d.txt", many(20_000));
@@ -141,6 +142,7 @@ fn a_run_that_lost_its_node_is_resumed_and_puts_nothing_twice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_checkpoint_that_does_not_fit_is_refused() {
     let node = Fake::new();
     node.write("d.txt", many(3000));

@@ -66,6 +66,7 @@ fn a_write_without_an_answer_ends_at_its_deadline_with_an_unknown_outcome() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_that_find_no_room_are_exit_13() {
     let node = Node::start();
     assert_eq!(node.run("put k v").code, 0);

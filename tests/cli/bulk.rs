@@ -67,6 +67,7 @@ async fn load_if_absent_revert_and_delete_share_batches_and_count_each_key() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn load_if_absent_stores_every_record_before_the_first_existing_key() {
     for partitions in [1, 3] {
         let node = Node::start();

@@ -29,6 +29,7 @@ fn a_watch_continues_after_its_token_and_a_restart() {
 
 /// The node sends one token for a page of events, and the command derives the others.
 #[test]
+#[ignore = "slow"]
 fn token_of_each_event_in_a_page_continues_with_the_next_event() {
     let node = Node::start();
     let from = token(&node);

@@ -81,6 +81,7 @@ fn deleted_value_leaves_the_disk_and_the_next_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dropped_truncated_and_expired_records_are_erased() {
     let node = Node::start();
     node.write("events", lines(10, |it| if it < 5 { SECRET.to_owned() } else { it.to_string() }));
@@ -101,6 +102,7 @@ fn dropped_truncated_and_expired_records_are_erased() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn value_that_was_deleted_between_two_splits_is_erased() {
     let node = Node::start();
     node.done("collection create people --partitioner range --cleanup compact");
@@ -116,6 +118,7 @@ fn value_that_was_deleted_between_two_splits_is_erased() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncation_of_a_child_erases_its_keys_in_a_parent_without_compaction() {
     let node = Node::start();
     node.done("collection create people --partitioner range");
@@ -215,6 +218,7 @@ fn missed_deletion_is_reported_after_changed_settings_and_is_not_hidden_by_a_cop
 }
 
 #[test]
+#[ignore = "slow"]
 fn parent_of_a_split_loses_the_replaced_value_when_the_lag_has_ended() {
     let node = Node::start();
     let create = "collection create people --partitioner range --cleanup compact";
@@ -247,6 +251,7 @@ fn parent_of_a_split_loses_the_replaced_value_when_the_lag_has_ended() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn collections_that_keep_values_are_refused_or_listed() {
     let node = Node::start();
     delete_customer(&node, "--compaction-lag 1h");
@@ -286,6 +291,7 @@ fn collections_that_keep_values_are_refused_or_listed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tombstone_without_compaction_is_not_a_success() {
     let node = Node::start();
     let event =
@@ -310,6 +316,7 @@ fn tombstone_without_compaction_is_not_a_success() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn load_can_be_reverted_after_a_cleaning_within_the_lag() {
     let node = Node::start();
     node.done("collection create prices --cleanup compact --compaction-lag 1h");

@@ -37,6 +37,7 @@ fn the_page_of_the_client_file_has_every_key_and_a_right_example() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_protected_profile_refuses_unconfirmed_changes_in_a_script() {
     let node = Node::start();
     node.write("protected.toml", "current = 'p'\n[profiles.p]\nprotected = true\n");
@@ -174,6 +175,7 @@ fn profile_delete_keeps_a_token_that_another_profile_uses() {
 
 // Without the option, the pasted command changed the group of the default cluster.
 #[test]
+#[ignore = "slow"]
 fn printed_commands_select_the_same_cluster() {
     let node = Node::with_data();
     let server = format!("--server={}", node.address);

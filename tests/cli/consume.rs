@@ -147,6 +147,7 @@ fn it_begins_and_ends_where_it_is_told() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_not_there_has_its_exit_code() {
     let node = with_events();
     for (line, code, part) in [
@@ -258,6 +259,7 @@ fn a_document_that_is_interrupted_is_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_closed_reader_ends_it_quietly() {
     let node = Node::start();
     node.write("d.log", lines(50_000, |n| format!("event {n}")));

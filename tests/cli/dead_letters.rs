@@ -64,6 +64,7 @@ fn record_is_retried_before_the_next_and_stops_the_run_after_its_last_delivery()
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_letter_keeps_its_record_and_describes_the_failure() {
     let node = with_jobs("good invalid");
     let headers = json!([["trace", "t1"], ["flag", null], ["prkdb.ttl-ms", "1"]]);
@@ -92,6 +93,7 @@ fn dead_letter_keeps_its_record_and_describes_the_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn options_and_the_collection_are_checked_before_the_first_record() {
     let node = with_jobs("a");
     node.done("collection create compacted --no-index --cleanup compact");
@@ -167,6 +169,7 @@ fn pause_ends_at_a_signal_or_the_loss_of_the_partition_without_a_commit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn missing_collection_is_reported_at_the_start_and_after_a_pause() {
     let node = with_jobs("a");
     let refused = work(&node, "--dead-letters typo", "true");

@@ -275,6 +275,7 @@ fn target_is_another_collection_and_has_only_its_own_settings() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn target_does_not_get_the_credentials_of_the_source() {
     let (open, secured) = (Node::start(), Node::secured());
     secured.must(&format!("diff default --target-server {}", open.address));

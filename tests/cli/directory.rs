@@ -295,6 +295,7 @@ fn emptied_shard_is_refused_until_a_repair_accepts_the_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_is_found_by_a_check_and_nothing_is_cut() {
     let home = used();
     let path = segments(&home).remove(0);

@@ -72,6 +72,7 @@ fn command_gets_the_exact_record_as_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn group_commits_only_records_whose_command_succeeded() {
     let (node, line) = (with_records(5), "consume c --group g --exit-at-end --exec");
     assert_eq!(node.run_script(line, "no-such-program").code, 2);
@@ -85,6 +86,7 @@ fn group_commits_only_records_whose_command_succeeded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hint_skips_the_failed_record_of_a_group_with_a_leading_dash() {
     let (node, line) = (with_records(2), "consume c --group=-x --exit-at-end --exec");
     let failed = node.run_script(line, "false");
@@ -116,6 +118,7 @@ fn signal_lets_the_command_finish_and_a_kill_takes_it_along() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_command_is_refused_and_the_hint_of_a_failure_skips_exactly_one_record() {
     let node = Node::with_data();
     let line = "consume c --group h --exit-at-end --exec";

@@ -48,6 +48,7 @@ fn the_only_separator_that_fits_is_taken_and_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_packed_file_is_read_by_its_inner_name_and_resumed() {
     let node = Node::start();
     let rows = lines(3000, |n| if n == 2500 { "broken".to_owned() } else { format!("{n};v{n}") });

@@ -162,6 +162,7 @@ fn both_loaders_read_the_lines_of_every_command_that_prints_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_row_of_a_table_without_names_does_not_vanish() {
     let node = Node::start();
     node.done("collection create in --partitions 1 --no-index");

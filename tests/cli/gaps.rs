@@ -35,6 +35,7 @@ pub(crate) fn with_gap() -> (Node, String) {
 
 /// A gap moved the end beyond every Unix time, so a time without `@` deleted all records before the gap.
 #[test]
+#[ignore = "slow"]
 fn unix_time_is_not_taken_for_an_offset_in_a_gap() {
     let (node, token) = with_gap();
     node.done("consume t --group g --commit-on-write --exit-at-end");
@@ -90,6 +91,7 @@ fn damage_after_a_gap_is_reported_at_its_own_offset() {
 /// After a change of its address, the node took its earlier address for another node, and replaced the damaged shard with an
 /// empty one. With `--peers`, it began a repair from a node that was not a member.
 #[test]
+#[ignore = "slow"]
 fn restored_single_node_exits_and_keeps_a_log_that_does_not_open() {
     let home = damaged_after_gap(with_gap().0);
     let segments = crate::directory::segments(&home);

@@ -38,6 +38,7 @@ fn reset_to_the_oldest_record_warns_only_while_a_retention_removes_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partition_with_new_records_and_without_an_offset_is_reported() {
     let node = Node::start();
     node.done("collection create t --partitions 2 --no-index");

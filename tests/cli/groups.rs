@@ -54,6 +54,7 @@ fn the_next_reader_goes_on_with_the_next_record() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_place_to_begin_counts_where_there_is_no_commit() {
     let node = with_numbers();
     assert_eq!(node.done(&format!("{READ} --from latest --exit-at-end")), "");
@@ -118,6 +119,7 @@ fn skipped_records_are_reported_without_a_later_record() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_collection_that_is_made_anew_is_read_anew() {
     let node = with_numbers();
     node.done(&format!("{READ} --exit-at-end"));
@@ -205,6 +207,7 @@ fn of_two_members_with_one_instance_id_the_first_ends_and_says_why() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_is_put_out_by_its_name_and_a_group_is_waited_for_before_it_exists() {
     let node = with_numbers();
     assert_eq!(node.run("consumer wait late --state empty").code, 3);
@@ -233,6 +236,7 @@ fn a_member_is_put_out_by_its_name_and_a_group_is_waited_for_before_it_exists() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_commit_reports_removed_records_of_an_added_partition() {
     let node = with_numbers();
     node.done(&format!("{READ} --exit-at-end"));

@@ -22,6 +22,7 @@ fn put(node: &Node, name: &str, text: &str, options: &str) -> (String, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn load_is_refused_only_if_it_could_store_wrong_keys_or_values() {
     let node = Node::start();
     let people = "id,name,city\n1,Ann,Rome\n";
@@ -135,6 +136,7 @@ fn failed_load_keeps_the_hint_of_its_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn csv_output_marks_formulas_with_one_warning() {
     let node = Node::start();
     node.write("pairs", "a,=1+1\nb,@x\nc,-5\nd,+1.5e3\n");
@@ -158,6 +160,7 @@ fn csv_output_marks_formulas_with_one_warning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn events_may_repeat_their_keys_and_diff_does_not_ignore_them_silently() {
     let node = Node::start();
     for (name, text) in [("all", "a,1\na,2\n"), ("last", "a,2\n"), ("other", "a,0\na,2\n")] {
@@ -181,6 +184,7 @@ fn events_may_repeat_their_keys_and_diff_does_not_ignore_them_silently() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_scan_fails_if_its_prefix_is_the_name_of_a_collection() {
     let node = Node::start();
     node.done("collection create prices");

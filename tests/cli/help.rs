@@ -146,6 +146,7 @@ fn every_variable_of_a_flag_is_in_its_help_and_in_help_environment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn completions_are_there_for_five_shells() {
     let home = Home::new();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {

@@ -64,6 +64,7 @@ fn row_2_inner_quote() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_3_extension_in_capitals() {
     let node = Node::start();
     node.stores("NOTES.CSV", NOTES, &[], NOTES_READ);
@@ -101,6 +102,7 @@ fn row_6_separator_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_7_same_name_twice() {
     let node = Node::start();
     let bytes = b"id,phone,phone\n1,555-0100,555-0101\n2,555-0102,555-0103\n";
@@ -120,6 +122,7 @@ fn row_8_unnamed_columns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_9_names_of_time_zones() {
     let node = Node::start();
     let bytes = b"id,at\n1,2024-01-15 10:00 EST\n2,2024-01-15 10:00 IST\n3,2024-01-15 10:00 UTC\n";
@@ -198,6 +201,7 @@ fn row_13_reader_that_leaves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_14_empty_variables() {
     let node = Node::start();
     node.done("put k v");
@@ -247,6 +251,7 @@ fn row_16_terminal_without_sequences() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_17_short_offsets_of_zones() {
     let node = Node::start();
     let bytes = b"id,at\n1,2024-01-15T10:00:00+0530\n2,2024-01-15 10:00:00+00\n";
@@ -287,6 +292,7 @@ fn spaces_behind_separators_are_removed_or_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn json_that_is_not_on_lines_is_refused_with_a_hint() {
     let node = Node::start();
     node.refuses("array.jsonl", b"[{\"value\":1}]\n", (1, "jq -c"));

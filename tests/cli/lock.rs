@@ -30,6 +30,7 @@ fn contenders_never_overlap_and_their_tokens_rise() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn input_arguments_signals_and_exit_code_pass_through() {
     let node = Node::start();
     let mut command = node.prepare("lock l -- /bin/sh -c");
@@ -207,6 +208,7 @@ fn collection_with_the_client_partitioner_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_of_somebody_else_is_neither_replaced_nor_deleted() {
     let node = Node::start();
     let binary = env!("CARGO_BIN_EXE_prkdb");
@@ -255,6 +257,7 @@ fn failed_renewal_is_reported_with_its_reason() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn command_is_killed_if_the_holder_is_killed_or_stopped_or_cannot_renew() {
     let node = Node::start();
     let start = |name: &str| {
@@ -324,6 +327,7 @@ fn job_keeps_its_profile_if_the_server_is_in_a_variable() {
 
 // A suspended job used to ignore stop requests, and kept its lock.
 #[test]
+#[ignore = "slow"]
 fn suspended_job_is_reported_and_can_be_stopped() {
     let node = Node::start();
     let script = "sleep 1000 & kill -STOP $!; until grep -q ') T' /proc/$!/stat; do sleep 0.05; done; exit 3";

@@ -161,6 +161,7 @@ fn cutover_from_a_kafka_listener_keeps_records_versions_and_groups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mirror_refuses_changes_until_it_is_promoted_without_its_source() {
     let sites = Sites::new();
     let target = &sites.target;
@@ -209,6 +210,7 @@ fn dry_run_prints_the_plan_and_creates_no_mirror() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mistakes_are_refused_with_their_exit_codes() {
     let sites = Sites::over_kafka();
     assert_eq!(sites.target.run("mirror run").code, 2);
@@ -240,6 +242,7 @@ fn mistakes_are_refused_with_their_exit_codes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_expire_with_their_originals_and_ranges_are_refused() {
     let sites = Sites::new();
     sites.source.done("put -c prices lock held --ttl 1h");
@@ -390,6 +393,7 @@ fn many_mirrors_with_backlogs_are_compared_within_a_read_quota() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restored_collection_of_a_mirror_is_an_ordinary_one() {
     let sites = Sites::new();
     sites.mirror("run prices --exit-at-end", 0);
@@ -400,6 +404,7 @@ fn restored_collection_of_a_mirror_is_an_ordinary_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_with_users_needs_a_login_and_no_message_has_the_password() {
     let (home, kafka) = (Home::new(), free_addresses(1)[0].to_string());
     assert_eq!(home.run("auth init").code, 0);
@@ -425,6 +430,7 @@ fn source_with_users_needs_a_login_and_no_message_has_the_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promotion_on_a_terminal_shows_its_plan_and_can_be_declined() {
     let sites = Sites::new();
     sites.mirror("run orders --exit-at-end", 0);

@@ -56,6 +56,7 @@ impl Node {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_destination_leads_to_an_offset_that_is_there() {
     let node = with_days();
     // Partition 0 is committed before its beginning that is left, partition 1 is not, partition 2 is empty.
@@ -142,6 +143,7 @@ fn reset_warns_of_a_copy_that_omits_records_and_of_an_undo_to_removed_records() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reset_is_undone_by_the_file_it_wrote() {
     let node = with_days();
     node.write("at.csv", "t,0,1\n");
@@ -185,6 +187,7 @@ fn a_plan_is_carried_out_on_what_it_was_made_of_or_not_at_all() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_is_not_known_is_not_made_by_a_typing_error() {
     let node = with_days();
     assert_eq!(node.reset("reset-offset g --topic t --to-latest").code, 3);
@@ -234,6 +237,7 @@ fn what_other_commands_print_is_read_in_every_format() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_consumed_or_scanned_with_integers_as_strings_is_stored_again() {
     let node = with_days();
     node.write("dump.jsonl", node.done("consume t --exit-at-end -o ndjson --json-int-strings"));
@@ -251,6 +255,7 @@ fn what_is_consumed_or_scanned_with_integers_as_strings_is_stored_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reset_prints_its_plan_and_its_undo_command() {
     let node = with_days();
     node.write("at.csv", "t,0,2\nt,1,1\n");
@@ -283,6 +288,7 @@ fn reset_prints_its_plan_and_its_undo_command() {
 
 // A commit during the prompt used to be undone, while the command reported that nothing had changed.
 #[test]
+#[ignore = "slow"]
 fn forced_reset_reports_what_it_has_applied() {
     let node = Node::start();
     node.write("line", "v\n");

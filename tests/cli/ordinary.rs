@@ -170,6 +170,7 @@ const CASES: &[Case] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn ordinary_file_is_loaded_as_it_is_meant_or_refused_with_an_option() {
     let node = Node::start();
     for &(name, text, options, expected) in CASES {

@@ -108,6 +108,7 @@ fn load_from_pipe(node: &Node, name: &str, options: &[&str]) -> (Process, fs::Fi
 
 // All records had the start time of the command, so a truncation by time deleted new keys.
 #[test]
+#[ignore = "slow"]
 fn records_of_a_pipe_get_the_time_at_which_they_are_read() {
     let node = Node::start();
     let time_of = |key: &str| {

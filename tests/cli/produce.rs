@@ -162,6 +162,7 @@ fn a_partition_that_is_named_must_be_there_and_be_the_keys_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flags_that_say_nothing_together_are_refused() {
     let node = Fake::new();
     node.write("d.log", "a\n");

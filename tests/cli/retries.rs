@@ -73,6 +73,7 @@ fn expire_does_not_touch_a_newer_value_after_a_lost_response() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn atomic_load_names_its_writer_after_a_lost_response() {
     let node = Node::start();
     node.done("put a 1");

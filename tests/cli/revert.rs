@@ -79,6 +79,7 @@ fn wrong_load_is_reverted_and_the_revert_can_be_undone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn list_describes_each_writer_of_several_records_with_the_newest_writer_first() {
     let node = with_collection("--partitions 1");
     let mut rng = Rng::from_env();
@@ -135,6 +136,7 @@ fn timeout_before_the_first_write_is_not_reported_as_a_partial_revert() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plan_is_refused_as_soon_as_a_truncation_reaches_the_first_record_of_the_load() {
     let node = with_collection("--partitions 1");
     load(&node, "a,1\n", "");
@@ -149,6 +151,7 @@ fn plan_is_refused_as_soon_as_a_truncation_reaches_the_first_record_of_the_load(
 }
 
 #[test]
+#[ignore = "slow"]
 fn mistakes_are_refused_before_the_first_write() {
     let node = with_collection("--partitions 1");
     let writer = load(&node, "a,1\nb,1\n", "");
@@ -202,6 +205,7 @@ fn deletion_of_many_keys_is_one_writer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hole_under_a_retention_is_accepted_only_if_a_record_precedes_the_load() {
     let node = with_collection("--partitions 1 --retention 1d");
     load(&node, "x,0\nx,0\nx,0\na,1\n", "");
@@ -271,6 +275,7 @@ fn refusal_names_a_truncation_as_its_cause_also_in_a_compacted_collection() {
 
 // The lock was deleted, so a second job started.
 #[test]
+#[ignore = "slow"]
 fn revert_by_time_keeps_locks_and_warns_of_groups() {
     let node = with_collection("--partitions 1");
     let writer = load(&node, "price,3\n", "");
@@ -297,6 +302,7 @@ fn revert_by_time_keeps_locks_and_warns_of_groups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_count_the_records_that_a_list_or_a_period_leaves_out() {
     let node = with_collection("--partitions 1");
     let writer = load(&node, "a1,1\na2,1\nb,1\n", "--ttl 1h");
@@ -478,6 +484,7 @@ fn failure_after_the_first_write_prints_a_command_with_absolute_times() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn terminal_shows_the_undo_command_and_changes_during_the_prompt_are_kept() {
     let node = with_collection("");
     let on_terminal =

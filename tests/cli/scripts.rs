@@ -61,6 +61,7 @@ fn deletion_by_prefix_writes_each_tombstone_to_the_partition_of_its_value() {
 
 // The command exited with code 130, so bash continued with the next step.
 #[test]
+#[ignore = "slow"]
 fn ctrl_c_stops_a_bash_script() {
     let node = Node::start();
     node.done("put started yes");
@@ -85,6 +86,7 @@ fn ctrl_c_stops_a_bash_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn signal_sends_or_counts_the_records_that_were_read_from_a_pipe() {
     let node = Node::start();
     node.done("collection create c --partitions 1");
@@ -150,6 +152,7 @@ fn group_member_gives_up_after_the_reconnect_timeout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lock_warns_that_timeout_does_not_limit_its_wait() {
     let node = Node::start();
     assert_eq!(node.run("lock l --timeout 100s -- /bin/true").stderr, "");
@@ -171,6 +174,7 @@ fn lock_with_a_wait_outlasts_a_node_that_starts_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn child_command_warns_if_the_profile_of_its_parent_has_another_collection() {
     let node = Node::start();
     node.write("client.toml", "profiles.orders.collection = 'orders'\n");

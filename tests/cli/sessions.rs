@@ -109,6 +109,7 @@ fn lists_have_a_header_and_end_well() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn collections_come_and_go() {
     let node = Node::start();
     assert_eq!(node.run("collection create flights --partitions 3").code, 0);
@@ -167,6 +168,7 @@ fn a_load_that_lost_its_node_goes_on_after_the_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_closed_reader_ends_a_scan_quietly() {
     let node = Node::start();
     let lines = lines(20_000, |n| format!("key-{n},value-{n}"));

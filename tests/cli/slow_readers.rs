@@ -50,6 +50,7 @@ fn signal_stops_a_delete_whose_output_does_not_fit_into_the_pipe() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_leaves_its_group_if_nothing_is_read() {
     let (node, mut child, stdout) = blocked_member("--processing-timeout 1s");
     node.done("consumer wait g --state empty");

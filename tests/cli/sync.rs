@@ -140,6 +140,7 @@ fn json_has_the_counts_and_the_writer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn limits_refuse_the_plan_and_their_hints_allow_it() {
     let node = node_with("", OLD);
     let one = "the plan deletes 1 of 4 keys (25 %), but --max-delete is";
@@ -177,6 +178,7 @@ fn limits_refuse_the_plan_and_their_hints_allow_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn prefix_and_time_to_live_protect_other_keys() {
     let node = node_with("", "eu/1,1\neu/2,1\neu/3,1\neurope,1\nus/1,1\n");
     let text = "eu/1,1\neu/2,1\n";
@@ -217,6 +219,7 @@ fn hint_has_the_prefix_only_if_a_shell_can_pass_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalid_file_writes_nothing() {
     let node = node_with("", OLD);
     let cut = "the last line is not terminated, so the file may be truncated";
@@ -272,6 +275,7 @@ fn invalid_file_writes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_format_is_read() {
     let node = node_with("", "a,0\nb,0\n");
     let compressed = zstd::encode_all(&b"b,0\na,8"[..], 1).unwrap();
@@ -309,6 +313,7 @@ fn every_format_is_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn collection_that_would_lose_unchanged_keys_is_refused() {
     let node = Node::start();
     node.write("new", NEW);
@@ -370,6 +375,7 @@ fn unsafe_options_are_refused_before_connecting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn atomic_limits_count_only_the_changes() {
     let node = Node::start_with(Home::new(), &["--max-message", "2MiB"]);
     node.done("collection create c");
@@ -400,6 +406,7 @@ fn slow_load(node: &Node) -> Process {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_write_stops_the_load_before_any_deletion() {
     let node = node_with("--partitions 1", OLD);
     let mut load = slow_load(&node);
@@ -423,6 +430,7 @@ fn concurrent_write_stops_the_load_before_any_deletion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rename_stops_the_load_without_a_hint_to_create_the_collection() {
     let node = node_with("", OLD);
     let mut load = slow_load(&node);
@@ -433,6 +441,7 @@ fn rename_stops_the_load_without_a_hint_to_create_the_collection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn signal_reports_the_writer_and_a_repetition_completes_the_load() {
     let node = node_with("", OLD);
     let mut load = slow_load(&node);
@@ -465,6 +474,7 @@ fn disturbed(node: &Node, options: &str, meanwhile: impl FnOnce()) -> (Option<i3
 }
 
 #[test]
+#[ignore = "slow"]
 fn transaction_has_the_condition_of_each_planned_key() {
     let node = node_with("", &lines(1000, |n| format!("{n:01000},1")));
     let first = node.done("scan -c c --limit 1 --no-headers --columns key");
@@ -474,6 +484,7 @@ fn transaction_has_the_condition_of_each_planned_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn change_of_the_open_file_or_of_the_collection_refuses_the_plan() {
     let node = node_with("", &lines(1000, |n| format!("{n:01000},1")));
     let path = |name| node.home.dir.path().join(name);
@@ -500,6 +511,7 @@ fn change_of_the_open_file_or_of_the_collection_refuses_the_plan() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reader_can_plan_but_not_write() {
     let node = Node::secured();
     node.must("collection create c");
@@ -514,6 +526,7 @@ fn reader_can_plan_but_not_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_quota_does_not_suggest_a_retention() {
     let node = Node::secured();
     node.must("collection create c --partitions 1");

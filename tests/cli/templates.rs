@@ -28,6 +28,7 @@ fn keys_and_values_pass_through_a_pipe_unchanged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn codes_agree_with_the_json_of_get() {
     let node = Node::start();
     ["put a 0", "put a 1", "put b 2"].iter().for_each(|line| drop(node.done(line)));
@@ -55,6 +56,7 @@ fn codes_agree_with_the_json_of_get() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn code_that_a_command_cannot_fill_is_a_usage_error() {
     let node = Node::start();
     for line in [

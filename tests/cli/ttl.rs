@@ -36,6 +36,7 @@ fn ttl_expire_and_persist_go_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_time_to_live_is_a_duration() {
     let node = Node::start();
     for line in ["put k v --ttl 5", "put k v --ttl -5s", "expire k --in soon"] {

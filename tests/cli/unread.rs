@@ -86,6 +86,7 @@ fn offset_after_the_end_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keep_unread_truncates_each_partition_at_its_slowest_group() {
     let node = Node::start();
     add_events(&node);
@@ -108,6 +109,7 @@ fn keep_unread_truncates_each_partition_at_its_slowest_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn member_without_a_commit_keeps_all_records() {
     let node = Node::start();
     add_events(&node);

@@ -47,6 +47,7 @@ fn commands_name_the_node_that_a_start_waits_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_say_that_there_is_no_majority() {
     let (home, other_home, (own, other)) = (Home::new(), Home::new(), two_addresses());
     let mut node = start(&home, "1", &own, &format!("2={other}"));

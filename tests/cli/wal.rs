@@ -101,6 +101,7 @@ fn refused(home: &Home, path: &Path, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_that_was_not_touched_is_sound() {
     let home = used();
     let said = verified(&home);

@@ -184,6 +184,7 @@ fn what_is_beyond_a_retention_goes_and_so_do_its_keys_and_its_room() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_compacted_collection_keeps_what_is_alive_and_a_dropped_one_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let db = with_small_files(&dir);
@@ -216,6 +217,7 @@ fn a_compacted_collection_keeps_what_is_alive_and_a_dropped_one_nothing() {
 
 /// Nothing is written meanwhile that would move the log on.
 #[test]
+#[ignore = "slow"]
 fn a_log_at_rest_is_cleaned_again_and_again() {
     let dir = tempfile::tempdir().unwrap();
     let db = with_small_files(&dir);

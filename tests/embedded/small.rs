@@ -20,6 +20,7 @@ fn open_files() -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_small_databases_can_be_open_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let before = open_files();

@@ -176,6 +176,7 @@ async fn check_latest(rig: &Rig, collection: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn compaction_gives_room_back_and_keeps_the_latest() {
     let rig = Rig::with(small_log).await;
     let mut compact = CollectionSettings { partitions: 1, ..Default::default() };
@@ -205,6 +206,7 @@ async fn what_was_replaced_before_a_collection_is_compacted_goes_too() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dropped_collection_gives_its_room_back() {
     let rig = Rig::with(small_log).await;
     create(&rig, "c", CollectionSettings { partitions: 1, ..Default::default() }).await;

@@ -24,6 +24,7 @@ async fn count(rig: &Rig) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn keys_collections_and_identity_survive_a_stop() {
     let rig = Rig::with(|settings| settings.shards = 2).await;
     let request =

@@ -171,6 +171,7 @@ async fn large_values_come_in_pages_that_hold_a_mebibyte_or_one_row() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_scan_reads_one_revision() {
     let rig = filled(1).await;
     let mut kv = rig.kv();

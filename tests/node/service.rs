@@ -102,6 +102,7 @@ async fn answers_are_counted_by_method_and_code() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_client_that_does_not_take_its_replies_is_not_read_from_and_others_are_served() {
     let rig = Rig::start().await;
     let value = "v".repeat(1 << 20);

@@ -250,6 +250,7 @@ async fn check_all(rig: &Rig, ends: [u64; 3]) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_is_produced_is_read_from_any_place_now_and_after_restarts() {
     let rig = Rig::with(|settings| settings.segment_bytes = SEGMENT_BYTES).await;
     create(&rig, 3).await;

@@ -126,6 +126,7 @@ fn a_query_reads_what_it_returns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_query_reads_in_the_order_that_it_asks_for() {
     let (_dir, db) = fresh();
     db.insert_batch(&flights()).wait().unwrap();

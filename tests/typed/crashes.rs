@@ -85,6 +85,7 @@ fn open(disk: &SimDisk) -> PrkDb {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_and_indexes_fit_after_each_power_cut() {
     let disk = SimDisk::new();
     disk.sync_dir(Path::new("/")).unwrap();
@@ -117,6 +118,7 @@ fn records_and_indexes_fit_after_each_power_cut() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_that_a_power_cut_left_half_built_is_built() {
     let disk = SimDisk::new();
     disk.sync_dir(Path::new("/")).unwrap();

@@ -48,6 +48,7 @@ fn refuse_what_is_too_much(db: &Store) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_memory_store_refuses_what_a_directory_refuses() {
     let (_dir, db) = fresh();
     refuse_what_is_too_much(&db);

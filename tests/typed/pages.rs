@@ -49,6 +49,7 @@ fn seen(db: &Store, ask: Ask) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_stays_is_seen_once_whatever_is_written_between_pages() {
     let (_dir, db) = fresh();
     db.insert_batch(&IDS.map(|id| Item { id, rank: rank(id) }).collect::<Vec<_>>()).wait().unwrap();

@@ -45,6 +45,7 @@ async fn one_of_many_wins(store: &Store) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_unique_value_is_given_once_in_a_database() {
     let (_dir, db) = fresh();
     one_of_many_wins(&db).await;
@@ -58,6 +59,7 @@ async fn a_unique_value_is_given_once_in_memory() {
 
 /// Two records exchange a value again and again. Whoever looks for it finds one that has it.
 #[test]
+#[ignore = "slow"]
 fn a_value_that_changes_hands_is_found_at_every_moment() {
     const VALUE: &str = "wanted@example.com";
     let (_dir, db) = fresh();

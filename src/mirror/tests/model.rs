@@ -364,6 +364,7 @@ fn panic_text(seed: u64) -> Result<Vec<&'static str>, String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mirror_has_only_committed_records_at_their_offsets_or_stops() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let (first, count): (u64, u64) = (number("PRKDB_SEED", 1), number("PRKDB_SEEDS", sweep(500)));

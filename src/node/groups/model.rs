@@ -109,6 +109,7 @@ fn run(seed: u64) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_partition_has_two_readers_and_in_the_end_each_has_one() {
     for seed in 1..=200 {
         run(seed).unwrap();

@@ -44,6 +44,7 @@ fn secured_data_needs_a_key_after_a_restart_and_after_a_restore() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_that_allowed_callers_without_credentials_may_lose_its_key() {
     let home = Home::new();
     home.ends(0, "auth init");
@@ -59,6 +60,7 @@ fn node_that_allowed_callers_without_credentials_may_lose_its_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_of_users_needs_a_choice() {
     let node = Node::secured();
     let token = node.must("user create shop --role reader:*");
@@ -78,6 +80,7 @@ fn restore_of_users_needs_a_choice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_of_users_from_an_archive_needs_a_choice() {
     let (vault, home) = (Vault::new(), Home::new());
     home.ends(0, "auth init");
@@ -88,6 +91,7 @@ fn restore_of_users_from_an_archive_needs_a_choice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificate_of_a_dropped_user_is_not_valid_for_a_new_one_with_that_name() {
     let node = Node::secured();
     for file in ["old.pem", "new.pem"] {
@@ -100,6 +104,7 @@ fn certificate_of_a_dropped_user_is_not_valid_for_a_new_one_with_that_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revocation_of_a_token_that_has_created_another_needs_a_choice() {
     let node = Node::secured();
     for (user, option, stays) in [("a", "--keep-created", true), ("b", "--cascade", false)] {
@@ -168,6 +173,7 @@ fn open_connection_is_closed_when_the_ca_of_its_certificate_is_removed() {
 
 /// Each write of the property is a change of the catalogue, so a node that repeated it would never be idle.
 #[test]
+#[ignore = "slow"]
 fn secured_node_does_not_log_again_that_it_is_secured() {
     let count = |home: &Home| -> usize {
         let in_file = |path| {

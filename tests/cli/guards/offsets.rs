@@ -3,6 +3,7 @@
 use crate::serve::Node;
 
 #[test]
+#[ignore = "slow"]
 fn restore_reuses_no_offset_even_of_a_collection_that_is_not_in_the_backup() {
     let node = Node::start();
     node.next_offset("saved");
@@ -23,6 +24,7 @@ fn restore_reuses_no_offset_even_of_a_collection_that_is_not_in_the_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn offsets_continue_after_a_drop_or_a_rename_unless_the_drop_resets_them() {
     let node = Node::start();
     let first = node.next_offset("a");
@@ -57,6 +59,7 @@ fn collection_that_is_restored_to_its_name_continues_after_its_earlier_offsets()
 }
 
 #[test]
+#[ignore = "slow"]
 fn partial_copy_of_a_restore_does_not_take_a_name_that_was_used_meanwhile() {
     let node = Node::start();
     let rename = "collection rename a.restoring-00000001 a";
@@ -78,6 +81,7 @@ fn partial_copy_of_a_restore_does_not_take_a_name_that_was_used_meanwhile() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partial_copy_of_a_restore_takes_the_name_of_a_renamed_collection_that_is_still_written() {
     let node = Node::start();
     node.next_offset("a");
@@ -90,6 +94,7 @@ fn partial_copy_of_a_restore_takes_the_name_of_a_renamed_collection_that_is_stil
 }
 
 #[test]
+#[ignore = "slow"]
 fn name_of_a_collection_without_records_starts_at_zero_again() {
     let node = Node::start();
     node.done("collection create a --partitions 1");

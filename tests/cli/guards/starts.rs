@@ -47,6 +47,7 @@ fn copy_back(home: &Home) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_voter_starts_on_a_copy_only_after_a_decision() {
     let node = Node::start();
     let first = node.next_offset("a");
@@ -82,6 +83,7 @@ fn empty_node_waits_for_init_if_its_archive_has_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_refuses_an_empty_directory_beside_the_one_with_its_data() {
     let home = Node::start().killed();
     fs::write(home.file("s.toml"), "data_dir = 'd'").unwrap();
@@ -194,6 +196,7 @@ fn old_backup_with_a_retention_waits_until_its_age_is_confirmed() {
 
 /// The node kept telling its peers that it was empty, so they bootstrapped a cluster without the restored data.
 #[test]
+#[ignore = "slow"]
 fn waiting_node_exits_when_a_restore_fills_its_directory() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);

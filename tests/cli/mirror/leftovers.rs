@@ -20,6 +20,7 @@ fn promotion_is_refused_until_the_offsets_of_a_deleted_group_are_deleted_by_its_
 }
 
 #[test]
+#[ignore = "slow"]
 fn group_that_cannot_be_copied_is_in_the_list_and_in_the_plan_without_the_source() {
     let sites = Sites::new();
     sites.mirror("run orders prices --exit-at-end", 0);

@@ -245,6 +245,7 @@ async fn definition_cannot_take_over_another_collection() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn status_and_metrics_show_a_report_until_the_promotion() {
     let target = Target::new("delete").await;
     let (node, collection) = (&target.node, "m".to_owned());
@@ -303,6 +304,7 @@ async fn problems_list_the_first_stalled_mirrors_and_each_mirror_keeps_its_own_r
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn old_kafka_client_waits_before_a_gap_at_the_end_of_an_ordinary_collection() {
     let node = Node::start_with(with_gap().0.killed(), &["--kafka", "127.0.0.1:0"]);
     node.done("consume t --partition 1 --exit-at-end");

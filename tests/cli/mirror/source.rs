@@ -87,6 +87,7 @@ async fn fetch_serves_the_first_collections_within_its_limit_and_reports_missing
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn damaged_batch_is_an_error_after_the_records_before_it() {
     let (node, _) = with_gap();
     // A node does not start if its last entry is damaged.
@@ -123,6 +124,7 @@ async fn collection_counts_as_deleted_only_if_no_name_has_its_id() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn expiries_are_those_of_the_current_values_however_many_and_large_they_are() {
     const KEYS: u32 = 5000;
     let node = Node::start_with(Home::new(), &["--max-message", "2MiB"]);

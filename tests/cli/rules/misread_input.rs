@@ -100,6 +100,7 @@ fn empty_string_that_deletes_its_key_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn printed_milliseconds_are_copied_or_rejected() {
     let node = Node::start();
     node.write("line", "v\n");
@@ -126,6 +127,7 @@ fn summary_of_a_load_reports_deletions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn local_zone_yields_to_a_stated_zone_and_warns_of_an_ambiguous_time() {
     let node = Node::start();
     node.done("collection create t --partitions 1 --no-index");

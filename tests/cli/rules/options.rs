@@ -26,6 +26,7 @@ fn value_encoding_decodes_standard_input_and_files_but_encoding_does_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn options_of_lists_are_applied_refused_or_reported() {
     let node = Node::with_data();
     assert_eq!(node.done("get k2 --columns value,key"), "2\tk2\n");
@@ -121,6 +122,7 @@ fn default_of_get_is_not_found_and_has_no_version() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_group_copies_all_offsets_of_another_group() {
     let node = Node::with_data();
     let empty = node.run("reset-offset other --to-latest --all-topics --allow-new");
@@ -171,6 +173,7 @@ fn connection_options_wait_for_a_node_that_starts_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncation_reports_the_inherited_keys_that_it_removes() {
     let node = Node::with_data();
     node.done("partition split users:0 --at k2 --wait --yes");

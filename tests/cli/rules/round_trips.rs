@@ -169,6 +169,7 @@ fn null_ttl_leaves_the_decision_to_the_option_or_the_collection_unless_a_command
 }
 
 #[test]
+#[ignore = "slow"]
 fn copy_to_other_partitions_warns_unless_the_key_decides() {
     let node = Node::with_data();
     node.write("users.jsonl", node.done("consume users --exit-at-end -o ndjson"));

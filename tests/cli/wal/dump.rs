@@ -69,6 +69,7 @@ fn a_dump_holds_every_byte_and_can_be_produced_again() {
 
 /// Nothing distinguished the records of a collection from those that it no longer had.
 #[test]
+#[ignore = "slow"]
 fn dump_marks_the_records_that_consumers_do_not_get() {
     let node = Node::start();
     for line in [

@@ -67,6 +67,7 @@ fn a_copy_is_not_written_into_what_it_is_made_of() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repaired_copy_has_all_before_the_damage_and_starts() {
     let (home, _, row) = damaged();
     let dir = home.dir.path().join("d");

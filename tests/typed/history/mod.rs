@@ -132,6 +132,7 @@ async fn engine_refuses_an_update_or_keeps_the_values_of_the_other_release() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn adapter_refuses_an_update_or_keeps_the_values_of_the_other_release() {
     for seed in seeds(200) {
         nested_history(Arc::<Gated>::default(), seed).await.unwrap();

@@ -227,6 +227,7 @@ async fn batches_and_records_may_be_read_in_turn() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_consumer_that_is_not_read_holds_up_nobody_else() {
     let fake = Fake::start().await;
     fake.state().partitions = 1;

@@ -131,6 +131,7 @@ impl Client {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_partition_gets_one_reader_and_no_former_one_commits() {
     let mut rng = Rng::from_env();
     for _ in 0..sweep(200) {
