@@ -25,7 +25,7 @@ impl Run {
     }
 
     /// Resets some partitions, or all if the list is empty. The group must then have the offsets of the returned plan,
-    /// which is empty if no record has reached the requested time.
+    /// which is empty if no record has reached the requested time, or if an offset is after the end.
     async fn move_group(
         &self,
         kind: Kind,
@@ -47,6 +47,10 @@ impl Run {
                 (&planned, &request.destination)
             {
                 self.check_unreached(*stamp, &error.to_string()).await;
+                plan.clear();
+                return true;
+            }
+            if planned.as_ref().is_err_and(|it| it.to_string().contains("so it has no offset")) {
                 plan.clear();
                 return true;
             }
@@ -126,8 +130,9 @@ impl Run {
 
     pub(crate) async fn seek(&mut self, to: Seek) {
         self.disconnect(Kind::Group).await;
+        let ends = ends(&self.client, &self.expected.name).await;
         let mut wanted = match to {
-            Seek::Offset(_) | Seek::Targets => ends(&self.client, &self.expected.name).await,
+            Seek::Offset(_) | Seek::Targets => ends.clone(),
             Seek::Shift(_) => self.committed(Kind::Group).await,
             Seek::OtherGroup => self.committed(Kind::Worker).await,
         };
@@ -154,8 +159,14 @@ impl Run {
         };
         let plan =
             self.move_group(Kind::Group, wanted.keys().copied().collect(), destination).await;
+        let is_shift = matches!(to, Seek::Shift(_));
+        if plan.is_empty() && !is_shift && wanted.iter().any(|(number, it)| *it > ends[number]) {
+            return;
+        }
         assert_eq!(plan.len(), wanted.len(), "{plan:?}");
         for planned in plan {
+            let is_within = wanted[&planned.partition] <= planned.log_end;
+            assert!(is_shift || is_within, "{to:?} is not refused: {planned:?}");
             let nearest = wanted[&planned.partition].clamp(planned.log_start, planned.log_end);
             assert_eq!(planned.new, Some(nearest), "{to:?} has the plan {planned:?}");
         }

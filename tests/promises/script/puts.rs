@@ -106,7 +106,11 @@ impl Run {
         let encoding = if is_encoded { "--value-encoding base64" } else { "" };
         let (name, key, option) = (self.expected.name.clone(), &record.id.1, condition.option());
         let others = self.script.some_of(&["--print-prev"]);
-        let line = format!("put -c {name} {ttl} {option} {encoding} {others} {key} {source}");
+        let mut line = format!("put -c {name} {ttl} {option} {encoding} {others} {key} {source}");
+        if value.is_empty() && source == "-" {
+            self.change(&line, &input).await.expect(&[2]);
+            line.push_str(" --allow-empty");
+        }
         match self.change(&line, &input).await.expect(&[0, 7]).code {
             0 => Outcome::Written,
             _ => Outcome::Refused,
