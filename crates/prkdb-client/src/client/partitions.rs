@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use prkdb_types::ErrorCode;
 use tokio::{sync::watch, time::sleep};
 
 use super::Client;
@@ -14,8 +15,10 @@ use crate::{
     wire,
 };
 
-/// The pause after a refused request for added partitions. A node writes each denied call to its audit log.
-const REFUSED_PAUSE: Duration = Duration::from_mins(5);
+/// The errors that a node writes to its audit log.
+const DENIALS: [ErrorCode; 2] = [ErrorCode::PermissionDenied, ErrorCode::Unauthenticated];
+/// The pause after a denied request for added partitions.
+const DENIED_PAUSE: Duration = Duration::from_mins(5);
 
 impl Client {
     /// Reports partitions that are added to a collection of hashed keys, until `stop` completes or the last receiver is dropped. A
@@ -41,7 +44,7 @@ impl Client {
                             known = now;
                             sender.send_replace(Arc::clone(&known));
                         }
-                        Err(error) if !error.is_retryable() => sleep(REFUSED_PAUSE).await,
+                        Err(error) if DENIALS.contains(&error.code()) => sleep(DENIED_PAUSE).await,
                         Ok(None) | Err(_) => {}
                     }
                 }
