@@ -2,7 +2,8 @@
 """Checks `clean`, the periodic sweep and `batch-put --sync` together with reverts, readers, splits, mirrors and the archive.
 
 It also checks reads by key from damaged files, resets of offsets, the old voters after a takeover, HTTP scans and appends,
-replaced tombstones, long-running writers after partitions are added, and writes to keys whose partition a producer has chosen.
+replaced tombstones, watches across aborted transactions, long-running writers after partitions are added,
+and writes to keys whose partition a producer has chosen.
 
 usage: combinations_check.py PRKDB-BINARY [NAME...]
 
@@ -14,6 +15,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from combinations import (
+    aborted_watches,
     added_partitions,
     archives,
     chosen_partitions,
@@ -26,6 +28,7 @@ from combinations import (
     lock_collections,
     mirrored_groups,
     mirrors,
+    paced_loads,
     parents,
     readers,
     replaced_tombstones,
@@ -44,4 +47,6 @@ if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
     writers = *chosen_partitions.GROUPS, running_writers.GROUP, *disturbed_writers.GROUPS, *lock_collections.GROUPS
-    run([*(it.GROUP for it in files), *others, *writers, late_polls.GROUP, *replaced_tombstones.GROUPS], sys.argv[1], sys.argv[2:])
+    loads = late_polls.GROUP, paced_loads.GROUP
+    watches = *replaced_tombstones.GROUPS, *aborted_watches.GROUPS
+    run([*(it.GROUP for it in files), *others, *writers, *loads, *watches], sys.argv[1], sys.argv[2:])
