@@ -9,7 +9,7 @@ from lib.nodes import TIME_LIMIT_SECONDS, expect, wait_until
 from .added_partitions import create
 from .disturbed_writers import writer_token
 from .loads import BATCH_PUT, KEYS, PRODUCE, ConcurrentGroup, Running, await_poll, create_events
-from .running_writers import started
+from .running_writers import follows, grow, started
 from .table import Row, Table, same
 
 GROUP = situation = ConcurrentGroup("paced_loads", has_key=True)
@@ -172,3 +172,19 @@ def load_continues_after_a_refused_poll(table: Table) -> None:
     table.alter("--partitions 4")
     load.store()
     load.finish(1, 4)
+
+
+@situation
+def load_uses_added_partitions_after_its_token_is_rotated(table: Table) -> None:
+    """A batch that was refused for the old token ended the load, although the file had a new token."""
+    create_events(table)
+    path = table.cluster.home / f"{table.name}.token"
+    path.touch(0o600)
+    path.write_text(writer_token(table))
+    old = json.loads(table.run("token list --user {} -o ndjson"))["id"]
+    load = started(table, f"{PRODUCE} --token-file {path}")
+    path.write_text(json.loads(table.run("token create --user {} -o json"))["token"])
+    table.run(f"token revoke {old} --yes")
+    load.store()
+    grow(table)
+    follows(load)
