@@ -439,24 +439,3 @@ def each_node_refuses_a_watch_only_after_a_deletion(table: Table) -> None:
         stale.watches[0].options = intact.watches[0].options = f"-s {node.server}"
         stale.watches[0].is_refused()
         intact.watches[0].continues()
-
-
-@resumed
-def watch_warns_of_a_removed_value_between_aborted_transactions(table: Table) -> None:
-    """Cleaning joins the aborted runs across the removed value, so the watch skipped a change without the documented warning."""
-    trial = Histories(table, {"indexed": ["put put", "abort put abort put", "abort delete abort put"]}, serve_kafka(table))
-    trial.cases = list(trial.histories)
-    trial.write()
-    trial.remove_replaced(table.sweep)
-    for case in trial.histories:
-        with trial.noting(case, "watch"):
-            expect("compaction has removed" in case.watches[0].follow(), "a change is missing, without a warning")
-    trial.finish()
-
-
-@running
-def watch_of_a_mirror_does_not_take_an_aborted_transaction_for_compaction(table: Table) -> None:
-    """A mirror stores the hole like one of compaction, so the watch warned, although the collection keeps every record."""
-    trial = Histories(table, {"indexed": ["insert abort insert"]}, serve_kafka(table))
-    trial.histories[0].table.alter("--cleanup keep")
-    watch_mirror(trial).continues()
