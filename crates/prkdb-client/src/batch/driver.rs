@@ -28,7 +28,6 @@ use crate::{
         writer::Core,
     },
     client::Client,
-    detail,
     error::{ClientError, Outcome},
     link::Link,
     replies::Replies,
@@ -306,7 +305,7 @@ impl Driver {
                 }
                 Ok(self.core.with(|windows| windows.ack(ack)))
             }
-            Some(produce_reply::Message::Failed(failed)) => self.failed(failed),
+            Some(produce_reply::Message::Failed(failed)) => self.failed(link, failed),
             Some(produce_reply::Message::Credit(credit)) => {
                 self.core.with(|windows| windows.add_credit(credit.bytes));
                 Ok(Vec::new())
@@ -320,24 +319,27 @@ impl Driver {
     }
 
     /// A temporary failure reopens the stream; any other failure is the batch's answer.
-    fn failed(&self, failed: Failed) -> Result<Vec<BatchAnswer>, Fault> {
+    fn failed(&self, link: &Link, failed: Failed) -> Result<Vec<BatchAnswer>, Fault> {
         if !self.core.with(|windows| windows.expects(&failed)) {
             // The batch was answered when an earlier one failed.
             return Ok(Vec::new());
         }
-        let refusal = detail::refusal(failed.detail.unwrap_or_default(), None);
+        let refusal = match link.refused(failed.detail.unwrap_or_default()) {
+            Fault::Refused(refusal) => refusal,
+            fault => return Err(fault),
+        };
         if refusal.code.retry() == Retry::Automatic {
             if refusal.outcome == Some(Outcome::NotApplied) {
                 self.core.with(|windows| windows.not_applied(failed.partition, failed.id));
             }
-            return Err(Fault::Refused(Box::new(refusal)));
+            return Err(Fault::Refused(refusal));
         }
         if refusal.code == ErrorCode::UnknownProducer
             && self.core.with(|windows| windows.reintroduce(failed.partition, failed.id))
         {
             return Ok(Vec::new());
         }
-        let error = ClientError::Refused(Box::new(refusal));
+        let error = ClientError::Refused(refusal);
         let operation = self.core.purpose.operation();
         Ok(self.core.with(|windows| windows.fail(failed.partition, failed.id, operation, error)))
     }
