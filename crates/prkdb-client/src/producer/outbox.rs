@@ -6,7 +6,7 @@
 mod splits;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
@@ -50,8 +50,8 @@ pub(super) struct Outbox {
     ended: Option<ClientError>,
     /// Why records of a partition have failed since it was last resumed.
     lost: BTreeMap<u32, ClientError>,
-    /// Partitions whose last batch has an unknown outcome. Only that partition can detect a repetition of its records.
-    in_doubt: BTreeSet<u32>,
+    /// The number of batches with an unknown outcome in each partition. Only that partition can detect their repetition.
+    in_doubt: BTreeMap<u32, usize>,
     counts: ProducerCounts,
 }
 
@@ -95,7 +95,7 @@ impl Outbox {
             is_closed: false,
             ended: None,
             lost: BTreeMap::new(),
-            in_doubt: BTreeSet::new(),
+            in_doubt: BTreeMap::new(),
             counts: ProducerCounts::default(),
         }
     }
@@ -268,7 +268,12 @@ impl Outbox {
 
     fn acked(&mut self, acked: &Acked) {
         let Some(batch) = self.release(acked.token) else { return };
-        self.in_doubt.remove(&acked.partition);
+        // If this batch is new, none of the later ones was stored either.
+        if let Some(count @ 2..) = self.in_doubt.remove(&acked.partition)
+            && acked.duplicate
+        {
+            self.in_doubt.insert(acked.partition, count - 1);
+        }
         self.counts.records += u64::from(acked.records);
         self.counts.batches += 1;
         self.counts.bytes += u64::try_from(batch.bytes).unwrap_or(u64::MAX);
@@ -285,7 +290,7 @@ impl Outbox {
         if let Some(batch) = self.release(token) {
             self.counts.failed_batches += 1;
             if is_unknown(&error) {
-                self.in_doubt.insert(batch.partition);
+                *self.in_doubt.entry(batch.partition).or_default() += 1;
             }
             if is_unknown(&error) || !self.lost.contains_key(&batch.partition) {
                 self.lost.insert(batch.partition, error.clone());

@@ -184,6 +184,27 @@ async fn record_with_an_unknown_outcome_is_repeated_in_its_old_partition() {
 }
 
 #[tokio::test]
+async fn each_stored_batch_with_an_unknown_outcome_is_recognised_in_its_old_partition() {
+    let fake = Fake::start().await;
+    let client = Client::connect(ClientOptions { retries: 0, ..fake.options() }).await.unwrap();
+    let producer = Producer::open(&client, "events", full(1)).await.unwrap();
+    let (key, old, new) = moving_key();
+    let values = [0_u32, 1, 2].map(u32::to_be_bytes);
+    let record = |number: usize| Record::new(&values[number]).key(&key).timestamp_ms(1);
+    fake.script([Step::ApplyAndHold, Step::ApplyAndCut]);
+    let sent = [producer.enqueue(record(0)).await, producer.enqueue(record(1)).await];
+    for delivery in sent {
+        assert_eq!(delivery.unwrap().await.unwrap_err().outcome(), Some(Outcome::Unknown));
+    }
+    add_partitions(&fake, &producer).await;
+    producer.resume(old).await.unwrap();
+    for number in 0..3 {
+        producer.send(record(number)).await.unwrap();
+    }
+    assert_eq!((numbers(&fake, old), numbers(&fake, new)), (vec![0, 1], vec![2]));
+}
+
+#[tokio::test]
 async fn key_may_name_its_added_partition() {
     let fake = Fake::start().await;
     fake.state().stream.key_index = v1::KeyIndex::On;
