@@ -3,7 +3,7 @@
 
 It also checks reads by key from damaged files, resets of offsets, the old voters after a takeover, HTTP scans and appends,
 replaced tombstones, watches across aborted transactions, long-running writers after partitions are added,
-and writes to keys whose partition a producer has chosen.
+writes to keys whose partition a producer has chosen, and loads whose batches are refused.
 
 usage: combinations_check.py PRKDB-BINARY [NAME...]
 
@@ -31,6 +31,7 @@ from combinations import (
     paced_loads,
     parents,
     readers,
+    refused_batches,
     replaced_tombstones,
     replicas,
     resets,
@@ -47,6 +48,6 @@ if __name__ == "__main__":
     files = splits, replicas, mirrors, deletions, reverts, readers, sweeps, parents, archives, sums, takeovers, damage, resets
     others = deletions.REPLICATED, mirrored_groups.GROUP, copied_offsets.GROUP, *http_api.GROUPS, *added_partitions.GROUPS
     writers = *chosen_partitions.GROUPS, running_writers.GROUP, *disturbed_writers.GROUPS, *lock_collections.GROUPS
-    loads = late_polls.GROUP, paced_loads.GROUP
+    loads = late_polls.GROUP, paced_loads.GROUP, *refused_batches.GROUPS
     watches = *replaced_tombstones.GROUPS, *aborted_watches.GROUPS
     run([*(it.GROUP for it in files), *others, *writers, *loads, *watches], sys.argv[1], sys.argv[2:])
