@@ -142,7 +142,8 @@ class Copier(Client):
         group = {"group.id": "copiers", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
         self.consumer = kafka.Consumer(common | group)
         self.consumer.subscribe(["events"])
-        self.producer = kafka.Producer(common | {"transactional.id": "copier"})
+        # Without the idle limit, the client can block for ever if its node stops: see docs/reference/known-issues.md.
+        self.producer = kafka.Producer(common | {"transactional.id": "copier", "connections.max.idle.ms": 30_000})
         self.producer.init_transactions(TIME_LIMIT_SECONDS)
         self.aborted = 0
 
