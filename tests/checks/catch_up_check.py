@@ -182,10 +182,14 @@ class Story:
             "files are rewritten": lambda: self.files("shard-0000000001-*/*.history"),
             "the copy is installed": self.is_installed,
         }
-        hit = sum(self.cut_power_when(what, holds) for what, holds in steps.items())
+        hit, was_deleted_first = 0, False
+        for what, holds in steps.items():
+            hit += self.cut_power_when(what, holds)
+            was_deleted_first |= not old.exists() and not self.is_installed()
         self.away.ready()
         self.witness.ready()
-        require(self.has_logged(DELETED), "the follower had room for two copies")
+        # A power cut can lose the last lines of the node's log.
+        require(was_deleted_first or self.has_logged(DELETED), "the follower had room for two copies")
         # Now a write needs the vote of the new replica, and then reads come from its files.
         self.witness.kill()
         for line in ("put after absence", "leader transfer --to 3"):
