@@ -171,7 +171,9 @@ async fn compare(
     tokio::try_join!(sinks.0.catch_up(), sinks.1.catch_up())?;
     assert_eq!(db.snapshot::<Entry>().await?, sql[0].snapshot::<Entry>().await?);
     let partitions = client.describe_collection("entries").await?.partitions;
-    let events = [written(&db, "entries")?, partitions.iter().map(|it| it.log_end as usize).sum()];
+    // The run for the previous server has used this name, so the offsets do not start at 0.
+    let counts = partitions.iter().map(|it| (it.log_end - it.log_start) as usize);
+    let events = [written(&db, "entries")?, counts.sum()];
     for (chain, events) in sql.chunks(2).zip(events) {
         let entries = chain[0].snapshot::<Entry>().await?;
         assert_eq!(chain[1].snapshot::<Entry>().await?, entries);
