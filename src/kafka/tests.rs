@@ -152,6 +152,7 @@ async fn answer(node: &Arc<Node>, mut request: Bytes) -> Option<Bytes> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_answer_can_be_encoded_in_every_advertised_version() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path());

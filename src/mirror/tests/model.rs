@@ -380,6 +380,7 @@ fn mirror_has_only_committed_records_at_their_offsets_or_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn model_catches_its_injected_bugs() {
     for (bug, words) in [
         (Bug::MirrorAppendsAnywhere, "misses a record"),

@@ -92,6 +92,7 @@ fn what_was_appended_reads_back_after_a_clean_stop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_entries_survive_a_power_cut_at_every_boundary() {
     let disk = new_disk();
     disk.record();

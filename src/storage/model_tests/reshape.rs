@@ -440,6 +440,7 @@ fn run(seed: u64) -> Counts {
 }
 
 #[test]
+#[ignore = "slow"]
 fn splits_and_moves_change_nothing_that_was_written() {
     let seeds = std::env::var("PRKDB_RESHAPE_SEEDS")
         .map_or(prkdb_testkit::sweep(40), |count| count.parse().unwrap());

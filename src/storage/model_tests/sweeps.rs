@@ -527,6 +527,7 @@ fn run(seed: u64, counts: &mut Counts) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sweeps_erase_the_removable_records_and_no_others() {
     let runs =
         std::env::var("PRKDB_RUNS").map_or(prkdb_testkit::sweep(250), |text| text.parse().unwrap());

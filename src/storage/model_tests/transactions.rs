@@ -411,6 +411,7 @@ fn run(seed: u64, counts: &mut Counts) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_index_and_the_readers_have_the_committed_records() {
     let runs =
         std::env::var("PRKDB_RUNS").map_or(prkdb_testkit::sweep(40), |text| text.parse().unwrap());

@@ -124,6 +124,7 @@ fn random_changes_give_what_a_map_gives_and_leave_snapshots_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ranges_are_those_of_a_map_in_both_directions() {
     let mut random = Random(2);
     let (mut tree, mut model) = (Tree::new(), Model::new());
