@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use prkdb::prelude::*;
-use prkdb_client::{Client, ClientOptions};
+use prkdb_client::{Client, ClientOptions, wire};
 use prkdb_orm::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -171,15 +171,15 @@ async fn compare(
     tokio::try_join!(sinks.0.catch_up(), sinks.1.catch_up())?;
     assert_eq!(db.snapshot::<Entry>().await?, sql[0].snapshot::<Entry>().await?);
     let partitions = client.describe_collection("entries").await?.partitions;
-    // The run for the previous server has used this name, so the offsets do not start at 0.
-    let counts = partitions.iter().map(|it| (it.log_end - it.log_start) as usize);
-    let events = [written(&db, "entries")?, counts.sum()];
+    let events = [written(&db, "entries")?, partitions.iter().map(|it| it.log_end as usize).sum()];
     for (chain, events) in sql.chunks(2).zip(events) {
         let entries = chain[0].snapshot::<Entry>().await?;
         assert_eq!(chain[1].snapshot::<Entry>().await?, entries);
         let transactions = entries.len() - 1;
         assert_eq!(events, 3 * transactions - 1, "events in the log");
     }
-    client.drop_collection("entries").await?;
+    // The run for the next server uses the same name, and counts its events from offset 0.
+    let name = "entries".to_owned();
+    client.drop_collection_with(wire::DropCollectionRequest { name, reuse_offsets: true }).await?;
     Ok(events)
 }
